@@ -1,4 +1,4 @@
-//! Leaving: what a node hands over before it stops, so that nobody waits for it.
+//! Leaving: what a node hands over before it stops, so that no caller or member waits for it.
 //!
 //! First others lead its partitions, and the gossip group learns that it leaves. Then it accepts no more commands, answers
 //! those that it has accepted, and transfers the leadership. So no outcome is unknown, and there is no election timeout in
@@ -23,7 +23,7 @@ const COMMANDS_TIMEOUT: Duration = Duration::from_millis(200);
 pub(super) struct Leaving {
     /// Time at which the node began to leave.
     since: Option<Instant>,
-    /// Time at which it stopped to accept commands.
+    /// Time at which it stopped accepting commands.
     closed: Option<Instant>,
 }
 

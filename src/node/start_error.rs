@@ -63,8 +63,8 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Returns whether starting again fails in the same way until somebody has corrected something: a setting, a file, or the
-    /// version of the program.
+    /// Returns whether starting again fails in the same way until something is corrected: a setting, a file, or the version of
+    /// the program.
     #[must_use]
     pub fn needs_correction(&self) -> bool {
         match self {

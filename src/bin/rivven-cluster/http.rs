@@ -6,7 +6,7 @@
 //! | `/ready` | 200 if the node belongs to a cluster with a leader and has executed its log, else 503 with the reason |
 //! | all others | the metrics |
 //!
-//! It has a thread of its own, so that nobody who connects there delays the node. A connection serves one request.
+//! It has a thread of its own, so that its callers never delay the node. A connection serves one request.
 
 use std::convert::Infallible;
 use std::net::{SocketAddr, TcpListener};

@@ -46,7 +46,7 @@ pub struct Options {
     found: bool,
 }
 
-/// Exit code after which it is useless to start the node again before somebody has corrected something.
+/// Exit code after which it is useless to start the node again before something is corrected.
 const NEEDS_CORRECTION: u8 = 78;
 
 /// Reason why the node does not run, or has stopped by itself.

@@ -1,7 +1,7 @@
 //! Replaces the certificate authority while nodes and clients work, in the steps that the guide describes for operators.
 //!
-//! After the last step, nobody accepts the earlier certificates. Whoever still uses one loses its connections with the next
-//! interruption.
+//! After the last step, no node accepts the earlier certificates. A node or client that still uses one loses its connections
+//! with the next interruption.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use crate::runtime::lock::lock;
 
 /// Times of the steps of one run, in milliseconds. Without any, the first authority stays.
 ///
-/// First everybody trusts both authorities, then everybody gets a new certificate, and then nobody trusts the old authority.
+/// First all nodes and clients trust both authorities, then all get new certificates, and then none trusts the old authority.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Renewals {
     pub(super) steps: Option<[u64; 3]>,
@@ -29,7 +29,7 @@ impl Renewals {
         self.steps.map_or(0, |steps| steps.iter().filter(|at| **at <= now).count())
     }
 
-    /// Returns the credentials that somebody has now.
+    /// Returns the credentials that a node or client has now.
     pub(super) fn credentials(self, identity: &Identity) -> Result<Credentials, Box<dyn Error>> {
         at_step(identity, self.done())
     }
