@@ -13,6 +13,7 @@
 //! | [`simulating`] | how to find a bug with the simulator, and how to see its cause |
 //! | [`found`] | which bugs the simulator has found in this crate |
 //! | [`operating`] | how to run a cluster, and how to react to its alarms |
+//! | [`damage`] | what a bad disk costs, and how to read what is left |
 //! | [`performance`] | how fast it is, and how to measure that yourself |
 //! | [`limits`] | what it does not do, and at which sizes it was tried |
 //!
@@ -73,6 +74,9 @@ pub mod found {
 }
 pub mod operating {
     #![doc = include_str!("guide/operating.md")]
+}
+pub mod damage {
+    #![doc = include_str!("guide/damage.md")]
 }
 pub mod performance {
     #![doc = include_str!("guide/performance.md")]

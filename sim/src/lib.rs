@@ -32,6 +32,7 @@
 pub mod checkers;
 pub mod faults;
 pub mod flight;
+pub mod groups;
 pub mod guide;
 pub mod observe;
 pub mod protocol;

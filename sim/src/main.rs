@@ -48,7 +48,9 @@ enum Command {
     /// Test the replicas of one partition and its metadata with random faults.
     Replicas(cli::replicas::Arguments),
     /// Test the threads of one node's log with random faults.
-    Stores(cli::stores::Arguments),
+    Stores(cli::parts::Arguments),
+    /// Test one consumer group with random faults, from many seeds.
+    Groups(cli::parts::Arguments),
     /// Upgrade clusters from earlier releases, one node after the other.
     Releases(cli::releases::Arguments),
     /// Try every order of events in a small cluster.
@@ -77,7 +79,8 @@ fn main() -> ExitCode {
         Some(Command::Hunt(arguments)) => cli::hunt::run(&arguments),
         Some(Command::Mutants(arguments)) => cli::mutants::run(&arguments),
         Some(Command::Replicas(arguments)) => cli::replicas::run(&arguments),
-        Some(Command::Stores(arguments)) => cli::stores::run(&arguments),
+        Some(Command::Stores(arguments)) => cli::parts::stores(&arguments),
+        Some(Command::Groups(arguments)) => cli::parts::groups(&arguments),
         Some(Command::Releases(arguments)) => cli::releases::run(&arguments),
         Some(Command::Explore(arguments)) => cli::explore::run(&arguments),
         Some(Command::Swim(arguments)) => cli::swim::run(&arguments),

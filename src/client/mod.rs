@@ -16,8 +16,11 @@
 //! | [`WatchPosition`] | which changes a watch asks for next |
 //! | [`PartitionCall`] | as `Call`, for a request to the leader of a partition |
 //! | [`Stamps`] | the stamps of a producer's batches, by which each is written once |
+//! | [`Reader`] | what a consumer asks for next, and whether the log is still that of its [`RecordPosition`] |
+//! | [`Group`] | which partitions a member of a consumer group reads, and what it commits |
 
 mod call;
+mod group;
 mod holding;
 mod lease;
 mod machine;
@@ -26,11 +29,14 @@ mod nodes;
 mod outcome;
 mod partition_call;
 mod place;
+mod position;
+mod reader;
 mod session;
 mod stamps;
 mod watch;
 
 pub use self::call::{Call, Failure, Next};
+pub use self::group::{Group, GroupInput, GroupKeys, GroupMember, GroupOutput, GroupRecords, GroupSettings};
 pub use self::holding::Holding;
 pub use self::lease::LeaseTime;
 pub use self::machine::{ClientInput, ClientMachine, ClientOutput};
@@ -39,6 +45,8 @@ pub use self::nodes::Nodes;
 pub use self::outcome::{Answered, ClientError, Committed};
 pub use self::partition_call::{PartitionCall, PartitionError, Unanswered};
 pub use self::place::{Place, Queue, RECIPE_PREFIX, Rule};
+pub use self::position::{Discontinuity, RecordPosition};
+pub use self::reader::{Consumed, Reader, ReaderStep, StartAt};
 pub use self::session::Numbers;
 pub use self::stamps::Stamps;
 pub use self::watch::WatchPosition;
@@ -50,6 +58,7 @@ pub(crate) use self::place::{is_place, shares};
 
 #[cfg(feature = "quic-core")]
 pub use crate::quic::{
-    Client, ClientConfig, ClientSession, ConsumeFailure, Consumer, Held, Lease, LockPlace, PartitionManager,
-    PartitionSettings, ProduceFailure, Producer, ProducerSettings, TypedClient, Watch,
+    Client, ClientConfig, ClientSession, ConsumeFailure, Consumer, GroupConsumer, GroupFailure,
+    GroupPositions, Held, Lease, LockPlace, PartitionManager, PartitionSettings, ProduceFailure, Producer,
+    ProducerSettings, TypedClient, Watch,
 };

@@ -65,6 +65,15 @@ pub trait Disk {
         Box::pin(core::future::ready(job.run()))
     }
 
+    /// Returns whether an earlier call has found that a full disk has room again, and starts another check: see
+    /// [`Storage::regains_room`]. The default implementation never finds any.
+    fn regains_room(&mut self) -> bool {
+        false
+    }
+
+    /// Passes on [`Storage::verify_at_next_start`]. The default implementation does nothing.
+    fn verify_at_next_start(&mut self) {}
+
     /// Waits until an operation is complete; for ever if none is in progress.
     ///
     /// Cancel safe: no completion is lost.
@@ -81,6 +90,8 @@ enum Order {
     Write(WriteBatch),
     Read(ReadId, Read),
     Save(Snapshot),
+    CheckRoom(oneshot::Sender<bool>),
+    VerifyAtNextStart,
 }
 
 /// Operations that wait for the storage thread.
@@ -100,7 +111,7 @@ impl Queue {
     fn push(&mut self, order: Order) {
         match order {
             Order::Read(id, read) => self.reads.push_back((self.begun, id, read)),
-            write @ (Order::Write(_) | Order::Save(_)) => {
+            write @ (Order::Write(_) | Order::Save(_) | Order::CheckRoom(_) | Order::VerifyAtNextStart) => {
                 self.begun += 1;
                 self.writes.push_back(write);
             }
@@ -137,6 +148,8 @@ pub struct ThreadDisk {
     gone: oneshot::Receiver<()>,
     is_gone: bool,
     in_flight: Option<WriteId>,
+    /// Result of the check for room that is in progress.
+    room: Option<oneshot::Receiver<bool>>,
 }
 
 impl ThreadDisk {
@@ -167,6 +180,7 @@ impl ThreadDisk {
             gone,
             is_gone: false,
             in_flight: None,
+            room: None,
         })
     }
 
@@ -202,6 +216,14 @@ fn carry_out(
             }
             Ok(Order::Read(id, read)) => Completion::Read(id, storage.read(&read)),
             Ok(Order::Save(snapshot)) => Completion::Saved(storage.save(&snapshot)),
+            Ok(Order::CheckRoom(result)) => {
+                let _ = result.send(tidiness.is_ok() && storage.regains_room());
+                continue;
+            }
+            Ok(Order::VerifyAtNextStart) => {
+                storage.verify_at_next_start();
+                continue;
+            }
             Err(RecvTimeoutError::Timeout) => {
                 tidiness = storage.tidy();
                 continue;
@@ -289,6 +311,20 @@ impl Disk for ThreadDisk {
         }
         // The sender is dropped if the thread could not start or the job panicked.
         Box::pin(async move { result.await.unwrap_or(failed) })
+    }
+
+    fn regains_room(&mut self) -> bool {
+        let last = self.room.as_mut().map(oneshot::Receiver::try_recv);
+        if last != Some(Err(oneshot::error::TryRecvError::Empty)) {
+            let (result, room) = oneshot::channel();
+            self.room = Some(room);
+            self.order(Order::CheckRoom(result));
+        }
+        last == Some(Ok(true))
+    }
+
+    fn verify_at_next_start(&mut self) {
+        self.order(Order::VerifyAtNextStart);
     }
 
     async fn completed(&mut self) -> Completion {

@@ -20,6 +20,7 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
         }
         Event::FormationRefused(refusal) => tracing::warn!("{refusal}"),
         Event::AddressConflict(conflict) => tracing::warn!("{conflict}"),
+        Event::RecordsUnreadable { reason } => tracing::error!("{reason}"),
         Event::ManySeemGone => {
             tracing::warn!("many nodes seem to have failed at once: they are fenced one at a time");
         }

@@ -100,6 +100,7 @@ impl<S: StateMachine> Observer<S> for Meter {
 /// Exports the counters of events that have not happened yet. Otherwise Prometheus would miss the first one.
 fn export_zeros() {
     counter!("rivven_alarms_total").increment(0);
+    counter!("rivven_damage_found_total").increment(0);
     counter!("rivven_duplicate_ids_total").increment(0);
     for refusal in Refusal::ALL {
         counter!("rivven_messages_refused_total", "reason" => format!("{refusal:?}")).increment(0);

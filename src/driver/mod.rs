@@ -28,6 +28,7 @@ pub mod recorder;
 #[cfg(feature = "driver")]
 mod redb_store;
 mod segments;
+mod starting;
 mod storage;
 pub mod watch;
 
@@ -56,7 +57,8 @@ pub use self::quarantine::{is_being_set_aside, open_or_set_aside, set_aside};
 pub use self::read_only::{ReadOnly, ReadOnlyFile};
 #[cfg(feature = "driver")]
 pub use self::redb_store::RedbStorage;
-pub use self::segments::SegmentStorage;
+pub use self::segments::{Progress, Salvage, SegmentStorage};
+pub use self::starting::StartReport;
 pub use self::storage::{Owner, SnapshotSaver, Storage, StorageError};
 /// The crate for which a program installs an exporter, in the version that this one uses.
 pub use ::metrics;
@@ -75,6 +77,8 @@ const CALLERS_MAX: usize = 256;
 const INPUTS_PER_DRAIN: usize = 1024;
 /// Interval at which the node receives the time of the wall clock.
 const WALL_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which a full disk is checked for room.
+const ROOM_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum time that a node takes to leave gossip and its partitions before it stops.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -338,6 +342,9 @@ where
                 tracing::error!("an observer of the node panicked, too: {again}");
             }
         }
+        if let Err(DriverError::Halted(Halt::ReadFailed { .. })) = &result {
+            self.disk.verify_at_next_start();
+        }
         self.transport.close().await;
         self.disk.close().await;
         result
@@ -345,12 +352,19 @@ where
 
     async fn drive(&mut self) -> Result<(), DriverError> {
         let mut wall_at = TokioInstant::now();
+        let mut room_at = Some(wall_at);
         // Deadline for leaving, once the node leaves.
         let mut leaves_by: Option<TokioInstant> = None;
         loop {
             if TokioInstant::now() >= wall_at {
                 self.handle(Input::WallClock(self.clock.wall()))?;
                 wall_at = TokioInstant::now() + WALL_INTERVAL;
+            }
+            if room_at.is_some_and(|at| TokioInstant::now() >= at) {
+                room_at = self.node.accepts_only_deletions().then(|| TokioInstant::now() + ROOM_INTERVAL);
+                if room_at.is_some() && self.disk.regains_room() {
+                    self.handle(self.node.room_is_back())?;
+                }
             }
             self.fire_due(self.clock.now())?;
             self.drain()?;
@@ -359,7 +373,8 @@ where
             }
             let deadlines = [self.node.deadline(), self.held_queries.deadline()];
             let deadline = deadlines.into_iter().flatten().min().map(|deadline| self.clock.wake_at(deadline));
-            let wake_at = [deadline, leaves_by].into_iter().flatten().fold(wall_at, TokioInstant::min);
+            let wake_at =
+                [deadline, leaves_by, room_at].into_iter().flatten().fold(wall_at, TokioInstant::min);
             tokio::select! {
                 biased;
                 done = self.disk.completed() => self.handle(into_input(done))?,

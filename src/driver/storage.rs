@@ -47,7 +47,7 @@ pub trait Storage: Send {
     ///
     /// # Errors
     ///
-    /// [`StorageError`] if the written data cannot be read. The node halts.
+    /// [`StorageError`] if the written data cannot be read. The node halts, unless it has the only copy of a partition.
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError>;
 
     /// Makes a snapshot durable, so that a later batch can refer to it. Until then, the snapshot that the last batch
@@ -69,6 +69,16 @@ pub trait Storage: Send {
     fn tidy(&mut self) -> Result<bool, StorageError> {
         Ok(false)
     }
+
+    /// Returns `true`, once, when a disk that was [full](crate::partition::log::Room) at the start has room again. Called
+    /// every few seconds until then. With the default implementation, only deletions and a new start end that state.
+    fn regains_room(&mut self) -> bool {
+        false
+    }
+
+    /// Makes the next start read and check everything, because the node halts after a failed read. The default implementation
+    /// does nothing, which is right for a store that always does so.
+    fn verify_at_next_start(&mut self) {}
 
     /// Prepares the store for being closed. Called once, after the last operation, unless one has failed or the process is
     /// killed. The default implementation does nothing.

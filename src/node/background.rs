@@ -100,6 +100,12 @@ impl<S: StateMachine> Node<S> {
         Some(BackgroundJob { id: self.control.search?, node: self.config.id, work: Work::Plan(search) })
     }
 
+    /// Returns the input that a driver passes when the disk, which was [full](Node::accepts_only_deletions), has room again.
+    #[must_use]
+    pub fn room_is_back(&self) -> Input {
+        Input::Request { id: number(self.now), from: Caller::Node(self.config.id), request: Request::Status }
+    }
+
     /// Checks that a request carries the result of a background job.
     pub(super) fn is_result(&self, id: RequestId, from: Caller) -> bool {
         id.value() >= NUMBERS && from == Caller::Node(self.config.id)

@@ -453,7 +453,7 @@ impl<S: StateMachine> Machine for Node<S> {
             Input::Leave => self.leave(),
             Input::Written(id) => self.handle_written(id),
             Input::Read { id, batches } => self.records_read(id, batches),
-            Input::ReadFailed { reason, .. } => self.records_unreadable(reason),
+            Input::ReadFailed { id, reason } => self.records_unreadable(id, reason),
             Input::SnapshotBuilt(state) => self.snapshot_built(state),
             Input::SnapshotSaved => self.snapshot_saved(),
             Input::SnapshotFailed { reason } => self.snapshot_failed(reason),

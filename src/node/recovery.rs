@@ -39,7 +39,7 @@ use crate::id::{BootId, LogIndex, Term, WriteId};
 use crate::ledger::ClusterState;
 use crate::node::NodeId;
 use crate::partition::log::Logs;
-use crate::partition::metadata::Holding;
+use crate::partition::metadata::{Holding, Metadata};
 use crate::raft::{Content, Entry, HardState, Membership, Position, Recovered, Snapshot};
 use crate::session::NO_RECORD;
 use crate::state_machine::{RestoreError, StateMachine};
@@ -97,6 +97,16 @@ impl Durable {
         }
         self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
         batch.logs.iter().for_each(|change| self.logs.note(change));
+    }
+
+    /// Returns the topics and partitions after all entries, committed or not.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError`] if the snapshot is missing or cannot be read.
+    pub fn metadata(&self) -> Result<Metadata, StartError> {
+        let snapshot = self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?;
+        Ok(replay(snapshot, &self.entries)?.metadata().clone())
     }
 
     /// Checks that a correct node can have left this state behind.

@@ -14,11 +14,14 @@
 //! rules, wherever it stores its batches. `Logs<Bytes>`, which holds the records, is the reference: every disk must
 //! return the same batches.
 
+mod summaries;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::summaries::Summaries;
 use super::replica::Extent;
 use super::replica::epochs::Epochs;
 use super::replica::io::{Batch, Stamp};
@@ -26,6 +29,9 @@ use super::replica::producers::Producers;
 use super::retention::Chunks;
 use crate::id::{LeaderEpoch, Offset, PartitionId};
 use crate::time::WallSeconds;
+
+/// Maximum number of batches in the answer to one read. Small batches cost time by their number, not by their bytes.
+pub(crate) const BATCHES_PER_READ: usize = 2048;
 
 /// A change to the log of one partition.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -120,6 +126,9 @@ pub struct Logs<T> {
     all: BTreeMap<PartitionId, Log<T>>,
     #[serde(skip)]
     room: Room,
+    /// Summaries that stand for the batches, if the disk does not list them.
+    #[serde(skip)]
+    summaries: Option<Summaries>,
 }
 
 /// Disk space for records, as found when the process started.
@@ -188,7 +197,7 @@ impl<T> Entry<T> {
 
 impl<T> Default for Logs<T> {
     fn default() -> Logs<T> {
-        Logs { all: BTreeMap::new(), room: Room::default() }
+        Logs { all: BTreeMap::new(), room: Room::default(), summaries: None }
     }
 }
 
@@ -205,6 +214,9 @@ impl<T> Logs<T> {
     pub fn append(&mut self, partition: PartitionId, entry: Entry<T>) {
         let log = self.all.entry(partition).or_insert_with(|| Log::new(Offset::default()));
         log.end = entry.end();
+        if let Some(summaries) = &mut self.summaries {
+            summaries.add(partition, &entry);
+        }
         log.batches.push_back(entry);
     }
 
@@ -235,6 +247,9 @@ impl<T> Logs<T> {
         what: &What,
         mut on_removed: impl FnMut(Entry<T>),
     ) {
+        if let Some(summaries) = &mut self.summaries {
+            summaries.change(partition, what);
+        }
         let log = self.all.get_mut(&partition);
         match what {
             What::Append(_) => {}
@@ -281,7 +296,7 @@ impl<T> Logs<T> {
             let batches = log.batches.iter().map(entry).collect();
             (*partition, Log { start, end, high_watermark, batches })
         };
-        Logs { all: self.all.iter().map(log).collect(), room: self.room }
+        Logs { all: self.all.iter().map(log).collect(), room: self.room, summaries: self.summaries.clone() }
     }
 
     /// Returns the disk space for records.
@@ -294,6 +309,15 @@ impl<T> Logs<T> {
     #[must_use]
     pub fn with_room(self, room: Room) -> Logs<T> {
         Logs { room, ..self }
+    }
+
+    /// Returns the same logs, for which [`stored`](Logs::stored) returns these summaries.
+    ///
+    /// A node needs no more to start. So a store that keeps summaries can [`begin`](Logs::begin) each log, and leave out its
+    /// batches.
+    #[must_use]
+    pub fn with_summaries(self, summaries: Vec<Stored>) -> Logs<T> {
+        Logs { summaries: Some(Summaries::of(summaries)), ..self }
     }
 
     /// Returns the log of a partition, if there is one.
@@ -317,7 +341,10 @@ impl<T> Logs<T> {
     pub fn stored(&self) -> Vec<Stored> {
         let stored = |(partition, log): (&PartitionId, &Log<T>)| {
             let mut stored = Stored::new(*partition, log.start, log.high_watermark);
-            log.batches.iter().for_each(|batch| stored.push(batch));
+            match &self.summaries {
+                Some(summaries) => summaries.fill(&mut stored),
+                None => log.batches.iter().for_each(|batch| stored.push(batch)),
+            }
             stored
         };
         self.all.iter().map(stored).collect()

@@ -19,6 +19,10 @@
 //! time writes batches without a timestamp; they take the timestamp of the next batch. And a batch expires in any case
 //! once this process has held it for the retention time.
 //!
+//! Nor must such a clock keep a topic. If a timestamp is far below an earlier one, one of two clocks was wrong, and the
+//! trusted clock of the leader decides. If the earlier timestamp lies in the future, it is the wrong one; otherwise the later
+//! one is. A batch with a wrong timestamp takes that of the next batch, too.
+//!
 //! # Repeated batches
 //!
 //! A repeated batch cannot be recognized after the original was removed: a new process, and a follower that began anew,
@@ -37,6 +41,11 @@ use crate::time::{Instant, WallSeconds};
 /// Divisor for the size of a chunk. A batch that would make a chunk larger than 1/`CHUNK_DIVISOR` of the log, in bytes or in
 /// time, begins a new chunk.
 const CHUNK_DIVISOR: u32 = 512;
+/// Divisor for chunks of up to [`SMALL_BYTES`] and [`STEP`] seconds, so that a short log has no chunk for each small batch.
+const SMALL_DIVISOR: u32 = 16;
+const SMALL_BYTES: u64 = 16 * 1024;
+/// Number of seconds by which two clocks may differ although both are right.
+pub(super) const STEP: u32 = 60;
 
 /// How much of each log of a topic is kept. Records beyond either limit are removed.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
@@ -73,6 +82,10 @@ pub struct Chunks {
     bytes: u64,
     /// Latest timestamp of any batch.
     newest: WallSeconds,
+    /// Timestamp of the last batch that has one.
+    last: WallSeconds,
+    /// Earliest timestamp in the log.
+    oldest: Option<WallSeconds>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -85,6 +98,8 @@ struct Chunk {
     began: WallSeconds,
     /// Time at which its last record was written, if known.
     latest: WallSeconds,
+    /// Latest timestamp before it, if that is far above its own; otherwise zero.
+    contradicted_by: WallSeconds,
     /// Time since which this process has all of it.
     known: Option<Instant>,
 }
@@ -101,30 +116,55 @@ impl Chunks {
     }
 
     fn add(&mut self, (first, end): (Offset, Offset), length: u32, time: WallSeconds, written: WallSeconds) {
-        if time != WallSeconds::UNKNOWN {
-            self.newest = self.newest.max(time);
-        }
-        if written != WallSeconds::UNKNOWN {
-            // Earlier batches were written before this one.
-            let unknown = |chunk: &&mut Chunk| chunk.latest == WallSeconds::UNKNOWN;
-            self.all.iter_mut().rev().take_while(unknown).for_each(|chunk| chunk.latest = written);
-        }
-        let length = u64::from(length);
-        self.bytes += length;
-        let (most, began) =
-            (self.bytes / u64::from(CHUNK_DIVISOR), self.all.front().map(|first| first.began));
-        let span = time.0.saturating_sub(began.map_or(time.0, |began| began.0)) / CHUNK_DIVISOR;
-        let joins =
-            |last: &&mut Chunk| last.bytes + length <= most && time.0.saturating_sub(last.began.0) <= span;
+        let is_contradicted = time.0.saturating_add(STEP) < self.newest.0;
+        let contradicted_by = if is_contradicted { self.newest } else { WallSeconds::default() };
+        let (bytes, began, latest) = (u64::from(length), time, written);
+        let new = Chunk { first, end, bytes, began, latest, contradicted_by, known: None };
+        self.note_times(&new);
+        self.bytes += bytes;
+        let most = share(self.bytes, SMALL_BYTES);
+        let span = share(self.last.0.saturating_sub(self.oldest.unwrap_or(self.last).0).into(), STEP.into());
+        let joins = |last: &&mut Chunk| {
+            let is_near = u64::from(time.0.abs_diff(last.began.0)) <= span;
+            last.bytes + bytes <= most && is_near && last.contradicted_by == contradicted_by
+        };
         match self.all.back_mut().filter(joins) {
             Some(last) => {
-                (last.end, last.bytes, last.known) = (end, last.bytes + length, None);
+                (last.end, last.bytes, last.known) = (end, last.bytes + bytes, None);
                 last.latest = last.latest.max(written);
             }
-            None => {
-                let (began, latest) = (time, written);
-                self.all.push_back(Chunk { first, end, bytes: length, began, latest, known: None });
+            None => self.all.push_back(new),
+        }
+    }
+
+    /// Takes the times of a chunk that follows all others.
+    fn note_times(&mut self, next: &Chunk) {
+        if next.began != WallSeconds::UNKNOWN {
+            (self.newest, self.last) = (self.newest.max(next.began), next.began);
+            self.oldest = Some(self.oldest.map_or(next.began, |oldest| oldest.min(next.began)));
+        }
+        if next.latest != WallSeconds::UNKNOWN {
+            // Earlier batches were written before this one.
+            for chunk in self.all.iter_mut().rev().take_while(|chunk| chunk.latest == WallSeconds::UNKNOWN) {
+                (chunk.latest, chunk.contradicted_by) = (next.latest, next.contradicted_by);
             }
+        }
+    }
+
+    /// Appends the chunks of a later part of the log.
+    pub(crate) fn extend(&mut self, later: &Chunks) {
+        let newest = self.newest;
+        self.all.reserve_exact(later.all.len());
+        for mut chunk in later.all.iter().copied() {
+            if chunk.latest.0.saturating_add(STEP) < newest.0 {
+                chunk.contradicted_by = chunk.contradicted_by.max(newest);
+            }
+            self.note_times(&chunk);
+            self.all.push_back(chunk);
+        }
+        self.bytes += later.bytes;
+        if later.newest != WallSeconds::default() {
+            (self.newest, self.last) = (self.newest.max(later.newest), later.last);
         }
     }
 
@@ -147,9 +187,15 @@ impl Chunks {
     #[deprecated(note = "this is not needed any more")]
     pub fn were_written_by(&mut self, _wall: WallSeconds) {}
 
-    /// Returns the timestamp for a batch that is written now: never lower than that of earlier batches.
+    /// Returns the timestamp for a batch that is written now. It is lower than the last one only if a clock was wrong.
     pub(crate) fn stamp(&self, wall: Option<WallSeconds>) -> WallSeconds {
-        wall.map_or(WallSeconds::UNKNOWN, |wall| wall.max(self.newest))
+        let Some(wall) = wall else { return WallSeconds::UNKNOWN };
+        if self.last.0 <= wall.0.saturating_add(STEP) { wall.max(self.last) } else { wall }
+    }
+
+    /// Returns the timestamp of the last batch that has one.
+    pub(crate) fn last(&self) -> WallSeconds {
+        self.last
     }
 
     /// Returns the size of the log's records in bytes, as far as it is known.
@@ -179,6 +225,7 @@ impl Chunks {
     pub fn trim(&mut self, start: Offset) {
         while let Some(first) = self.all.pop_front_if(|chunk| chunk.end <= start) {
             self.bytes -= first.bytes;
+            self.oldest = Some(first.began).filter(|began| *began != WallSeconds::UNKNOWN).or(self.oldest);
         }
     }
 
@@ -194,15 +241,23 @@ impl Chunks {
         let is_open = |chunk: &&Chunk| chunk.end > keep.committed;
         let open: u64 = self.all.iter().rev().take_while(is_open).map(|chunk| chunk.bytes).sum();
         let (mut left, mut start) = (self.bytes - open, None);
+        let mut credible = self.all.iter().filter(|chunk| keep.believes(chunk)).peekable();
         for chunk in self.all.iter().take_while(|chunk| keep.may_drop(chunk)) {
             left -= chunk.bytes;
-            if !keep.is_too_much(left) && !keep.is_too_old(chunk) {
+            credible.next_if(|credible| credible.end < chunk.end);
+            let written = credible.peek().map_or(WallSeconds::UNKNOWN, |credible| credible.latest);
+            if !keep.is_too_much(left) && !keep.is_too_old(chunk, written) {
                 break;
             }
             start = Some(chunk.end);
         }
         start
     }
+}
+
+/// Returns how much of a log of this size, in bytes or seconds, one chunk may have.
+fn share(whole: u64, small: u64) -> u64 {
+    (whole / u64::from(CHUNK_DIVISOR)).max((whole / u64::from(SMALL_DIVISOR)).min(small))
 }
 
 /// Conditions under which old records are removed.
@@ -230,10 +285,18 @@ impl Keep {
         self.retention.bytes.is_some_and(|kept| left >= kept)
     }
 
-    fn is_too_old(&self, chunk: &Chunk) -> bool {
+    /// Returns whether nothing shows that the clock was wrong when this chunk was written.
+    fn believes(&self, chunk: &Chunk) -> bool {
+        let Some(wall) = self.wall.filter(|_| chunk.latest != WallSeconds::UNKNOWN) else { return true };
+        let is_future = |time: WallSeconds| wall.0.saturating_add(STEP) < time.0;
+        let was_behind = chunk.contradicted_by != WallSeconds::default() && !is_future(chunk.contradicted_by);
+        !is_future(chunk.latest) && !was_behind
+    }
+
+    fn is_too_old(&self, chunk: &Chunk, written: WallSeconds) -> bool {
         let Some(kept) = self.retention.seconds else { return false };
         let had_until = chunk.known.map(|known| known + Duration::from_secs(kept.into()));
-        let kept_until = chunk.latest.0.checked_add(kept);
+        let kept_until = written.0.checked_add(kept);
         had_until.is_some_and(|until| until < self.now)
             || kept_until.zip(self.wall).is_some_and(|(until, wall)| until < wall.0)
     }
@@ -324,6 +387,40 @@ mod tests {
         assert_eq!(chunks.begin(&Keep { now: Instant::ORIGIN + day * 6, ..keep }), None);
         let after_a_week = Keep { now: Instant::ORIGIN + day * 8, ..keep };
         assert_eq!(chunks.begin(&after_a_week), Some(Offset::new(1)), "it was there a week ago");
+    }
+
+    /// One record for each of these timestamps.
+    fn stamped(times: &[u32]) -> Chunks {
+        let mut chunks = Chunks::default();
+        for (first, time) in (0..).map(Offset::new).zip(times) {
+            chunks.push(first, first.next(), 10, WallSeconds(*time));
+        }
+        chunks.note_known(Instant::ORIGIN);
+        chunks
+    }
+
+    #[test]
+    fn a_timestamp_in_the_future_spoils_no_later_one_and_expires_with_the_next() {
+        let hour = Retention { bytes: None, seconds: Some(3600) };
+        assert_eq!(stamped(&[1000, 90_000_000]).stamp(Some(WallSeconds(2000))), WallSeconds(2000));
+        let chunks = stamped(&[1000, 90_000_000, 2000, 3000]);
+        assert_eq!([5000, 5700, 6700].map(|wall| begin(&chunks, hour, wall)), [Some(1), Some(3), Some(4)]);
+    }
+
+    #[test]
+    fn a_timestamp_far_before_a_credible_one_expires_nothing() {
+        let hour = Retention { bytes: None, seconds: Some(3600) };
+        let mut chunks = stamped(&[90_000, 1000, 93_000]);
+        assert_eq!(begin(&chunks, hour, 94_000), Some(1));
+        chunks.trim(Offset::new(1));
+        assert_eq!([94_000, 97_000].map(|wall| begin(&chunks, hour, wall)), [None, Some(3)]);
+    }
+
+    #[test]
+    fn small_batches_share_chunks_also_after_one_without_a_time() {
+        let times: Vec<u32> = [u32::MAX].into_iter().chain(1000..3000).collect();
+        let chunks = stamped(&times).all.len();
+        assert!(chunks < 150, "{chunks} chunks");
     }
 
     #[test]

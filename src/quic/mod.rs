@@ -22,7 +22,9 @@ mod node;
 mod server;
 mod tls;
 
-pub use self::client::consumer::{ConsumeFailure, Consumed, Consumer, Offsets, StartAt};
+pub use self::client::consumer::{ConsumeFailure, Consumer, Offsets};
+pub use self::client::group::{GroupConsumer, GroupFailure, GroupNews};
+pub use self::client::group_positions::GroupPositions;
 pub use self::client::lease::Lease;
 pub use self::client::metadata::{Followed, Ordered};
 pub use self::client::partition_manager::{
@@ -47,6 +49,7 @@ pub use self::tls::authority::{Authority, development_authority};
 pub use self::tls::credentials::{Credentials, CredentialsError};
 pub use self::tls::identity::{Identity, IdentityError};
 pub use crate::client::{Answered, ClientError, Committed, PartitionError, RECIPE_PREFIX};
+pub use crate::client::{Consumed, StartAt};
 
 /// Crates whose types appear here: those of [`Environment`], and the error in [`CredentialsError::Issue`]. Use them from here,
 /// so that their versions match. Most programs need none of them: [`Environment`] has constructors.

@@ -16,6 +16,7 @@ use serde_json::Value;
 
 mod lines;
 mod offline;
+mod positions;
 #[path = "../support/processes.rs"]
 mod processes;
 mod recovery;

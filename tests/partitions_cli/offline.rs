@@ -8,7 +8,7 @@ use crate::processes::{Nodes, rivven, text};
 use crate::{PARTITIONING, active, fed};
 
 impl Nodes {
-    fn data(&self, node: u64) -> PathBuf {
+    pub fn data(&self, node: u64) -> PathBuf {
         self.folder.path().join(format!("data-{node}"))
     }
 

@@ -7,13 +7,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use rivven_cluster::driver::{FileBytes, Folder, Owner, SegmentStorage, Storage as _, TokioClock};
-use rivven_cluster::id::NodeId;
+use rivven_cluster::id::{NodeId, Offset};
 use rivven_cluster::kv::{KeyValue, Operation, Range, Transaction};
 use rivven_cluster::node::{Caller, Partitioning, Rejection};
 use rivven_cluster::partition::controller::Settings;
 use rivven_cluster::partition::records::Record;
+use rivven_cluster::partition::replicas;
 use rivven_cluster::quic::{
-    Authority, ClientError, Consumer, Environment, NewTopic, NodeBuilder, PartitionManager,
+    Authority, ClientError, ConsumeFailure, Consumer, Environment, NewTopic, NodeBuilder, PartitionManager,
     PartitionSettings, Parts, ProduceFailure, Producer, ProducerSettings, RunningNode, StartAt, Written,
 };
 use tokio::task::JoinSet;
@@ -143,11 +144,13 @@ fn launch(nodes: &Nodes, authority: &Authority, id: u64, folder: &SmallFolder) -
     config.address = nodes.addresses[&id].clone();
     config.peers =
         nodes.addresses.iter().filter(|(other, _)| **other != id).map(|(_, name)| name.clone()).collect();
-    config.partitioning = Some(Partitioning { settings, ..Partitioning::default() });
+    // Consumers read from the disk.
+    let replicas = replicas::Settings { tail_bytes: SHORT, ..Default::default() };
+    config.partitioning = Some(Partitioning { settings, replicas, ..Partitioning::default() });
     let node = NodeId::new(id).expect("not 0");
     let owner = Owner { cluster: "test".parse().expect("a sound name"), node };
     let segment_bytes = u64::try_from(folder.segment_bytes).ok()?;
-    let mut storage = SegmentStorage::open_sized(folder.clone(), &owner, id, segment_bytes).ok()?;
+    let mut storage = SegmentStorage::resume_sized(folder.clone(), &owner, id, segment_bytes, |_| {}).ok()?;
     let durable = storage.recover().ok()?;
     let seams = Environment::system(nodes.address(id)).ok()?;
     let parts = Parts { seams, gossip: None, storage, durable, clock: TokioClock::start() };
@@ -264,4 +267,48 @@ async fn keys_that_fill_the_disk_can_be_deleted() {
         }
     };
     timeout(Duration::from_secs(60), writing).await.expect("there is room again");
+}
+
+/// Runs one node on this folder, with the topic `only`, whose first records fill a few segments.
+async fn alone(folder: &SmallFolder) -> (JoinSet<()>, Arc<PartitionManager>) {
+    let (nodes, authority) = (Arc::new(Nodes::new(1)), Arc::new(authority()));
+    let mut supervisor = JoinSet::new();
+    supervisor.spawn(supervise(nodes.clone(), authority.clone(), 1, folder.clone()));
+    let client = nodes.client(&issue(&authority, "test", Caller::Client));
+    let settings = PartitionSettings { replication_factor: 1, ..PartitionSettings::default() };
+    let partitions = Arc::new(PartitionManager::open(client, settings).await.expect("it opens"));
+    partitions.has_nodes(1).await;
+    partitions.create_topic(NewTopic::new("only", 1)).await.expect("it is created");
+    for number in 0..100 {
+        produce(&partitions, "only", number).await.expect("there is room");
+    }
+    (supervisor, partitions)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_are_accepted_again_when_another_program_frees_the_disk() {
+    let folder = SmallFolder::new(SHORT);
+    let (_supervisor, partitions) = alone(&folder).await;
+    let other = vec![0; SEGMENTS * SHORT / 2];
+    folder.files().insert("of another program".to_owned(), Arc::new(Mutex::new(other)));
+    while produce(&partitions, "only", 0).await.is_ok() {}
+    folder.take("of another program").expect("it is there");
+    produce(&partitions, "only", 0).await.expect("there is room again");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_with_the_only_copy_serves_the_records_around_a_lost_sector() {
+    let folder = SmallFolder::new(SHORT);
+    let (_supervisor, partitions) = alone(&folder).await;
+    folder.files()["log-0000000000000002"].lock().unwrap()[100_000..100_512].fill(0);
+    let mut lost = Vec::new();
+    for offset in (0..100).map(Offset::new) {
+        match Consumer::new(partitions.clone(), "only", 0, StartAt::Offset(offset)).next().await {
+            Ok(records) => assert_eq!(records[0].offset, offset),
+            Err(ConsumeFailure::Damaged { offset, .. }) => lost.push(offset),
+            Err(other) => panic!("{other}"),
+        }
+    }
+    assert!((1..=2).contains(&lost.len()), "{lost:?}");
+    produce(&partitions, "only", 0).await.expect("the node goes on");
 }

@@ -6,6 +6,7 @@
 mod admission;
 mod coordination;
 mod full_disk;
+mod groups;
 mod harness;
 mod loopback;
 mod membership;

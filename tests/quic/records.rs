@@ -36,7 +36,7 @@ async fn start(node_id: u64, base_port: u16) -> RaftNode {
     RaftNode::new(config).await.expect("it starts")
 }
 
-async fn cluster(base_port: u16) -> (Vec<RaftNode>, Arc<PartitionManager>) {
+pub async fn cluster(base_port: u16) -> (Vec<RaftNode>, Arc<PartitionManager>) {
     let mut nodes = Vec::new();
     for node in 1..=3 {
         nodes.push(start(node, base_port).await);

@@ -1,5 +1,7 @@
 //! The segment log in a real folder: deleted records free their disk space.
 
+mod damage;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::os::unix::fs::DirEntryExt as _;

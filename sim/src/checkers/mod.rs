@@ -341,6 +341,9 @@ impl Checkers {
             let verdict = self.features.hears(node, message);
             self.note(verdict);
         }
+        if let Input::WallClock(wall) = input {
+            self.records.reads_clock(node, *wall);
+        }
         if matches!(input, Input::SnapshotSaved) {
             self.promises.saved(node);
         }

@@ -45,6 +45,8 @@ pub struct Records {
     /// Simulated time, if this world checks the age of records.
     now: Option<Duration>,
     are_clocks_uneven: bool,
+    /// Latest time that the wall clock has shown to the process of each node.
+    readings: BTreeMap<u64, WallSeconds>,
     committed: BTreeMap<PartitionId, Committed>,
     /// Offset up to which each node's log was compared with `committed`.
     judged: BTreeMap<(u64, PartitionId), Offset>,
@@ -172,6 +174,13 @@ impl Records {
         self.dropped.retain(|(of, _), _| *of != node);
         self.told.retain(|(of, _)| *of != node);
         self.retained.started(node);
+        self.readings.remove(&node);
+    }
+
+    /// Records a reading of the wall clock.
+    pub fn reads_clock(&mut self, node: u64, wall: WallSeconds) {
+        let latest = self.readings.entry(node).or_default();
+        *latest = wall.max(*latest);
     }
 
     /// Records changes of the metadata on `node`.
@@ -244,6 +253,15 @@ impl Records {
                 self.forget_births_without_a_time(node, id);
             }
             let leads = self.leads.get(&(node, id)) == Some(&batch.epoch);
+            let is_beyond =
+                |read: &WallSeconds| read.plus(now + Duration::from_secs(PROVES_AFTER)) < batch.time;
+            if leads && batch.time != WallSeconds::UNKNOWN && self.readings.get(&node).is_some_and(is_beyond)
+            {
+                return broken(
+                    Rule::Records,
+                    format!("node {node} gives a batch of {id} a time far beyond its clock"),
+                );
+            }
             let born = Some(now).filter(|_| !is_by_new_clock);
             let noted = self.born.entry((id, batch.first, batch.epoch)).or_insert(born);
             if leads && is_by_new_clock {

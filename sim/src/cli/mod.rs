@@ -6,12 +6,12 @@ pub mod hunt;
 pub mod inevitable;
 pub mod merge;
 pub mod mutants;
+pub mod parts;
 pub mod releases;
 pub mod replicas;
 pub mod report;
 pub mod run;
 pub mod shrink;
-pub mod stores;
 pub mod sweep;
 pub mod swim;
 

@@ -71,6 +71,8 @@ enum Stage {
     Replicas,
     /// The threads of one store, with random faults. A seed takes a few milliseconds.
     Store,
+    /// One consumer group, with random faults. A seed takes a few milliseconds.
+    Group,
     /// Three members, with every order of events.
     SmallMembers,
     /// Three replicas, with every order of events.

@@ -6,5 +6,6 @@ pub mod content;
 pub mod folder;
 pub mod offline;
 pub mod page_cache;
+pub(crate) mod resumed;
 pub mod suite;
 pub mod threads;

@@ -18,6 +18,7 @@ use crate::storage::block_device::{Cut, Device, DiskFaults, Loss};
 use crate::storage::content::Content;
 use crate::storage::folder::{self, SimFolder};
 use crate::storage::offline::{self, Copy, Held};
+use crate::storage::resumed::with_batches;
 
 /// The simulated medium that holds a store: a block device or a folder.
 pub(super) trait Medium: Default + Send {
@@ -295,9 +296,18 @@ impl Medium for SimFolder {
 
     fn open(&self, owner: &Owner) -> Result<(SegmentStorage<SimFolder>, Durable), StorageError> {
         let salt = owner.node.value();
-        open_or_set_aside(&self.attach(), |folder| {
-            SegmentStorage::open_sized(folder, owner, salt, SEGMENT_BYTES)
-        })
+        let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
+        let (mut store, resumed) = open_or_set_aside(&self.attach(), open)?;
+        match with_batches(resumed, self.attach(), owner) {
+            // As if a consumer had read the damaged records at once.
+            Err(StorageError::Damaged { .. }) => {
+                store.verify_at_next_start();
+                drop(store);
+                let (store, resumed) = open_or_set_aside(&self.attach(), open)?;
+                Ok((store, with_batches(resumed, self.attach(), owner)?))
+            }
+            durable => Ok((store, durable?)),
+        }
     }
 
     fn open_offline(&self, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {

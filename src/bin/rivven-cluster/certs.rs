@@ -16,7 +16,7 @@ pub struct Options {
     #[arg(long)]
     cluster: ClusterName,
     /// The folder for the files; created if it does not exist.
-    #[arg(long)]
+    #[arg(long, value_parser = crate::values::created())]
     out: PathBuf,
     /// The ids of the nodes, separated by commas.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 2, 3])]

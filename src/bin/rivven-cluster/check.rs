@@ -91,7 +91,7 @@ fn folder(path: &Path, owner: &Owner) -> Result<String, String> {
         }
         Err(error) => return Err(error.to_string()),
     }
-    match SystemFolder::look(path).and_then(|folder| SegmentStorage::open(folder, owner, 0)) {
+    match SystemFolder::look(path).and_then(|folder| SegmentStorage::resume(folder, owner, 0, |_| {})) {
         Ok(_) => Ok(format!("it has the data of node {}", owner.node)),
         // A node that runs is no problem, and neither is damage: the node repairs it when it starts.
         Err(error @ StorageError::InUse { .. }) => Ok(error.to_string()),

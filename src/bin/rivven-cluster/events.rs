@@ -67,6 +67,7 @@ fn describe(event: &Event) -> String {
                 .to_owned()
         }
         Event::AddressConflict(conflict) => format!("operator action required: {conflict}"),
+        Event::RecordsUnreadable { reason } => format!("operator action required: {reason}"),
         Event::Diverged(difference) => format!("ALARM: {difference}"),
         Event::Gossip(event) => describe_gossip(*event),
         Event::ManySeemGone => {

@@ -180,7 +180,7 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
         Action::Get { key, raw, format, .. } => return get(client, key, *raw, format).await,
         Action::Put { key, value, json, .. } => put(client, key, value, *json).await?,
         Action::Delete { key, prefix, json, .. } => {
-            let range = if *prefix { Range::prefix(bytes(key)) } else { Range::key(bytes(key)) };
+            let range = if *prefix { keys_with(key) } else { Range::key(bytes(key)) };
             let count = delete(client, bytes(key), range).await?;
             if *json {
                 print_json(&json!({ "deleted": count }))?;
@@ -189,7 +189,7 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
             }
         }
         Action::List { prefix, keys_only, count, format, .. } => {
-            let range = Range::prefix(bytes(prefix.as_deref().unwrap_or_default()));
+            let range = keys_with(prefix.as_deref().unwrap_or_default());
             if *count {
                 // The number is also its JSON.
                 let count = client.count(range).await?;
@@ -199,7 +199,7 @@ async fn execute(client: &Client, action: &Action) -> Result<ExitCode, Failure> 
             }
         }
         Action::Watch { key, prefix, after, format, .. } => {
-            let prefix = || Range::prefix(bytes(prefix.as_deref().unwrap_or_default()));
+            let prefix = || keys_with(prefix.as_deref().unwrap_or_default());
             let range = key.as_deref().map_or_else(prefix, |key| Range::key(bytes(key)));
             watch(client, range, after.map(LogIndex::new), format).await?;
         }
@@ -444,6 +444,11 @@ pub fn print_bytes(bytes: &[u8]) -> bool {
 /// Returns the bytes of an argument.
 pub fn bytes(argument: &OsStr) -> Bytes {
     Bytes::copy_from_slice(argument.as_bytes())
+}
+
+fn keys_with(prefix: &OsStr) -> Range {
+    crate::values::note_pattern(prefix);
+    Range::prefix(bytes(prefix))
 }
 
 /// Reads a file, or the standard input if the path is `-`.

@@ -35,6 +35,7 @@ use crate::file::settings;
 use crate::kv::{ABSENT, bytes, print_bytes};
 use crate::output::print_json;
 use crate::signals::Signals;
+use crate::values::duration;
 
 /// Exit code if the lock was not free in time.
 const NOT_FREE: u8 = 123;
@@ -132,21 +133,6 @@ struct Terms {
     /// command.
     #[arg(long)]
     json: bool,
-}
-
-/// Parses a time.
-fn duration(text: &str) -> Result<Duration, String> {
-    let (number, unit) =
-        text.split_at(text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len()));
-    let seconds = match unit {
-        "" | "s" => Some(1),
-        "m" => Some(60),
-        "h" => Some(3600),
-        _ => None,
-    };
-    let duration = seconds.zip(number.parse::<u64>().ok());
-    let duration = duration.map(|(seconds, number)| Duration::from_secs(number.saturating_mul(seconds)));
-    duration.ok_or_else(|| "use a time such as `30s`, `5m` or `1h`".to_owned())
 }
 
 /// Parses the lifetime of a lease.

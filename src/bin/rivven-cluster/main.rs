@@ -45,6 +45,7 @@ mod snapshot;
 mod status;
 mod supervisor;
 mod topic;
+mod values;
 
 use std::fs::File;
 use std::io::IsTerminal as _;
@@ -87,6 +88,8 @@ enum Command {
     Produce(records::ProduceOptions),
     /// Print the records of a topic.
     Consume(records::ConsumeOptions),
+    /// List, describe, reset and delete consumer groups.
+    Group(records::GroupOptions),
     /// Read, change and watch the keys of the cluster's map.
     Kv(kv::Options),
     /// Run a command while holding a lock.
@@ -121,6 +124,8 @@ enum Command {
     Backup(offline::BackupOptions),
     /// Start a new cluster from a backup.
     Restore(offline::RestoreOptions),
+    /// Read what is left of a damaged data folder.
+    Salvage(records::SalvageOptions),
     /// Start three nodes, kill the leader under load, and check that no acknowledged write is lost.
     Demo(demo::Options),
     /// Measure writes, reads and records of three nodes on this machine.
@@ -169,7 +174,7 @@ fn main() -> ExitCode {
     let handles_signals = matches!(
         arguments.command,
         Command::Run(_) | Command::Lock(_) | Command::Elect(_) | Command::Guard(_)
-    );
+    ) || matches!(&arguments.command, Command::Consume(options) if options.handles_signals());
     if matches!(arguments.command, Command::Run(_)) {
         memory::keep_for_seconds();
     }
@@ -230,6 +235,8 @@ async fn carry_out(command: Command) -> Result<ExitCode, Failure> {
         Command::Record(options) => record::record(&options).await,
         Command::Snapshot(options) => snapshot::snapshot(&options).await,
         Command::Inspect(options) => offline::inspect(&options),
+        Command::Salvage(options) => records::salvage(&options),
+        Command::Group(options) => records::group(&options).await,
         Command::Verify(options) => offline::verify(&options),
         Command::Backup(options) => offline::backup(&options),
         Command::Restore(options) => offline::restore(&options),

@@ -85,6 +85,12 @@ const ALERTS: &[Alert] = &[
         "Start the nodes of the other replicas.",
     ),
     critical(
+        "RivvenDiskDamaged",
+        ("rivven_damage_found_total > 0", "0s"),
+        "The disk has changed or lost records.",
+        "Drain the node, and replace its disk. Its log names the records.",
+    ),
+    critical(
         "RivvenDiskFull",
         ("rivven_disk_full == 1", "0s"),
         "The node only accepts deletions.",

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rivven_cluster::driver::backup::{Backup, BackupError, check_restored, check_vacant, write_file};
 use rivven_cluster::driver::{
-    Folder, Owner, ReadOnly, SegmentStorage, Storage, SystemFolder, is_being_set_aside,
+    Folder, Owner, ReadOnly, SegmentStorage, Storage, StorageError, SystemFolder, is_being_set_aside,
 };
 use rivven_cluster::id::{ClusterName, NodeId};
 use rivven_cluster::ledger::ClusterState;
@@ -43,7 +43,7 @@ fn parse_node(text: &str) -> Result<NodeId, String> {
 }
 
 impl Place {
-    fn find(&self) -> Result<(PathBuf, Owner), Failure> {
+    pub fn find(&self) -> Result<(PathBuf, Owner), Failure> {
         if let (Some(path), Some(cluster), Some(node)) = (&self.data_dir, &self.cluster, self.node) {
             return Ok((path.clone(), Owner { cluster: cluster.clone(), node }));
         }
@@ -60,7 +60,10 @@ type Store = SegmentStorage<ReadOnly<SystemFolder>>;
 fn open(path: &Path, owner: &Owner) -> Result<Store, Failure> {
     let folder = SystemFolder::look(path)?;
     check_whole(&folder)?;
-    Ok(SegmentStorage::open(folder, owner, 0)?)
+    SegmentStorage::open(folder, owner, 0).map_err(|error| {
+        let is_damaged = matches!(error, StorageError::Damaged { .. });
+        if is_damaged { Failure(format!("{error}; `salvage` reads what is left")) } else { error.into() }
+    })
 }
 
 /// Refuses a data folder in which a quarantine or a restore is unfinished.
@@ -205,6 +208,12 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
             bytes += read.iter().map(|batch| batch.records.len()).sum::<usize>();
         }
     }
+    if let bits @ 1.. = storage.corrected_bits() {
+        let path = path.display();
+        return Err(Failure(format!(
+            "{path} is damaged: flipped bits in records: {bits}; they are corrected when they are read, but check the disk"
+        )));
+    }
     println!(
         "no damage found: {} entries after a snapshot of {} bytes; {batches} batches of records, {bytes} bytes",
         durable.entries.len(),
@@ -220,7 +229,7 @@ pub struct BackupOptions {
     #[command(flatten)]
     place: Place,
     /// The file to create; it must not exist.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::values::created())]
     out: PathBuf,
 }
 

@@ -32,7 +32,7 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     let folder = SystemFolder::claim(&runnable.data_dir)?;
     check_whole(&folder)?;
     let salt = system_entropy()?.stream("segment salt", 0).draw();
-    let mut storage = SegmentStorage::open(folder, &owner, salt)?;
+    let mut storage = SegmentStorage::resume(folder, &owner, salt, |_| {})?;
     let survivor = storage.recover()?.survive_at(settings.node_id, TokioClock::start().wall())?;
     explain(&owner, &survivor, BEFORE_CONFIRMING)?;
     if !options.yes && !is_confirmed("cluster", owner.cluster.as_str())? {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rivven_cluster::driver::StartReport;
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::NodeId;
 use rivven_cluster::node::{GossipMember, LinkState, MachineStatus, Status};
@@ -27,7 +28,7 @@ pub struct Options {
     #[arg(long)]
     json: bool,
     /// Time limit for the answer, in seconds.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    #[arg(long, default_value_t = 3, value_parser = crate::values::seconds::<u64, 1, 3600>)]
     timeout: u64,
     /// Fail if the node cannot serve yet: if it belongs to no cluster, knows no leader, or still executes the log.
     #[arg(long)]
@@ -59,6 +60,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
         }
     });
     let status = status.await;
+    let last = StartReport::read(&runnable.data_dir).unwrap_or(last);
     let status = status.map_err(|_| Failure(format!("tried {address} for {} s: {last}", options.timeout)))?;
     // A node without a cluster rejects the question.
     let machine = timeout(patience, client.machine(&address)).await.ok().and_then(Result::ok).flatten();

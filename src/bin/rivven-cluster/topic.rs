@@ -113,10 +113,11 @@ enum Action {
 #[derive(clap::Args)]
 struct Keep {
     /// Delete the oldest records of a partition beyond this many bytes, 90 seconds after they were written or later.
-    #[arg(long, visible_alias = "retention-bytes")]
+    /// It may have a unit: `500MB`, `2GiB`.
+    #[arg(long, visible_alias = "retention-bytes", value_parser = crate::values::size)]
     keep_bytes: Option<u64>,
-    /// Delete records this many seconds after they were written, and 90 seconds more.
-    #[arg(long, visible_alias = "retention-seconds")]
+    /// Delete records this many seconds after they were written, and 90 seconds more. It may have a unit: `12h`, `7d`.
+    #[arg(long, visible_alias = "retention-seconds", value_parser = crate::values::seconds::<u32, 0, 0xffff_ffff>)]
     keep_seconds: Option<u32>,
 }
 

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use serde::{Deserialize, Serialize};
+
 use super::record::{HEADER_BYTES, Segment};
 use super::spares::{Creation, Spare, make_zeros, segment_name};
 use crate::driver::folder::{Bytes as _, Folder};
@@ -23,13 +25,15 @@ pub(super) struct Current<F: Folder> {
 }
 
 /// A segment that receives no more records.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Full {
     pub(super) number: u64,
     /// Length of the file, in bytes.
     pub(super) length: u64,
     /// Bytes of records in the segment, without the state at its beginning.
     pub(super) written: u64,
+    /// Offset after its last record.
+    pub(super) end: u64,
     /// Highest index of a Raft entry in the segment.
     pub(super) highest: u64,
 }
@@ -79,7 +83,7 @@ impl<F: Folder> Current<F> {
 
     /// Returns the description of this segment, after its last record.
     pub(super) fn fill(&self) -> Full {
-        let Current { length, highest, .. } = *self;
-        Full { number: self.segment.number, length, written: self.end - self.begin, highest }
+        let Current { length, end, highest, .. } = *self;
+        Full { number: self.segment.number, length, written: end - self.begin, end, highest }
     }
 }

@@ -1,34 +1,76 @@
 //! Positions of the batches in one segment. They are read from the segment when needed, and cached.
 //!
-//! The changes of a log in the records of a segment, applied in order, give the batches of that log in the
-//! segment. Some of them may have been deleted since. The [index](super::index) knows which part of the log
+//! The positions of a log are kept in the order in which they were written, encoded in *blocks* of consecutive batches. Where
+//! blocks overlap, the log was truncated, and the later one counts. The [index](super::index) knows which part of the log
 //! still exists.
 
 use std::collections::BTreeMap;
 
+use super::index::Stretch;
 use super::logs::{Found, PayloadLocation};
-use crate::id::PartitionId;
+use crate::id::{LeaderEpoch, Offset, PartitionId};
 use crate::partition::log::Entry;
+use crate::partition::replica::io::Stamp;
+use crate::time::WallSeconds;
+use crate::wire::codec;
 
-/// Approximate memory for a batch and for a partition in a segment, in bytes.
-pub(super) const ENTRY_BYTES: usize = size_of::<Entry<PayloadLocation>>();
-const PARTITION_BYTES: usize = 100;
+/// Length at which a block is full, in bytes. A read decodes whole blocks.
+const BLOCK_BYTES: usize = 4000;
+/// Approximate memory for an empty block and its place in the map, in bytes.
+const EMPTY_BYTES: usize = 250;
 
 /// Positions of the batches in one segment.
 #[derive(Debug, Default)]
 pub(super) struct Heads {
-    batches: BTreeMap<PartitionId, Vec<Entry<PayloadLocation>>>,
+    blocks: BTreeMap<PartitionId, Vec<Block>>,
     bytes: usize,
+    /// Offsets and right values of bytes that are wrong in the file.
+    pub(super) corrections: Vec<(u64, u8)>,
+    /// Whether some records of the segment are invalid, so that their batches are missing here.
+    pub(super) has_gaps: bool,
 }
 
+#[derive(Debug)]
+struct Block {
+    first: Offset,
+    end: Offset,
+    epoch: LeaderEpoch,
+    /// A [`Packed`] for each batch.
+    encoded: Vec<u8>,
+}
+
+/// Number of records, stamp and time of a batch, and the length and offset of its payload.
+type Packed = (u32, Option<Stamp>, WallSeconds, u32, u64);
+
 impl Heads {
-    /// Returns the batches of a partition's log, in order.
-    pub(super) fn of(&self, partition: PartitionId) -> &[Entry<PayloadLocation>] {
-        self.batches.get(&partition).map_or(&[], Vec::as_slice)
+    /// Returns some consecutive batches of a stretch, from the one that contains `from`. Returns none if that one is missing.
+    pub(super) fn find(
+        &self,
+        partition: PartitionId,
+        stretch: &Stretch,
+        from: Offset,
+    ) -> Vec<Entry<PayloadLocation>> {
+        let mut end = stretch.end;
+        for block in self.of(partition, stretch).rev() {
+            if from < block.first {
+                end = end.min(block.first);
+            } else if from < block.end {
+                return block.unpack(stretch.segment, from, end);
+            }
+        }
+        Vec::new()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (PartitionId, &Entry<PayloadLocation>)> {
-        self.batches.iter().flat_map(|(partition, all)| all.iter().map(|entry| (*partition, entry)))
+    /// Returns the offset after missing records that begin at `from`.
+    pub(super) fn end_of_gap(&self, partition: PartitionId, stretch: &Stretch, from: Offset) -> Offset {
+        let later = self.of(partition, stretch).map(|block| block.first).filter(|first| from < *first);
+        later.fold(stretch.end, Offset::min)
+    }
+
+    /// Returns the blocks that can belong to a stretch. One of another epoch was truncated, even if the record that did so is
+    /// lost.
+    fn of(&self, partition: PartitionId, stretch: &Stretch) -> impl DoubleEndedIterator<Item = &Block> {
+        self.blocks.get(&partition).into_iter().flatten().filter(|block| block.epoch == stretch.epoch)
     }
 
     /// Returns the approximate memory that the positions take, in bytes.
@@ -38,38 +80,38 @@ impl Heads {
 
     /// Applies the next change of a log.
     pub(super) fn note(&mut self, found: &Found<'_>) {
-        match found {
-            Found::Appended(partition, entry) => {
-                let all = self.list(*partition);
-                // The log may have been truncated before. So later batches are removed, and an overlapping one
-                // is cut.
-                while let Some(mut last) = all.pop_if(|last| last.end() > entry.first) {
-                    if last.first < entry.first {
-                        let count = entry.first.value() - last.first.value();
-                        last.count = u32::try_from(count).unwrap_or(last.count);
-                        all.push(last);
-                        break;
-                    }
-                }
-                all.push(entry.clone());
-            }
-            Found::Moved(partition, entry) => {
-                let all = self.list(*partition);
-                let index = all.partition_point(|other| other.first < entry.first);
-                match all.get_mut(index).filter(|other| other.first == entry.first) {
-                    Some(other) => *other = entry.clone(),
-                    None => all.insert(index, entry.clone()),
-                }
-            }
-            Found::Changed(..) => return,
-        }
-        self.bytes += ENTRY_BYTES;
+        let Some((partition, entry)) = found.batch() else { return };
+        let Entry { first, epoch, count, stamp, time, length, records } = *entry;
+        let blocks = self.blocks.entry(partition).or_default();
+        let continues =
+            |last: &mut Block| (last.end, last.epoch) == (first, epoch) && last.encoded.len() < BLOCK_BYTES;
+        let mut block = blocks.pop_if(continues).unwrap_or_else(|| {
+            self.bytes += EMPTY_BYTES;
+            Block { first, end: first, epoch, encoded: Vec::new() }
+        });
+        let before = block.encoded.capacity();
+        codec::encode_into::<Packed>(&(count, stamp, time, length, records.at), &mut block.encoded);
+        self.bytes += block.encoded.capacity() - before;
+        block.end = entry.end();
+        blocks.push(block);
     }
+}
 
-    fn list(&mut self, partition: PartitionId) -> &mut Vec<Entry<PayloadLocation>> {
-        self.batches.entry(partition).or_insert_with(|| {
-            self.bytes += PARTITION_BYTES;
-            Vec::new()
-        })
+impl Block {
+    /// Returns the batches that have records from `from` up to `end`. The last one is cut at `end`.
+    fn unpack(&self, segment: u64, from: Offset, end: Offset) -> Vec<Entry<PayloadLocation>> {
+        let (mut first, mut rest, mut found) = (self.first, &self.encoded[..], Vec::new());
+        while first < end.min(self.end) {
+            let ((count, stamp, time, length, at), used) =
+                codec::decode_prefix::<Packed>(rest).expect("it was encoded here");
+            let count = u32::try_from(end.value() - first.value()).map_or(count, |left| left.min(count));
+            let records = PayloadLocation { segment, at, length };
+            let entry = Entry { first, epoch: self.epoch, count, stamp, time, length, records };
+            (first, rest) = (entry.end(), &rest[used..]);
+            if from < first {
+                found.push(entry);
+            }
+        }
+        found
     }
 }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use super::content::{Content, Fault};
+use super::current::Full;
 use super::heads::Heads;
 use super::logs::Found;
-use super::recovery;
+use super::spares::segment_name;
 use crate::driver::folder::Folder;
 
 /// Batch positions of recently read segments.
@@ -35,7 +37,7 @@ impl HeadsCache {
         }
     }
 
-    /// Removes a segment that no longer exists.
+    /// Forgets a segment.
     pub(super) fn remove(&mut self, segment: u64) {
         self.segments.remove(&segment);
     }
@@ -44,11 +46,17 @@ impl HeadsCache {
         self.segments.contains_key(&segment)
     }
 
+    /// Returns whether the last scan of a segment has found invalid records.
+    pub(super) fn has_gaps(&self, segment: u64) -> bool {
+        self.segments.get(&segment).is_some_and(|(_, heads)| heads.has_gaps)
+    }
+
     /// Returns the batch positions of a segment, and reads them from its file if necessary.
-    pub(super) fn look<F: Folder>(&mut self, folder: &F, owner: u64, segment: u64) -> io::Result<&Heads> {
+    pub(super) fn look<F: Folder>(&mut self, folder: &F, owner: u64, full: &Full) -> io::Result<&Heads> {
+        let segment = full.number;
         self.time += 1;
         if !self.has(segment) {
-            let heads = recovery::heads(folder, segment, owner)?;
+            let heads = scan(folder, owner, full)?;
             self.segments.insert(segment, (self.time, heads));
             self.forget(segment);
         }
@@ -73,9 +81,23 @@ impl HeadsCache {
     }
 }
 
+/// Finds the batches in the valid records of a segment.
+fn scan<F: Folder>(folder: &F, owner: u64, full: &Full) -> io::Result<Heads> {
+    let mut heads = Heads::default();
+    match Content::load_readable(folder, &segment_name(full.number), full.number, owner) {
+        Ok(mut content) => {
+            let gap =
+                content.scan(full.end, |decoded| decoded.changes().for_each(|found| heads.note(&found)));
+            (heads.has_gaps, heads.corrections) = (gap.is_some(), content.corrections);
+        }
+        Err(Fault::System(error)) => return Err(error),
+        Err(Fault::Owner | Fault::Header(_) | Fault::Body(_)) => heads.has_gaps = true,
+    }
+    Ok(heads)
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::heads::ENTRY_BYTES;
     use super::super::logs::PayloadLocation;
     use super::*;
     use crate::id::PartitionId;
@@ -85,7 +107,8 @@ mod tests {
 
     #[test]
     fn the_batches_of_a_few_segments_are_kept_within_the_limit() {
-        let mut heads_cache = HeadsCache::new(200 * ENTRY_BYTES);
+        // The positions of a segment take 762 bytes.
+        let mut heads_cache = HeadsCache::new(2000);
         for segment in 1..=5 {
             heads_cache.begin(segment);
             for first in 0..90 {

@@ -10,21 +10,23 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use serde::{Deserialize, Serialize};
+
 use super::logs::{Found, LogState, PayloadLocation};
-use crate::id::{Offset, PartitionId};
-use crate::partition::log::{Entry, Logs, What};
+use crate::id::{LeaderEpoch, Offset, PartitionId};
+use crate::partition::log::{Entry, What};
 
 /// Approximate size of a batch in a segment without its payload, in bytes.
 const BATCH_BYTES: u64 = 64;
 
 /// Location of all parts of all logs, and the live bytes in each segment.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 pub(super) struct Index {
     logs: BTreeMap<PartitionId, Log>,
     live: BTreeMap<u64, Live>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Deserialize, Serialize)]
 struct Log {
     start: Offset,
     end: Offset,
@@ -33,18 +35,19 @@ struct Log {
     stretches: VecDeque<Stretch>,
 }
 
-/// A contiguous part of a log in one segment.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// A contiguous part of a log in one segment, of one leader epoch.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct Stretch {
-    first: Offset,
-    end: Offset,
+    pub(super) first: Offset,
+    pub(super) end: Offset,
+    pub(super) epoch: LeaderEpoch,
     pub(super) segment: u64,
     /// Bytes that the part takes in the segment. Approximate if some of it was deleted.
     bytes: u64,
 }
 
 /// Data in a segment that is not deleted.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 struct Live {
     stretches: u64,
     bytes: u64,
@@ -53,17 +56,17 @@ struct Live {
 impl Stretch {
     fn of(entry: &Entry<PayloadLocation>) -> Stretch {
         let bytes = u64::from(entry.length) + BATCH_BYTES;
-        Stretch { first: entry.first, end: entry.end(), segment: entry.records.segment, bytes }
+        Stretch {
+            first: entry.first,
+            end: entry.end(),
+            epoch: entry.epoch,
+            segment: entry.records.segment,
+            bytes,
+        }
     }
 
-    /// Returns the part of a batch that is inside this stretch. The batch must be in the same segment.
-    ///
-    /// The first batch may begin before the stretch.
-    pub(super) fn part_of(&self, entry: &Entry<PayloadLocation>) -> Option<Entry<PayloadLocation>> {
-        let is_here = self.first < entry.end() && entry.first < self.end;
-        let count = self.end.min(entry.end()).value().saturating_sub(entry.first.value());
-        let count = u32::try_from(count).unwrap_or(entry.count);
-        is_here.then(|| Entry { count, ..entry.clone() })
+    fn continues_with(&self, next: &Stretch) -> bool {
+        (self.segment, self.epoch, self.end) == (next.segment, next.epoch, next.first)
     }
 
     /// Returns the part between these offsets. Its size in bytes is estimated.
@@ -71,7 +74,7 @@ impl Stretch {
         let (first, end) = (self.first.max(first), self.end.min(end));
         let length = |first: Offset, end: Offset| u128::from(end.value().saturating_sub(first.value()));
         let share = u128::from(self.bytes) * length(first, end) / length(self.first, self.end).max(1);
-        Stretch { first, end, segment: self.segment, bytes: u64::try_from(share).unwrap_or(self.bytes) }
+        Stretch { first, end, bytes: u64::try_from(share).unwrap_or(self.bytes), ..*self }
     }
 
     fn is_empty(&self) -> bool {
@@ -86,17 +89,23 @@ impl Log {
 }
 
 impl Index {
-    /// Builds the index from the logs that were found when the store was opened.
-    pub(super) fn of(found: &Logs<PayloadLocation>) -> Index {
-        let mut index = Index::default();
-        for (partition, log) in found.iter() {
-            index.logs.insert(partition, Log::new(log.start()));
-            log.batches().for_each(|batch| index.append(partition, batch));
-            if let Some(own) = index.logs.get_mut(&partition) {
-                (own.end, own.high_watermark) = (log.end(), log.high_watermark());
-            }
-        }
-        index
+    /// Begins with logs of these extents. Their batches are still to be found, where they were moved.
+    pub(super) fn begin(states: &[LogState]) -> Index {
+        let log = |&LogState { partition, start, end, high_watermark }| {
+            (partition, Log { end, high_watermark, ..Log::new(start) })
+        };
+        Index { logs: states.iter().map(log).collect(), live: BTreeMap::new() }
+    }
+
+    /// Returns whether the segments from `first` on contain every record of every log.
+    pub(super) fn is_whole_from(&self, first: u64) -> bool {
+        let follow = |at: Offset, next: &Stretch| (next.first <= at).then_some(next.end);
+        let is_whole = |log: &Log| log.stretches.iter().try_fold(log.start, follow) == Some(log.end);
+        self.live.range(..first).next().is_none() && self.logs.values().all(is_whole)
+    }
+
+    pub(super) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.logs.keys().copied()
     }
 
     /// Returns the extents of all logs.
@@ -117,17 +126,6 @@ impl Index {
         all.into_iter().flatten().skip(place).copied()
     }
 
-    /// Returns the part of a batch that still exists, if it is still in the same segment.
-    pub(super) fn find(
-        &self,
-        partition: PartitionId,
-        entry: &Entry<PayloadLocation>,
-    ) -> Option<Entry<PayloadLocation>> {
-        let start = self.logs.get(&partition)?.start;
-        let stretch = self.stretches(partition, entry.first.max(start)).next()?;
-        if stretch.segment == entry.records.segment { stretch.part_of(entry) } else { None }
-    }
-
     /// Applies a change of a log that was written.
     pub(super) fn note(&mut self, found: &Found<'_>) {
         match found {
@@ -144,7 +142,7 @@ impl Index {
         let live = self.live.entry(new.segment).or_default();
         live.bytes += new.bytes;
         match log.stretches.back_mut() {
-            Some(last) if (last.segment, last.end) == (new.segment, new.first) => {
+            Some(last) if last.continues_with(&new) => {
                 (last.end, last.bytes) = (new.end, last.bytes + new.bytes);
             }
             Some(_) | None => {
@@ -159,9 +157,11 @@ impl Index {
         let Some(log) = self.logs.get_mut(&partition) else { return };
         let from = entry.first.max(log.start);
         let place = log.stretches.partition_point(|stretch| stretch.end <= from);
-        let Some(old) = log.stretches.remove(place) else { return };
-        forget(&mut self.live, &old);
         let new = Stretch { first: from, ..Stretch::of(entry) };
+        // At a start, the earlier place of the batch may be in a segment that was released.
+        let is_known = log.stretches.get(place).is_some_and(|old| old.first <= from);
+        let old = is_known.then(|| log.stretches.remove(place)).flatten();
+        let old = old.inspect(|old| forget(&mut self.live, old)).unwrap_or(new);
         let before = old.between(old.first, from);
         // The size of the moved batch is known, so the size of the rest is a difference, not an estimate.
         let after = Stretch {
@@ -170,7 +170,7 @@ impl Index {
         };
         let mut next = place;
         for part in [before, new, after].into_iter().filter(|part| !part.is_empty()) {
-            let joins = |last: &&mut Stretch| (last.segment, last.end) == (part.segment, part.first);
+            let joins = |last: &&mut Stretch| last.continues_with(&part);
             let last = next.checked_sub(1).and_then(|last| log.stretches.get_mut(last)).filter(joins);
             let live = self.live.entry(part.segment).or_default();
             live.bytes += part.bytes;
@@ -273,7 +273,7 @@ fn forget(live: &mut BTreeMap<u64, Live>, gone: &Stretch) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::{LeaderEpoch, TopicId};
+    use crate::id::TopicId;
     use crate::time::WallSeconds;
 
     const LOG: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };
@@ -308,10 +308,8 @@ mod tests {
     fn what_was_moved_or_deleted_does_not_keep_a_segment() {
         let mut index = index();
         index.change(LOG, &What::Trim(Offset::new(485)));
-        let left = index.find(LOG, &batch(480, 1)).expect("half of it is left");
-        index.place(LOG, &Entry { records: PayloadLocation { segment: 3, ..left.records }, ..left });
+        index.place(LOG, &batch(480, 3));
         assert_eq!(stretches(&index), [(485, 490, 3), (490, 500, 1), (500, 1000, 2)]);
-        assert_eq!(index.find(LOG, &batch(480, 1)), None, "it is somewhere else");
         index.place(LOG, &batch(490, 3));
         assert!(!index.is_in_use(1));
         index.change(LOG, &What::Truncate(Offset::new(495)));

@@ -13,12 +13,14 @@
 //! therefore *moved*. Each of the next write batches copies a few of them, and so does an idle node, until the
 //! segment can be used again. `room` defines how much is too much.
 
+use core::ops::Range;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{LeaderEpoch, Offset, PartitionId};
 use crate::partition::log::{self, Entry, Logs, What};
-use crate::partition::replica::io::Stamp;
+use crate::partition::replica::io::{Batch, Stamp};
 use crate::time::WallSeconds;
 
 /// Location of a payload.
@@ -27,6 +29,14 @@ pub(super) struct PayloadLocation {
     pub(super) segment: u64,
     pub(super) at: u64,
     pub(super) length: u32,
+}
+
+impl PayloadLocation {
+    /// Returns the bytes that the payload takes in its segment.
+    pub(super) fn range(&self) -> Range<usize> {
+        let [first, end] = [self.at, self.at + u64::from(self.length)].map(usize::try_from);
+        first.unwrap_or(usize::MAX)..end.unwrap_or(usize::MAX)
+    }
 }
 
 /// Extent of a partition's log. The state at the beginning of each segment contains it.
@@ -108,10 +118,10 @@ impl Writing {
     /// Adds a batch that is copied from another segment.
     ///
     /// It must come before the changes of the write batch, because these may delete it.
-    pub(super) fn moved(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>, payload: Bytes) {
-        let what = LogWhat::Moved(Head::of(entry));
+    pub(super) fn moved(&mut self, partition: PartitionId, batch: Batch) {
+        let what = LogWhat::Moved(Head::of(&Entry::of(&batch, ())));
         self.records.push(LogRecord { partition, what });
-        self.payloads.push(payload);
+        self.payloads.push(batch.records);
     }
 
     /// Appends the payloads to `buffer`. Returns their length in bytes.
@@ -147,6 +157,16 @@ pub(super) enum Found<'a> {
     Changed(PartitionId, &'a What),
 }
 
+impl Found<'_> {
+    /// Returns the batch that is appended or moved.
+    pub(super) fn batch(&self) -> Option<(PartitionId, &Entry<PayloadLocation>)> {
+        match self {
+            Found::Appended(partition, entry) | Found::Moved(partition, entry) => Some((*partition, entry)),
+            Found::Changed(..) => None,
+        }
+    }
+}
+
 /// Returns these changes with the locations of their payloads, which begin at `at` in `segment`.
 pub(super) fn found(records: &[LogRecord], segment: u64, mut at: u64) -> impl Iterator<Item = Found<'_>> {
     let mut place = move |length: u32| {
@@ -162,20 +182,20 @@ pub(super) fn found(records: &[LogRecord], segment: u64, mut at: u64) -> impl It
 }
 
 /// Applies a change to the logs.
-pub(super) fn replay(logs: &mut Logs<PayloadLocation>, found: Found<'_>) {
+pub(super) fn replay(logs: &mut Logs<()>, found: &Found<'_>) {
     match found {
-        Found::Appended(partition, entry) => logs.append(partition, entry),
+        Found::Appended(partition, entry) => logs.append(*partition, entry.with(())),
         Found::Moved(partition, entry) => {
-            if let Some(log) = logs.get_mut(partition) {
-                log.place(entry);
+            if let Some(log) = logs.get_mut(*partition) {
+                log.place(entry.with(()));
             }
         }
-        Found::Changed(partition, what) => logs.change(partition, what),
+        Found::Changed(partition, what) => logs.change(*partition, what),
     }
 }
 
 /// Makes logs of these extents. Their batches are added later.
-pub(super) fn begin(states: &[LogState]) -> Logs<PayloadLocation> {
+pub(super) fn begin(states: &[LogState]) -> Logs<()> {
     let mut logs = Logs::default();
     for LogState { partition, start, end, high_watermark } in states {
         logs.begin(*partition, *start, *end, *high_watermark);

@@ -19,6 +19,7 @@
 //!   log-…2   │ state │ batch │ batch ░░░░░░░░░░░░░░░░░░│
 //!   spare-…  │ file for a later segment                │
 //!   snapshot-<index>-<term>
+//!   checkpoint                                             result of reading the first segments
 //! ```
 //!
 //! # A full disk
@@ -36,45 +37,57 @@
 //!
 //! So that damage to the last batch is noticed, too, an empty record follows it as soon as the disk is idle, and when the
 //! store is closed.
+//!
+//! A node reads only the segments after the [checkpoint], and those with entries of Raft. Damage in the others is found when
+//! their records are read, and costs only the write batches that it hits.
 
+mod checkpoint;
+mod content;
 mod current;
 mod heads;
 mod heads_cache;
 mod index;
 mod logs;
 mod mover;
+mod reading;
 mod record;
 mod recovery;
+mod replay;
 mod room;
+mod salvage;
 mod snapshots;
 mod spares;
 
+use core::ops::Range;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::checkpoint::Checkpoints;
 use self::current::{Current, Full};
 use self::heads_cache::HeadsCache;
 use self::index::Index;
-use self::logs::{LogRecord, LogState, PayloadLocation, Writing};
+use self::logs::{LogRecord, LogState, Writing};
 use self::mover::Mover;
 use self::record::{HEADER_BYTES, RECORD_HEADER_BYTES, Segment, record_bytes};
+use self::recovery::Scope;
 use self::snapshots::SnapshotFiles;
-use self::spares::{Spares, Supply, segment_name};
+use self::spares::{Spares, Supply};
 use super::folder::{Bytes as _, Folder};
 use super::storage::{Owner, SnapshotSaver, Storage, StorageError};
 use crate::formation;
-use crate::id::{BootId, LogIndex};
+use crate::id::{BootId, LogIndex, Offset, PartitionId};
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::{Read, Room, What};
-use crate::partition::records;
 use crate::partition::replica::io::Batch;
 use crate::raft::{Entry, HardState, Membership, Position};
 use crate::wire::codec;
+
+pub use self::recovery::Progress;
+pub use self::salvage::Salvage;
 
 /// Length of a segment, in bytes, unless a single batch needs more.
 const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
@@ -82,7 +95,7 @@ const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 const INDEX_BYTES: usize = 64 * 1024 * 1024;
 
 /// Prefixes of the names of all files of a segment log.
-const NAMES: [&str; 4] = ["log-", "spare-", "snapshot", "new"];
+const NAMES: [&str; 5] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME];
 
 /// Returns whether a file with this name belongs to a segment log.
 pub(super) fn is_of_store(name: &str) -> bool {
@@ -99,10 +112,13 @@ pub struct SegmentStorage<F: Folder> {
     full: VecDeque<Full>,
     spares: Spares,
     supply: Supply<F>,
+    checkpoints: Checkpoints<F>,
     /// Number of the segment in which the log was last replaced by a snapshot, or that was the current one at the start.
     compacted_in: u64,
     /// Whether the disk had no room for the last new file.
     is_short: bool,
+    /// Whether the disk was full at the start, and has not been found to have room since.
+    awaits_room: bool,
     current: Current<F>,
     state: State,
     recovered: Option<Durable>,
@@ -119,6 +135,9 @@ pub struct SegmentStorage<F: Folder> {
     buffer: Vec<u8>,
     /// Whether an empty record follows the last batch.
     is_confirmed: bool,
+    /// Number of reads that have met damage in a segment whose positions were cached.
+    failed_reads: u64,
+    corrected_bits: usize,
 }
 
 /// Snapshots that the threads of a log have to know. The storage thread and the saver share it.
@@ -179,6 +198,8 @@ impl<F: Folder> SegmentStorage<F> {
     /// Opens the log in `folder`, or creates one if there is none. `salt` must differ between starts of the
     /// node.
     ///
+    /// It reads and checks all segments, and lists each batch in memory. A node starts with [`SegmentStorage::resume`].
+    ///
     /// # Errors
     ///
     /// [`StorageError`] if it is damaged, belongs to another node, has another format, or cannot be read.
@@ -197,42 +218,88 @@ impl<F: Folder> SegmentStorage<F> {
         salt: u64,
         segment_bytes: u64,
     ) -> Result<SegmentStorage<F>, StorageError> {
-        let found = recovery::read(&folder, owner, salt, segment_bytes)?;
-        let current = found.state.snapshot.as_ref().map(|mark| mark.at);
+        Self::open_with(folder, owner, (salt, segment_bytes), &Scope::Everything)
+    }
+
+    /// Like [`SegmentStorage::open`], but reads only what was written after the last checkpoint, and calls `report` after each
+    /// segment. [`Durable::logs`] then has [summaries](crate::partition::log::Logs::stored) instead of batches.
+    ///
+    /// # Errors
+    ///
+    /// The same as those of [`SegmentStorage::open`].
+    pub fn resume(
+        folder: F,
+        owner: &Owner,
+        salt: u64,
+        report: impl Fn(Progress),
+    ) -> Result<SegmentStorage<F>, StorageError> {
+        Self::resume_sized(folder, owner, salt, SEGMENT_BYTES, report)
+    }
+
+    /// Like [`SegmentStorage::resume`], with segments of `segment_bytes`.
+    ///
+    /// # Errors
+    ///
+    /// The same as those of [`SegmentStorage::open`].
+    pub fn resume_sized(
+        folder: F,
+        owner: &Owner,
+        salt: u64,
+        segment_bytes: u64,
+        report: impl Fn(Progress),
+    ) -> Result<SegmentStorage<F>, StorageError> {
+        Self::open_with(folder, owner, (salt, segment_bytes), &Scope::SinceCheckpoint(&report))
+    }
+
+    fn open_with(
+        folder: F,
+        owner: &Owner,
+        (salt, segment_bytes): (u64, u64),
+        scope: &Scope<'_>,
+    ) -> Result<SegmentStorage<F>, StorageError> {
+        let owner = record::owner_hash(owner);
+        let found = recovery::read(&folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
+        let mut replay = found.replay;
+        let logs = replay.take_logs();
+        let current = replay.state.snapshot.as_ref().map(|mark| mark.at);
         let named = Arc::new(Mutex::new(NamedSnapshots { current, saved: None }));
         let snapshots = SnapshotFiles::new(folder.share(), Arc::clone(&named), found.spares.clone());
-        let snapshot = match &found.state.snapshot {
-            Some(mark) => Some(snapshots.load(mark.at, &mark.membership)?),
+        let snapshot = match &replay.state.snapshot {
+            Some(mark) => Some(snapshots.load("", mark.at, &mark.membership)?),
             None => None,
         };
-        let State { boot, standing, hard_state, .. } = found.state.clone();
-        let entries = found.entries;
+        let State { boot, standing, hard_state, .. } = replay.state.clone();
+        let entries = replay.entries;
         let mut storage = SegmentStorage {
             supply: Supply::new(folder.share()),
+            checkpoints: Checkpoints::new(folder.share(), found.current.segment.number),
             folder,
-            owner: record::owner_hash(owner),
+            owner,
             salt,
             segment_bytes,
-            full: found.full,
+            full: replay.full,
             spares: found.spares,
             compacted_in: found.current.segment.number,
             is_short: false,
+            awaits_room: false,
             current: found.current,
-            state: found.state,
+            state: replay.state,
             recovered: None,
             snapshots,
             named,
-            index: Index::of(&found.logs),
+            index: replay.index,
             heads_cache: HeadsCache::new(INDEX_BYTES),
             mover: Mover::default(),
             reader: None,
             buffer: Vec::new(),
             is_confirmed: false,
+            failed_reads: 0,
+            corrected_bits: found.corrected_bits,
         };
         let missing = storage.missing_room().map_err(|error| storage.failed(&error))?;
         let lacks_snapshot = storage.snapshots.lacks_room().map_err(|error| storage.failed(&error))?;
-        let room = Room { awaiting_snapshot: found.awaiting_snapshot, missing, lacks_snapshot };
-        let logs = found.logs.map(|_| ()).with_room(room);
+        let room = Room { awaiting_snapshot: replay.awaiting_snapshot, missing, lacks_snapshot };
+        let logs = logs.with_room(room);
         storage.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
         Ok(storage)
     }
@@ -244,6 +311,12 @@ impl<F: Folder> SegmentStorage<F> {
     pub fn with_index_bytes(mut self, bytes: usize) -> SegmentStorage<F> {
         self.heads_cache = HeadsCache::new(bytes);
         self
+    }
+
+    /// Returns the number of flipped bits that were found and corrected while the log was opened. They stay wrong on the disk.
+    #[must_use]
+    pub fn corrected_bits(&self) -> usize {
+        self.corrected_bits
     }
 
     fn append(&mut self, batch: &WriteBatch) -> io::Result<()> {
@@ -294,21 +367,11 @@ impl<F: Folder> SegmentStorage<F> {
         if is_begun || is_emptied || is_compacted || logs::delete(&writing.records) {
             self.free_segments()?;
         }
+        if is_begun && self.index.partitions().next().is_some() {
+            self.checkpoints.begin_if_due(self.owner, self.full.make_contiguous());
+        }
         self.stock_up();
         Ok(())
-    }
-
-    /// Copies some batches out of a segment that is to be emptied. Returns whether these were the last.
-    fn move_some(&mut self, writing: &mut Writing) -> io::Result<bool> {
-        let SegmentStorage { folder, current, reader, index, mover, .. } = self;
-        mover.move_next(index, writing, |place| {
-            let payload = read_payload(folder, current, reader, place)?;
-            // A damaged batch must not get a new checksum. The next start finds the damage where it is.
-            let is_sound = records::is_sound(&payload);
-            let damaged =
-                || io::Error::new(io::ErrorKind::InvalidData, "the checksum of a batch does not match");
-            is_sound.then_some(payload).ok_or_else(damaged)
-        })
     }
 
     /// Makes sure that the record in the buffer fits, and that the segment begins with the state.
@@ -356,55 +419,34 @@ impl<F: Folder> SegmentStorage<F> {
         self.current.put_state(&mut self.buffer)
     }
 
-    /// Reads batches from all segments whose batch positions are in memory, but from at least one segment.
-    fn read_batches(&mut self, read: &Read) -> io::Result<Vec<Batch>> {
-        let SegmentStorage { folder, owner, current, reader, index, heads_cache, .. } = self;
-        let (mut found, mut left) = (Vec::new(), read.bytes);
-        for stretch in index.stretches(read.partition, read.from) {
-            if !found.is_empty() && !heads_cache.has(stretch.segment) {
-                break;
-            }
-            let heads = heads_cache.look(folder, *owner, stretch.segment)?.of(read.partition);
-            let first = heads.partition_point(|entry| entry.end() <= read.from);
-            for entry in heads.iter().skip(first).filter_map(|entry| stretch.part_of(entry)) {
-                let bytes = usize::try_from(entry.length).unwrap_or(usize::MAX);
-                if !found.is_empty() && (entry.end() > read.until || bytes > left) {
-                    return Ok(found);
-                }
-                left = left.saturating_sub(bytes);
-                found.push(entry.batch(read_payload(folder, current, reader, entry.records)?));
-            }
-        }
-        Ok(found)
-    }
-
     fn failed(&self, error: &io::Error) -> StorageError {
         StorageError::Failed { place: self.folder.place(), reason: error.to_string() }
     }
 }
 
-/// Reads a payload from the current segment or from a full one.
-fn read_payload<F: Folder>(
-    folder: &F,
-    current: &Current<F>,
-    reader: &mut Option<(u64, F::File)>,
-    place: PayloadLocation,
-) -> io::Result<Bytes> {
-    let mut bytes = vec![0; usize::try_from(place.length).unwrap_or(usize::MAX)];
-    if place.segment == current.segment.number {
-        current.file.read(place.at, &mut bytes)?;
-        return Ok(bytes.into());
+/// Returns the error for records that the disk has lost.
+fn lost(place: String, partition: PartitionId, Range { start, end }: Range<Offset>) -> StorageError {
+    let record =
+        format!("the batch at {start} of partition {} of topic {}", partition.number, partition.topic);
+    let reason = format!("its checksum does not match; the log goes on at offset {end}");
+    StorageError::Damaged { place, record, reason }
+}
+
+impl Record<'_> {
+    fn logs(&self) -> &[LogRecord] {
+        match self {
+            Record::State(_) => &[],
+            Record::Batch(change) => &change.logs,
+        }
     }
-    let file = match reader.take() {
-        Some((open, file)) if open == place.segment => file,
-        Some(_) | None => folder.open(&segment_name(place.segment))?,
-    };
-    file.read(place.at, &mut bytes)?;
-    *reader = Some((place.segment, file));
-    Ok(bytes.into())
 }
 
 impl State {
+    /// Returns the last index that the snapshot replaces.
+    fn start(&self) -> u64 {
+        self.snapshot.as_ref().map_or(0, |mark| mark.at.index.value())
+    }
+
     fn note(&mut self, change: &Change<'_>) {
         self.boot = change.boot.unwrap_or(self.boot);
         self.hard_state = change.hard_state.unwrap_or(self.hard_state);
@@ -438,17 +480,15 @@ impl<F: Folder> Storage for SegmentStorage<F> {
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         let batches = self.read_batches(read).map_err(|error| self.failed(&error))?;
-        match batches.iter().find(|batch| !records::is_sound(&batch.records)) {
-            None => Ok(batches),
-            Some(batch) => Err(StorageError::Damaged {
-                place: self.folder.place(),
-                record: format!(
-                    "the batch at {} of partition {} of topic {}",
-                    batch.first, read.partition.number, read.partition.topic
-                ),
-                reason: "its checksum does not match".to_owned(),
-            }),
-        }
+        batches.map_err(|offsets| lost(self.folder.place(), read.partition, offsets))
+    }
+
+    fn regains_room(&mut self) -> bool {
+        self.has_room_again()
+    }
+
+    fn verify_at_next_start(&mut self) {
+        self.checkpoints.remove();
     }
 
     fn save(&mut self, snapshot: &crate::raft::Snapshot) -> Result<(), StorageError> {

@@ -1,56 +1,80 @@
 //! Moving live batches out of the oldest segment, so that its file can be used again.
+//!
+//! Records that the disk has lost would keep their segment, and with it all younger ones. So a batch without a payload takes
+//! their place, which reads as damaged like them. The file of such a segment is kept as `damaged.0.*`.
 
 use std::collections::VecDeque;
 use std::io;
 
 use bytes::Bytes;
 
-use super::index::Index;
-use super::logs::{PayloadLocation, Writing};
-use crate::id::PartitionId;
-use crate::partition::log::Entry;
+use super::SegmentStorage;
+use super::logs::Writing;
+use crate::driver::folder::Folder;
+use crate::id::{Offset, PartitionId};
+use crate::partition::log::Read;
+use crate::partition::replica::io::Batch;
+use crate::time::WallSeconds;
 
 /// Number of bytes after which a write batch moves no further batches of records.
 const MOVED_AT_A_TIME: usize = 256 * 1024;
 
-/// Batches that are still to be moved out of the oldest segment.
+/// The segment that is being emptied.
 #[derive(Debug, Default)]
 pub(super) struct Mover {
-    left: VecDeque<(PartitionId, Entry<PayloadLocation>)>,
+    segment: u64,
+    /// Logs that may still have batches in it, each with the offset before which it has none.
+    left: VecDeque<(PartitionId, Offset)>,
+    is_damaged: bool,
 }
 
 impl Mover {
-    /// Begins to empty the segment that contains these batches.
-    pub(super) fn begin(&mut self, batches: VecDeque<(PartitionId, Entry<PayloadLocation>)>) {
-        self.left = batches;
-    }
-
     pub(super) fn is_idle(&self) -> bool {
         self.left.is_empty()
     }
 
+    /// Returns whether records were lost in this segment.
+    pub(super) fn has_found_damage(&self, segment: u64) -> bool {
+        self.is_damaged && self.segment == segment
+    }
+}
+
+impl<F: Folder> SegmentStorage<F> {
+    pub(super) fn begin_to_empty(&mut self, segment: u64) {
+        // What an earlier scan could not read may be readable now.
+        self.heads_cache.remove(segment);
+        let left = self.index.partitions().map(|partition| (partition, Offset::default())).collect();
+        self.mover = Mover { segment, left, is_damaged: false };
+    }
+
     /// Adds some of the batches before the changes of a write batch. Returns whether these were the last.
-    pub(super) fn move_next(
-        &mut self,
-        index: &Index,
-        writing: &mut Writing,
-        mut read: impl FnMut(PayloadLocation) -> io::Result<Bytes>,
-    ) -> io::Result<bool> {
-        if self.left.is_empty() {
+    pub(super) fn move_some(&mut self, writing: &mut Writing) -> io::Result<bool> {
+        if self.mover.is_idle() {
             return Ok(false);
         }
-        let mut moved = Writing::default();
-        let mut bytes = 0;
-        while bytes < MOVED_AT_A_TIME
-            && let Some((partition, entry)) = self.left.pop_front()
+        let (mut moved, mut bytes) = (Writing::default(), MOVED_AT_A_TIME);
+        while bytes > 0
+            && let Some((partition, mut from)) = self.mover.left.pop_front()
         {
-            let Some(entry) = index.find(partition, &entry) else { continue };
-            let payload = read(entry.records)?;
-            bytes += payload.len();
-            moved.moved(partition, &entry, payload);
+            let stretch =
+                self.index.stretches(partition, from).find(|stretch| stretch.segment == self.mover.segment);
+            let Some(stretch) = stretch else { continue };
+            let read = Read { partition, from: from.max(stretch.first), until: stretch.end, bytes };
+            let batches = self.read_batches(&read)?.unwrap_or_else(|lost| {
+                let count = u32::try_from(lost.end.value() - lost.start.value()).unwrap_or(u32::MAX);
+                let (first, epoch, time) = (lost.start, stretch.epoch, WallSeconds::UNKNOWN);
+                tracing::error!("{}", super::lost(self.folder.place(), partition, lost));
+                self.mover.is_damaged |= self.heads_cache.has_gaps(stretch.segment);
+                vec![Batch { first, epoch, count, stamp: None, time, records: Bytes::new() }]
+            });
+            for batch in batches {
+                (from, bytes) = (batch.end(), bytes.saturating_sub(batch.records.len()));
+                moved.moved(partition, batch);
+            }
+            self.mover.left.push_front((partition, from));
         }
         moved.append(core::mem::take(writing));
         *writing = moved;
-        Ok(self.left.is_empty())
+        Ok(self.mover.is_idle())
     }
 }

@@ -131,6 +131,19 @@ impl Segment {
         checksum
     }
 
+    /// Returns the number of the bit in `body` that makes its checksum match when it is flipped, if there is one.
+    ///
+    /// The difference that a bit makes to a CRC depends only on its distance from the end.
+    pub(super) fn flipped_bit(&self, offset: u64, header: Header, body: &[u8]) -> Option<usize> {
+        const POLYNOMIAL: u32 = 0x82F6_3B78;
+        let wanted = header.checksum ^ self.checksum(offset, header.serial, header.before, body);
+        let mut difference = 1_u32;
+        (0..body.len() * 8).rfind(|_| {
+            difference = (difference >> 1) ^ ((difference & 1) * POLYNOMIAL);
+            difference == wanted
+        })
+    }
+
     /// Returns whether the body of a record is valid at `offset`.
     pub(super) fn holds(&self, offset: u64, header: Header, body: &[u8]) -> bool {
         header.checksum == self.checksum(offset, header.serial, header.before, body)

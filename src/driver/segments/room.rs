@@ -45,7 +45,9 @@ impl<F: Folder> SegmentStorage<F> {
         let mut released = 0;
         while let Some(first) = self.full.front().copied().filter(|first| first.highest <= start) {
             if self.index.is_in_use(first.number) {
-                self.empty_if_wasteful(first.number, start)?;
+                if self.mover.is_idle() && self.usage(start).is_wasteful(&self.index) {
+                    self.begin_to_empty(first.number);
+                }
                 break;
             }
             if released == RELEASED_AT_A_TIME {
@@ -55,8 +57,11 @@ impl<F: Folder> SegmentStorage<F> {
             self.full.pop_front();
             self.heads_cache.remove(first.number);
             self.reader = self.reader.take().filter(|(open, _)| *open != first.number);
-            if first.length > self.segment_bytes {
-                self.folder.remove(&segment_name(first.number))?;
+            let name = segment_name(first.number);
+            if self.mover.has_found_damage(first.number) {
+                self.folder.rename(&name, &format!("damaged.0.{name}"))?;
+            } else if first.length > self.segment_bytes {
+                self.folder.remove(&name)?;
             } else {
                 self.spares.put_aside(&self.folder, first.number, first.length)?;
             }
@@ -66,15 +71,6 @@ impl<F: Folder> SegmentStorage<F> {
             self.folder.sync()?;
         }
         Ok(false)
-    }
-
-    fn empty_if_wasteful(&mut self, segment: u64, start: u64) -> io::Result<()> {
-        if self.mover.is_idle() && self.usage(start).is_wasteful(&self.index) {
-            let heads = self.heads_cache.look(&self.folder, self.owner, segment)?;
-            let is_left = |(partition, entry)| Some((partition, self.index.find(partition, entry)?));
-            self.mover.begin(heads.iter().filter_map(is_left).collect());
-        }
-        Ok(())
     }
 
     /// Returns how the segments are used whose entries are all replaced by a snapshot at `start`.
@@ -102,7 +98,7 @@ impl<F: Folder> SegmentStorage<F> {
         if self.current.end + needed <= self.current.length {
             return Ok(());
         }
-        while !self.restock()? {
+        while !self.restock(0)? {
             let before = self.spares.count();
             while self.spares.count() <= before {
                 if !self.tidy_some()? {
@@ -115,11 +111,11 @@ impl<F: Folder> SegmentStorage<F> {
         Ok(())
     }
 
-    /// Creates spare files until there is one for the next segment beyond the reserve.
+    /// Creates spare files until there is one for the next segment, and `more`, beyond the reserve.
     ///
     /// The reserve grows with the log, up to [`RESERVE`]. Returns whether the disk had room for the files.
-    fn restock(&mut self) -> io::Result<bool> {
-        let kept = self.full.len().min(RESERVE);
+    fn restock(&mut self, more: usize) -> io::Result<bool> {
+        let kept = self.full.len().min(RESERVE) + more;
         if self.spares.count() <= kept {
             self.supply.wait();
         }
@@ -154,7 +150,7 @@ impl<F: Folder> SegmentStorage<F> {
         if self.full.is_empty() {
             return Ok(None);
         }
-        let has_room = match self.restock() {
+        let has_room = match self.restock(0) {
             // A reader on a read-only file system writes nothing.
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => true,
             made => made?,
@@ -163,10 +159,21 @@ impl<F: Folder> SegmentStorage<F> {
             return Ok(None);
         }
         let place = self.folder.place();
-        tracing::warn!("{place} is full: this node accepts no records until topics are deleted");
+        tracing::warn!("{place} is full: this node accepts no records until there is room");
+        self.awaits_room = true;
         let files = u64::try_from(RESERVE + 2 - self.spares.count().min(RESERVE)).unwrap_or(u64::MAX);
         let usage = Usage { pressure: Pressure::High, ..self.usage(u64::MAX) };
         Ok(Some(usage.missing(&self.index) + files * self.segment_bytes))
+    }
+
+    /// Checks whether a disk that was full at the start has room for several segments now.
+    pub(super) fn has_room_again(&mut self) -> bool {
+        let has_room = self.awaits_room && self.restock(RESERVE).unwrap_or(false);
+        if has_room {
+            self.awaits_room = false;
+            tracing::warn!("{} has room again", self.folder.place());
+        }
+        has_room
     }
 
     /// Does a small part of the work that frees room. Returns whether there may be more to do.

@@ -42,9 +42,14 @@ impl<F: Folder> SnapshotFiles<F> {
         SnapshotFiles { folder, named, spares }
     }
 
-    /// Reads the snapshot at `at`.
-    pub(super) fn load(&self, at: Position, membership: &Membership) -> Result<Snapshot, StorageError> {
-        let name = name(at);
+    /// Reads the snapshot at `at`, from the file whose name has this prefix.
+    pub(super) fn load(
+        &self,
+        prefix: &str,
+        at: Position,
+        membership: &Membership,
+    ) -> Result<Snapshot, StorageError> {
+        let name = format!("{prefix}{}", name(at));
         let damaged = |reason: &str| StorageError::Damaged {
             place: self.folder.place(),
             record: name.clone(),

@@ -7,6 +7,7 @@
 //!                                       └─ Read, Reply ─► driver
 //! ```
 
+use core::time::Duration;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,7 @@ use crate::id::{LeaderEpoch, LogIndex, NodeEpoch, PartitionId, ReadId, RequestId
 use crate::node::gate::OutboundMessage;
 use crate::node::requests::replies::Question;
 use crate::node::snapshots::SnapshotTask;
-use crate::node::{Config, Halt, Message, Node, Output, Partitioning, Peer, Rejection, Reply};
+use crate::node::{Config, Event, Halt, Message, Node, Output, Partitioning, Peer, Rejection, Reply};
 use crate::partition::log::Logs;
 use crate::partition::metadata::{Alteration, Command, Delta, Outcome};
 use crate::partition::replica::io::Batch;
@@ -29,6 +30,8 @@ use crate::time::{Instant, WallSeconds};
 const PASSED_ON_PER_TURN: usize = 500;
 /// Maximum number of replicas that are processed in one turn.
 const SETTLED_PER_TURN: usize = 2000;
+/// Time after which a node that goes on with damaged records reports them again.
+const DAMAGE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Replicas of a node, and the metadata changes that they have not processed yet.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -47,6 +50,8 @@ pub(in crate::node) struct ReplicaHost {
     missing_room: Option<u64>,
     /// Index at which enough was deleted. A snapshot at or after it frees the space.
     released_at: Option<LogIndex>,
+    /// Time until which the last decision holds to go on with damaged records.
+    keeps_damage_until: Option<Instant>,
 }
 
 impl ReplicaHost {
@@ -322,8 +327,28 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    pub(in crate::node) fn records_unreadable(&mut self, reason: String) {
-        self.halt(Halt::ReadFailed { reason });
+    /// Halts the node, so that its cluster replaces all that it has stored. A node with the only copy of a partition goes on
+    /// instead: it would lose more than the disk did.
+    pub(in crate::node) fn records_unreadable(&mut self, id: ReadId, reason: String) {
+        let ReplicaHost { replicas, keeps_damage_until, .. } = &mut self.replica_host;
+        let is_decided = keeps_damage_until.is_some_and(|until| self.now < until);
+        let Some(replicas) = replicas.as_mut().filter(|replicas| is_decided || replicas.has_only_copy())
+        else {
+            return self.halt(Halt::ReadFailed { reason });
+        };
+        replicas.handle_unreadable(id);
+        if !is_decided {
+            *keeps_damage_until = Some(self.now + DAMAGE_INTERVAL);
+            self.outputs.push_back(Output::Event(Event::RecordsUnreadable { reason }));
+        }
+    }
+
+    /// Accepts records and commands again, because space was freed outside of the node.
+    pub(in crate::node) fn disk_has_room(&mut self) {
+        let ReplicaHost { replicas, missing_room, released_at, .. } = &mut self.replica_host;
+        (*missing_room, *released_at) = (None, None);
+        replicas.iter_mut().for_each(|replicas| replicas.note_disk(false));
+        self.snapshots.note_room(self.now);
     }
 
     /// Answers waiting producers and consumers when the node halts.

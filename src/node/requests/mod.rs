@@ -57,6 +57,7 @@ impl<S: StateMachine> Node<S> {
             Request::QueryStale { query } if self.is_result(id, from) => {
                 return self.metadata_written(id, query);
             }
+            Request::Status if self.is_result(id, from) => return self.disk_has_room(),
             Request::Propose(proposal) if !may_propose(from, &proposal) => self.reject(Rejection::Forbidden),
             Request::Propose(proposal) => return self.handle_proposal(id, proposal),
             Request::Query { query } => return self.handle_query(id, Question::State(query)),

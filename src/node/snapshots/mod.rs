@@ -92,6 +92,13 @@ impl Snapshots {
         self.lacks_room
     }
 
+    /// Notes that the log has room again. Only a snapshot shows whether the state has, too.
+    pub(super) fn note_room(&mut self, now: Instant) {
+        self.too_long = 0;
+        self.note_smaller(now);
+        self.lacks_room &= self.latest.as_ref().is_none_or(|latest| latest.at.index < self.full_at);
+    }
+
     /// Notes that a command was executed on a full disk, which can only have made the state smaller.
     pub(super) fn note_smaller(&mut self, now: Instant) {
         self.waits_until = self.waits_until.map(|until| until.min(now + PAUSE.0));

@@ -27,6 +27,8 @@ use crate::id::{Offset, ProducerId};
 
 /// Maximum number of producers that are remembered for a partition.
 const PRODUCERS_MAX: usize = 4096;
+/// Number of a producer's last batches that a summary on the disk keeps. A producer repeats only its last one.
+const RECENT_BATCHES: usize = 5;
 
 /// The batches of each producer in a log.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -108,6 +110,31 @@ impl Producers {
             && let Some((_, producer)) = self.last.pop_first()
         {
             self.of.remove(&producer);
+        }
+    }
+
+    /// Forgets all but the last few batches of a producer, committed or not.
+    pub(crate) fn keep_recent(&mut self, producer: ProducerId) {
+        if let Some(written) = self.of.get_mut(&producer) {
+            written.drain(..written.len().saturating_sub(RECENT_BATCHES));
+        }
+    }
+
+    /// Adds the batches of a later part of the log.
+    pub(crate) fn extend(&mut self, later: &Producers, committed: Offset) {
+        for (producer, all) in later.last.values().filter_map(|producer| later.of.get_key_value(producer)) {
+            for Written { sequence, first, count } in all.iter().copied() {
+                self.add(Stamp { producer: *producer, sequence }, first, count, committed);
+            }
+        }
+    }
+
+    /// Forgets the producers that have no record from `start` on.
+    pub(crate) fn trim(&mut self, start: Offset) {
+        while let Some(oldest) = self.last.first_entry()
+            && self.of.get(oldest.get()).and_then(VecDeque::back).is_none_or(|last| last.end() <= start)
+        {
+            self.of.remove(&oldest.remove());
         }
     }
 

@@ -100,8 +100,8 @@ pub struct Settings {
     /// Time after which a follower repeats an unanswered fetch. At most a quarter of the lag that a leader tolerates
     /// ([`lag_max`](replica::Settings::lag_max)) is used. More than zero.
     pub wait_max: Duration,
-    /// Maximum number of bytes of recent records in memory. Records that are not on the disk yet stay in memory even
-    /// beyond it.
+    /// Maximum memory for recent records, in bytes, with 256 more for each batch. Records that are not on the disk yet
+    /// stay in memory even beyond it.
     pub tail_bytes: usize,
     /// Maximum number of bytes of records of one partition in an answer, unless a single batch is larger.
     pub answer_bytes: usize,
@@ -173,7 +173,7 @@ pub struct Replicas {
     last_read: ReadId,
     tails: Tails,
     wall: Option<WallClock>,
-    /// Latest timestamp of any batch on this node.
+    /// Latest timestamp with which a log of this process has ended.
     newest: WallSeconds,
     /// Number of waiting producers.
     producers: usize,
@@ -188,7 +188,7 @@ impl Replicas {
         // A follower that fetched less often would drop from the ISR although it has everything.
         let wait_max = settings.wait_max.min(settings.replica.lag_max / 4);
         let settings = Settings { wait_max, ..settings };
-        let newest = stored.iter().map(|log| log.chunks.latest()).max().unwrap_or_default();
+        let newest = stored.iter().map(|log| log.chunks.last()).max().unwrap_or_default();
         Replicas {
             own,
             settings,
@@ -330,7 +330,7 @@ impl Replicas {
                     } else {
                         hosted.chunks.push(batch.first, batch.end(), length, batch.time);
                     }
-                    self.newest = self.newest.max(hosted.chunks.latest());
+                    self.newest = self.newest.max(hosted.chunks.last());
                     hosted.producers.note(&batch, hosted.replica.high_watermark());
                     hosted.tail.push(&mut self.tails, id, batch.clone());
                     self.open_bytes += bytes;
@@ -485,8 +485,11 @@ impl Replicas {
     }
 
     /// Returns the timestamp for a batch that is written now, if the time is known.
-    pub(super) fn time_to_stamp(&self, now: Instant) -> Option<WallSeconds> {
-        self.wall.filter(|clock| !clock.is_behind(now, self.newest)).map(|clock| clock.now(now))
+    pub(super) fn time_to_stamp(&self, now: Instant, id: PartitionId) -> Option<WallSeconds> {
+        let (clock, hosted) = (self.wall?, self.hosted.get(&id)?);
+        // If a log has both times, retention finds out later which one was wrong.
+        let is_corrected = clock.was_set_back_from(now, hosted.chunks.latest());
+        (is_corrected || !clock.is_behind(now, self.newest)).then(|| clock.now(now))
     }
 
     /// Deletes the oldest records if this replica leads and the topic does not keep them. See

@@ -7,8 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::Replicas;
 use super::hosted::{Consumer, Hosted, Parked, WAIT_MAX};
 use super::io::{Answer as Told, Consume, Delivery, Message, Output, PartitionRequestError, offset_error};
+use super::tail::BATCH_BYTES;
 use crate::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
 use crate::partition::log::Read;
+use crate::partition::records::RecordsError;
 use crate::partition::replica::Replica;
 use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched, OffsetError};
 use crate::time::Instant;
@@ -18,6 +20,9 @@ const READS_MAX: usize = 32;
 
 /// Maximum number of full messages of records in flight to a follower.
 const MESSAGES_IN_FLIGHT: usize = 2;
+
+/// Number of batches in an answer whose cost is small beside that of the answer itself.
+const FEW_BATCHES: usize = 16;
 
 /// A disk read in progress: its reader, and the state of the log when it began.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -34,8 +39,11 @@ enum Reader {
     Consumer(RequestId),
 }
 
+/// Returns the number of bytes that an answer counts for in a message, a window and a step. Many small batches count more than
+/// their records.
 fn length(records: &[Batch]) -> usize {
-    records.iter().map(|batch| batch.records.len()).sum()
+    let bytes: usize = records.iter().map(|batch| batch.records.len()).sum();
+    bytes.max(records.len().saturating_sub(FEW_BATCHES) * BATCH_BYTES)
 }
 
 /// Source of records.
@@ -194,6 +202,27 @@ impl Replicas {
                 self.answer_consumer(partition, request, batches);
             }
         }
+    }
+
+    /// Handles that the disk cannot read some records. A consumer gets an error, and a follower repeats its fetch.
+    pub(crate) fn handle_unreadable(&mut self, id: ReadId) {
+        let Some(Reading { partition, life, reader, .. }) = self.reads.remove(&id) else { return };
+        self.read_next();
+        let Some(hosted) = self.hosted.get_mut(&partition) else { return };
+        if hosted.life != life || !hosted.end_reading(reader, id) {
+            return;
+        }
+        match reader {
+            Reader::Follower(node) => drop(hosted.parked.remove(&node)),
+            Reader::Consumer(request) => {
+                self.complete_consumer(partition, request, Err(RecordsError::Checksum.into()))
+            }
+        }
+    }
+
+    /// Returns whether no other node is known to have all records of one of these partitions.
+    pub(crate) fn has_only_copy(&self) -> bool {
+        self.iter().any(|(_, replica)| replica.view().partition.in_sync.iter().all(|node| *node == self.own))
     }
 
     /// Sends answers to a node, in as few messages as possible.

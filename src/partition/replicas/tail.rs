@@ -11,7 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::effort;
 use crate::id::{Offset, PartitionId};
+use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::io::Batch;
+
+/// Approximate memory for a batch without its records, in bytes.
+pub(super) const BATCH_BYTES: usize = 256;
 
 /// The batches in memory of all logs.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -54,6 +58,11 @@ impl Tails {
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns the approximate memory that all batches take, in bytes.
+    pub(super) fn memory(&self) -> usize {
+        self.bytes + self.batches() * BATCH_BYTES
     }
 
     pub(super) fn batches(&self) -> usize {
@@ -124,7 +133,8 @@ impl Tail {
             left = left.saturating_sub(length);
             fits
         };
-        Some(self.batches.iter().skip(place).map(|(_, batch)| batch).take_while(fits).cloned().collect())
+        let later = self.batches.range(place..).take(BATCHES_PER_READ);
+        Some(later.map(|(_, batch)| batch).take_while(fits).cloned().collect())
     }
 }
 

@@ -8,10 +8,8 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::partition::retention::STEP;
 use crate::time::{Instant, WallSeconds};
-
-/// A difference of more seconds than this between expected and actual time is a step.
-const STEP: u32 = 60;
 
 /// Wall-clock time, extended by the monotonic clock.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
@@ -21,6 +19,8 @@ pub(super) struct WallClock {
     /// Start of the steady period.
     since: Instant,
     is_trusted: bool,
+    /// Whether the clock was set while it was not trusted yet.
+    was_set: bool,
     /// First reading after a step that is not accepted yet, and when it was taken.
     stepped: Option<(WallSeconds, Instant)>,
 }
@@ -32,7 +32,7 @@ fn now_by((said, then): (WallSeconds, Instant), now: Instant) -> WallSeconds {
 
 impl WallClock {
     pub(super) fn start(now: Instant, said: WallSeconds) -> WallClock {
-        WallClock { last: (said, now), since: now, is_trusted: false, stepped: None }
+        WallClock { last: (said, now), since: now, is_trusted: false, was_set: false, stepped: None }
     }
 
     /// Takes a reading of the system's clock. A clock is trusted after it has been steady for `proves_after`.
@@ -42,12 +42,12 @@ impl WallClock {
             (self.last, self.stepped) = ((said, now), None);
             self.is_trusted |= self.since + proves_after <= now;
         } else if !self.is_trusted {
-            *self = WallClock::start(now, said);
+            *self = WallClock { was_set: true, ..WallClock::start(now, said) };
         } else {
             match self.stepped.filter(|stepped| agrees(*stepped)) {
                 None => self.stepped = Some((said, now)),
                 Some((_, since)) if since + proves_after <= now => {
-                    *self = WallClock { last: (said, now), since, is_trusted: true, stepped: None };
+                    *self = WallClock { last: (said, now), since, stepped: None, ..*self };
                 }
                 Some(_) => {}
             }
@@ -62,6 +62,11 @@ impl WallClock {
     /// Returns whether the clock has been steady for long enough to expire records by it.
     pub(super) fn is_trusted(&self) -> bool {
         self.is_trusted
+    }
+
+    /// Returns whether the clock was set back from this time soon after the start, as a time service does.
+    pub(super) fn was_set_back_from(&self, now: Instant, written: WallSeconds) -> bool {
+        self.was_set && self.now(now).0 > 0 && self.is_behind(now, written)
     }
 
     /// Returns whether the clock is certainly wrong: never set, or not trusted yet and far behind a written record.

@@ -79,7 +79,7 @@ impl Replicas {
 
     /// Removes the oldest batches from memory while there are too many bytes, as far as they are on the disk.
     fn evict_tails(&mut self) {
-        while self.tails.bytes() > self.settings.tail_bytes {
+        while self.tails.memory() > self.settings.tail_bytes {
             let first = self.tails.first().and_then(|id| self.hosted.get_mut(&id));
             let Some(Hosted { tail, replica, .. }) = first else { return };
             if !tail.forget_first(&mut self.tails, replica.log().durable) {

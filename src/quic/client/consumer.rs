@@ -6,39 +6,21 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::leader_request::{self, Question};
-use crate::client::Unanswered;
-use crate::id::{NodeId, Offset, PartitionId};
-use crate::partition::records::{self, Record, RecordsError};
+use crate::client::{Consumed, Discontinuity, Reader, ReaderStep, RecordPosition, StartAt, Unanswered};
+use crate::id::{NodeId, Offset, PartitionId, PeerName};
+use crate::node::{Reply, Request};
+use crate::partition::records::RecordsError;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
-use crate::quic::{PartitionError, PartitionManager};
-use crate::time::WallSeconds;
+use crate::quic::{PartitionError, PartitionManager, Route, RouteBy};
 
 /// Time that a node waits for new records before it returns an empty answer.
 const WAIT: Duration = Duration::from_millis(500);
+/// Longest time that a node waits.
+const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum size of one fetch in bytes.
-const BYTES: u32 = 1024 * 1024;
-
-/// Position at which a [`Consumer`] starts.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum StartAt {
-    /// At the first record that is still in the log.
-    Earliest,
-    /// After the last committed record.
-    Latest,
-    /// At this offset.
-    Offset(Offset),
-}
-
-/// A record with its offset and time.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Consumed {
-    /// Offset of the record in the partition.
-    pub offset: Offset,
-    /// The record as it was produced.
-    pub record: Record,
-    /// Time when the record was written, by the clock of the leader at that time; zero if it is unknown.
-    pub time: WallSeconds,
-}
+pub(super) const BYTES: u32 = 1024 * 1024;
+/// Time limit for a follower that is asked instead of a leader with a damaged disk.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Reason why a consumer could not read records.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -53,13 +35,22 @@ pub enum ConsumeFailure {
     /// No leader answered in time. Retry.
     #[error("no leader answered in time; last reason: {0}")]
     TooLate(String),
-    /// The records cannot be decoded.
+    /// The records are damaged, and no replica in sync has sent a sound copy. The log of the leader names the offset after them.
     #[error("cannot decode the records at offset {offset}: {error}")]
     Damaged {
         /// Offset of the first record of the damaged batch.
         offset: Offset,
         /// Reason why they cannot be decoded.
         error: RecordsError,
+    },
+    /// Records that were read are not in the log any more, after a restore or an unclean election. Undo their results if
+    /// necessary, and [go on](Consumer::go_on).
+    #[error("{}", Discontinuity::Differs { had: *had, from: *from })]
+    Differs {
+        /// Offset of the position.
+        had: Offset,
+        /// Offset of the first record that differs. `None` if the position does not remember enough to tell.
+        from: Option<Offset>,
     },
 }
 
@@ -93,7 +84,9 @@ pub struct Consumer {
     number: u32,
     /// ID of the partition, known after the first request.
     id: Option<PartitionId>,
-    position: StartAt,
+    reader: Reader,
+    /// Reason why the last read has failed, and the reader that continues after it.
+    stopped: Option<(Discontinuity, Reader)>,
 }
 
 impl Consumer {
@@ -105,14 +98,51 @@ impl Consumer {
         partition: u32,
         from: StartAt,
     ) -> Consumer {
-        Consumer { partitions, topic: topic.into(), number: partition, id: None, position: from }
+        Consumer {
+            partitions,
+            topic: topic.into(),
+            number: partition,
+            id: None,
+            reader: Reader::new(from),
+            stopped: None,
+        }
+    }
+
+    /// Creates a consumer that continues at the [position](Consumer::position) of an earlier one.
+    #[must_use]
+    pub fn resume(
+        partitions: Arc<PartitionManager>,
+        topic: impl Into<String>,
+        position: RecordPosition,
+    ) -> Consumer {
+        let consumer = Consumer::new(partitions, topic, position.partition().number, StartAt::Earliest);
+        Consumer { reader: Reader::resume(position), ..consumer }
+    }
+
+    /// Returns the position after the last records, or `None` before the first read.
+    #[must_use]
+    pub fn position(&self) -> Option<&RecordPosition> {
+        self.reader.position()
+    }
+
+    /// Returns whether the position is known to be in the log of the leader that answered last.
+    #[must_use]
+    pub fn is_checked(&self) -> bool {
+        self.reader.is_checked()
+    }
+
+    /// Continues at the first record that was not read yet, if the last read has failed because the log does not continue at the
+    /// position. Returns what has happened to the log, or `None` if the read had another result.
+    pub fn go_on(&mut self) -> Option<Discontinuity> {
+        let (discontinuity, reader) = self.stopped.take()?;
+        (self.reader, self.id) = (reader, None);
+        Some(discontinuity)
     }
 
     /// Continues reading at another position. If the topic was deleted and created again under the same name, the
     /// consumer reads the new topic.
     pub fn seek(&mut self, to: StartAt) {
-        self.position = to;
-        self.id = None;
+        (self.reader, self.id, self.stopped) = (Reader::new(to), None, None);
     }
 
     /// Returns the ID of the partition, once the consumer has read from it.
@@ -128,28 +158,98 @@ impl Consumer {
     ///
     /// [`ConsumeFailure`]; the position does not change.
     pub async fn next(&mut self) -> Result<Vec<Consumed>, ConsumeFailure> {
-        let from = match self.position {
-            StartAt::Offset(from) => from,
-            StartAt::Earliest => self.offsets().await?.start,
-            StartAt::Latest => self.offsets().await?.high_watermark,
-        };
-        let consume = Consume { from, bytes: BYTES, wait: WAIT, from_anybody: false };
-        let batches = match self.ask(PartitionRequest::Consume(consume)).await? {
-            Answer::Consumed { batches, .. } => batches,
-            Answer::Produced { .. } | Answer::Offsets { .. } => Vec::new(),
-        };
-        let mut all = Vec::new();
-        for batch in &batches {
-            let records = records::decode(&batch.records, batch.count)
-                .map_err(|error| ConsumeFailure::Damaged { offset: batch.first, error })?;
-            let placed = records.into_iter().zip(0..);
-            let time = Some(batch.time).filter(|time| *time != WallSeconds::UNKNOWN).unwrap_or_default();
-            let placed =
-                placed.map(|(record, index)| Consumed { offset: batch.first.plus(index), record, time });
-            all.extend(placed.filter(|consumed| consumed.offset >= from));
+        self.next_within(WAIT).await
+    }
+
+    /// Like [`Consumer::next`], but waits this long for records, at most 30 s.
+    ///
+    /// # Errors
+    ///
+    /// As [`Consumer::next`].
+    pub async fn next_within(&mut self, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
+        self.read(BYTES, wait.min(WAIT_MAX)).await
+    }
+
+    pub(super) async fn read(&mut self, bytes: u32, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
+        self.stopped = None;
+        loop {
+            if let Some(records) = self.step(bytes, wait).await? {
+                return Ok(records);
+            }
         }
-        self.position = StartAt::Offset(batches.last().map_or(from, |last| last.end().max(from)));
-        Ok(all)
+    }
+
+    /// Sends one request of the reader. Returns `None` if another one is to follow.
+    pub(super) async fn step(
+        &mut self,
+        bytes: u32,
+        wait: Duration,
+    ) -> Result<Option<Vec<Consumed>>, ConsumeFailure> {
+        let request = self.reader.request(bytes, wait);
+        // A reader with a position recognizes another topic itself.
+        let id = self.id.filter(|_| self.position().is_none());
+        let (route, mut answer) = match self.ask(request.clone(), id).await {
+            Err(Unanswered::Failed(PartitionError::TopicReplaced(_))) if id.is_none() => return Ok(None),
+            asked => asked?,
+        };
+        if let (Err(PartitionRequestError::Malformed(_)), PartitionRequest::Consume(consume)) =
+            (&answer, request)
+        {
+            answer = self.ask_followers(&route, consume).await.map_or(answer, Ok);
+        }
+        let refusal = answer.as_ref().err().cloned();
+        let step = self.reader.answered(route.partition, route.epoch, answer);
+        self.id = self.position().map(RecordPosition::partition).or(self.id);
+        let (discontinuity, reader) = match step {
+            ReaderStep::Records(records) => return Ok(Some(records)),
+            ReaderStep::Again => return Ok(None),
+            ReaderStep::Refused(PartitionRequestError::Malformed(error)) => {
+                let offset = self.position().map(RecordPosition::offset).unwrap_or_default();
+                return Err(ConsumeFailure::Damaged { offset, error });
+            }
+            ReaderStep::Refused(error) => return Err(error.into()),
+            ReaderStep::Stopped(discontinuity, reader) => (discontinuity, reader),
+        };
+        let failure = match discontinuity {
+            Discontinuity::Deleted { start, .. } => {
+                refusal.unwrap_or(PartitionRequestError::OutOfRange { start, end: start }).into()
+            }
+            Discontinuity::Differs { .. } | Discontinuity::Replaced if !self.is_current(&route).await? => {
+                return Ok(None);
+            }
+            Discontinuity::Differs { had, from } => ConsumeFailure::Differs { had, from },
+            Discontinuity::Replaced => PartitionError::TopicReplaced(self.topic.clone()).into(),
+        };
+        self.stopped = Some((discontinuity, reader));
+        Err(failure)
+    }
+
+    /// Checks with a majority that a route still leads to the leader.
+    async fn is_current(&self, route: &Route) -> Result<bool, ConsumeFailure> {
+        self.partitions.refresh().await.map_err(|error| ConsumeFailure::TooLate(error.to_string()))?;
+        let now = self.partitions.route(&self.topic, RouteBy::Partition(self.number));
+        Ok(now.is_ok_and(|now| (now.partition, now.epoch) == (route.partition, route.epoch)))
+    }
+
+    /// Asks the followers in sync for records that the disk of the leader has lost.
+    async fn ask_followers(&self, route: &Route, consume: Consume) -> Option<Answer> {
+        let followers: Vec<PeerName> = self.partitions.look(|metadata| {
+            let others =
+                metadata.partition(route.partition)?.in_sync.iter().filter(|node| **node != route.leader);
+            others.map(|node| Some(metadata.node(*node)?.address.clone())).collect::<Option<_>>()
+        })?;
+        for address in followers {
+            let ask = PartitionRequest::Consume(Consume { from_anybody: true, wait: WAIT, ..consume });
+            let request = Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask };
+            let reply =
+                self.partitions.client().attempt(&address, request, Instant::now() + FOLLOWER_TIMEOUT).await;
+            if let Ok(Reply::Told(Ok(answer))) = reply
+                && matches!(&answer, Answer::Consumed { batches, .. } if !batches.is_empty())
+            {
+                return Some(answer);
+            }
+        }
+        None
     }
 
     /// Returns the start and the end of the log.
@@ -158,7 +258,9 @@ impl Consumer {
     ///
     /// As [`Consumer::next`].
     pub async fn offsets(&mut self) -> Result<Offsets, ConsumeFailure> {
-        match self.ask(PartitionRequest::Offsets).await? {
+        let (route, answer) = self.ask(PartitionRequest::Offsets, self.id).await?;
+        self.id = Some(route.partition);
+        match answer? {
             Answer::Offsets { start, high_watermark, end, followers } => {
                 Ok(Offsets { start, high_watermark, end, followers })
             }
@@ -168,13 +270,24 @@ impl Consumer {
         }
     }
 
-    async fn ask(&mut self, ask: PartitionRequest) -> Result<Answer, Unanswered> {
-        let repeats_for = self.partitions.client().patience();
-        let (topic, partition, id) = (&*self.topic, self.number, self.id);
-        let question = Question { topic, partition, id, ask, repeats_for };
-        let (id, answer) =
-            leader_request::ask(&self.partitions, &question, Instant::now() + repeats_for).await?;
-        self.id = Some(id);
-        Ok(answer)
+    /// Returns the answer or the refusal of the leader, with the route to it.
+    async fn ask(
+        &self,
+        ask: PartitionRequest,
+        id: Option<PartitionId>,
+    ) -> Result<(Route, Result<Answer, PartitionRequestError>), Unanswered> {
+        let waits = if let PartitionRequest::Consume(consume) = &ask {
+            consume.wait.saturating_sub(WAIT)
+        } else {
+            Duration::ZERO
+        };
+        let repeats_for = self.partitions.client().patience() + waits;
+        let question = Question { topic: &self.topic, partition: self.number, id, ask, repeats_for };
+        match leader_request::ask(&self.partitions, &question, Instant::now() + repeats_for).await {
+            (Some(route), Ok(answer)) => Ok((route, Ok(answer))),
+            (Some(route), Err(Unanswered::Refused(error))) => Ok((route, Err(error))),
+            (_, Err(unanswered)) => Err(unanswered),
+            (None, Ok(_)) => unreachable!("an answer has a route"),
+        }
     }
 }

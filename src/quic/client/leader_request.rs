@@ -11,7 +11,7 @@ use crate::client::{PartitionCall, PartitionError, Unanswered};
 use crate::id::PartitionId;
 use crate::node::Request;
 use crate::partition::replicas::io::{Answer, PartitionRequest};
-use crate::quic::{PartitionManager, RouteBy};
+use crate::quic::{PartitionManager, Route, RouteBy};
 
 /// Delay before the next attempt.
 const PAUSE: Duration = Duration::from_millis(30);
@@ -27,18 +27,22 @@ pub(in crate::quic) struct Question<'a> {
     pub(in crate::quic) repeats_for: Duration,
 }
 
-/// Sends the request to the leader until `deadline`. Returns the ID of the partition and the answer.
+/// Sends the request to the leader until `deadline`. Returns the last route that it took, and its outcome.
 pub(in crate::quic) async fn ask(
     partitions: &PartitionManager,
     question: &Question<'_>,
     deadline: Instant,
-) -> Result<(PartitionId, Answer), Unanswered> {
+) -> (Option<Route>, Result<Answer, Unanswered>) {
     let Question { topic, partition, id, ask, repeats_for } = question;
     let (client, mut id) = (partitions.client(), *id);
     let until = client.now() + deadline.saturating_duration_since(Instant::now());
     let mut call = PartitionCall::new(ask, until, *repeats_for);
+    let mut last = None;
     loop {
-        let patience = call.begin(client.now())?;
+        let patience = match call.begin(client.now()) {
+            Ok(patience) => patience,
+            Err(unanswered) => return (last, Err(unanswered)),
+        };
         let over = match partitions.route(topic, RouteBy::Partition(*partition)) {
             Ok(route) if *id.get_or_insert(route.partition) != route.partition => {
                 call.not_sent(PartitionError::TopicReplaced((*topic).to_owned())).map(Err)
@@ -47,12 +51,12 @@ pub(in crate::quic) async fn ask(
                 let request =
                     Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask: ask.clone() };
                 let outcome = client.attempt(&route.address, request, Instant::now() + patience).await;
-                call.answered(&route.address, outcome).map(|outcome| Ok((route.partition, outcome?)))
+                call.answered(&last.insert(route).address, outcome)
             }
             Err(error) => call.not_sent(error).map(Err),
         };
         if let Some(outcome) = over {
-            return outcome;
+            return (last, outcome);
         }
         sleep(PAUSE.min(deadline.saturating_duration_since(Instant::now()))).await;
     }

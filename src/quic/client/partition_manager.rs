@@ -186,6 +186,10 @@ pub struct PartitionManager {
     at: watch::Receiver<LogIndex>,
     news: broadcast::Sender<News>,
     follower: JoinHandle<()>,
+    /// Changes the copy beside that task.
+    updates: Follower,
+    /// Time at which the last successful refresh began.
+    refreshed: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Drop for PartitionManager {
@@ -205,10 +209,18 @@ impl PartitionManager {
         let copy = Arc::new(RwLock::new(Copy { at, metadata }));
         let (sender, receiver) = watch::channel(at);
         let news = broadcast::channel(NEWS_KEPT).0;
-        let follower =
-            Follower { client: client.clone(), copy: copy.clone(), at: sender, news: news.clone() };
-        let follower = tokio::spawn(follower.run());
-        Ok(PartitionManager { client, settings, copy, at: receiver, news, follower })
+        let updates = Follower { client: client.clone(), copy: copy.clone(), at: sender, news: news.clone() };
+        let follower = tokio::spawn(updates.clone().run());
+        Ok(PartitionManager {
+            client,
+            settings,
+            copy,
+            at: receiver,
+            news,
+            follower,
+            updates,
+            refreshed: None.into(),
+        })
     }
 
     /// Creates a topic and places its replicas on the active nodes. Succeeds if an identical topic already exists.
@@ -485,6 +497,19 @@ impl PartitionManager {
     /// Returns the client that the manager uses.
     pub(in crate::quic) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Makes the local copy include all changes that were acknowledged before this call. Concurrent calls share a request.
+    pub(in crate::quic) async fn refresh(&self) -> Result<(), ClientError> {
+        let called = Instant::now();
+        let mut last = self.refreshed.lock().await;
+        if last.is_none_or(|began| began <= called) {
+            let began = Instant::now();
+            let (at, metadata) = self.client.metadata().await?;
+            self.updates.replace(at, metadata);
+            *last = Some(began);
+        }
+        Ok(())
     }
 
     /// Compares the existing topic of this name, if there is one, with the wanted configuration.

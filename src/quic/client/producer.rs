@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Each partition has at most one batch in flight, so its records are written in the order in which they were sent.
-//! Records that arrive meanwhile wait and form the next batch.
+//! Records that arrive meanwhile wait and form the next batch. Batches for one node leave [together](super::rounds).
 //!
 //! With [`Acks::All`] a batch carries a stamp: the producer's ID and a sequence number. The producer resends the batch
 //! to the current leader until it is known to be written. However often it was sent, it is written once. If the
@@ -27,6 +27,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
 use super::leader_request::{Question, ask};
+use super::rounds::Rounds;
 use crate::client::{Stamps, Unanswered};
 use crate::id::{Offset, PartitionId, ProducerId};
 use crate::partition::records::{self, Record};
@@ -133,6 +134,7 @@ pub struct Producer {
     topic: String,
     settings: ProducerSettings,
     queues: Mutex<Queues>,
+    rounds: Arc<Rounds>,
 }
 
 struct Queues {
@@ -174,7 +176,7 @@ impl Producer {
         let queues = Mutex::new(Queues { of: BTreeMap::new(), names, turn: 0 });
         let (timeout, patience) = (settings.timeout.min(TIMEOUT_MAX), settings.patience.min(PATIENCE_MAX));
         let settings = ProducerSettings { timeout, patience, ..settings };
-        Producer { partitions, topic: topic.into(), settings, queues }
+        Producer { partitions, topic: topic.into(), settings, queues, rounds: Arc::default() }
     }
 
     /// Writes a record to the partition of its key. Records without a key go to the partitions in turn.
@@ -234,6 +236,7 @@ impl Producer {
                 partition,
                 settings: self.settings,
                 stamps: Stamps::new(name, names),
+                rounds: Arc::clone(&self.rounds),
             };
             let span = tracing::error_span!("produce", topic = self.topic, partition);
             tokio::spawn(writer.run(receiver).instrument(span));
@@ -255,6 +258,7 @@ struct Writer {
     partition: u32,
     settings: ProducerSettings,
     stamps: Stamps,
+    rounds: Arc<Rounds>,
 }
 
 impl Writer {
@@ -267,6 +271,10 @@ impl Writer {
                     Some(first) => first,
                     None => return,
                 },
+            };
+            let _round = match self.partitions.route(&self.topic, RouteBy::Partition(self.partition)) {
+                Ok(route) => Some(self.rounds.wait(route.leader).await),
+                Err(_) => None,
             };
             if !first.claim.take() {
                 continue;
@@ -308,12 +316,9 @@ impl Writer {
             ask: PartitionRequest::Produce(produce),
             repeats_for: self.settings.timeout,
         };
-        let (partition, outcome) = match ask(&self.partitions, &question, deadline).await {
-            Ok((partition, answer)) => (Some(partition), Ok(answer)),
-            Err(unanswered) => (None, Err(unanswered)),
-        };
+        let (route, outcome) = ask(&self.partitions, &question, deadline).await;
         self.stamps.ended(&outcome, count);
-        let result = match (partition, outcome) {
+        let result = match (route.map(|route| route.partition), outcome) {
             (Some(partition), Ok(Answer::Produced { first })) => Ok((partition, first)),
             (_, Ok(_)) => Err(ProduceFailure::Unknown("unexpected answer".to_owned())),
             (_, Err(Unanswered::Failed(error))) => Err(error.into()),

@@ -14,8 +14,8 @@ use tracing::Instrument as _;
 
 use crate::driver::recorder::{self, Recorder};
 use crate::driver::{
-    Clock, Driver, DriverError, Handle, Observer, Owner, SegmentStorage, Storage, StorageError, SystemFolder,
-    ThreadDisk, TokioClock, Watched, inbox, open_or_set_aside, set_aside, watched,
+    Clock, Driver, DriverError, Handle, Observer, Owner, SegmentStorage, StartReport, Storage, StorageError,
+    SystemFolder, ThreadDisk, TokioClock, Watched, inbox, open_or_set_aside, set_aside, watched,
 };
 use crate::flight::Key;
 use crate::id::{NodeId, PeerName};
@@ -291,7 +291,8 @@ fn open_sound(
     salt: u64,
     node: NodeId,
 ) -> Result<(SegmentStorage<SystemFolder>, Durable), StorageError> {
-    let open = |folder| SegmentStorage::open(folder, owner, salt);
+    let report = StartReport::begin(folder);
+    let open = |folder| SegmentStorage::resume(folder, owner, salt, |progress| report.note(progress));
     let (storage, durable) = open_or_set_aside(folder, open)?;
     let Err(error) = durable.check(node) else { return Ok((storage, durable)) };
     tracing::error!("{error}; this node renames the files to damaged.* and asks its cluster to add it again");

@@ -15,6 +15,7 @@ use crate::runtime::lock::lock;
 use crate::runtime::turns::Turns;
 use crate::storage::block_device::{Cut, DiskFaults};
 use crate::storage::folder::SimFolder;
+use crate::storage::resumed::with_batches;
 use crate::storage::suite::{Life, SEGMENT_BYTES, Step, owner};
 
 /// Number of processes in a run.
@@ -136,7 +137,8 @@ impl Processes {
 
     /// Opens the store, and carries out operations.
     fn work(&mut self, number: u64, folder: &TurnFolder) -> Result<(), Trouble> {
-        let mut store = SegmentStorage::open_sized(folder.clone(), &owner(), 77 + number, SEGMENT_BYTES)?;
+        let mut store =
+            SegmentStorage::resume_sized(folder.clone(), &owner(), 77 + number, SEGMENT_BYTES, |_| {})?;
         if folder.has_ended() {
             return Err(Trouble::Store(has_ended()));
         }
@@ -163,7 +165,7 @@ impl Processes {
 
     /// Checks the contents at the start of a process.
     fn check_what_is_there(&mut self, store: &mut impl Storage) -> Result<(), Trouble> {
-        let found = store.recover()?;
+        let found = with_batches(store.recover()?, self.disk.attach(), &owner())?;
         let in_flight = self.in_flight.take();
         if found != self.life.durable
             && let Some(step) = in_flight

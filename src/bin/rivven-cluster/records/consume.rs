@@ -1,24 +1,26 @@
 //! `consume`: prints the records of a topic as lines, and can store the position for the next run.
 
-use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Write as _};
-use std::path::{Path, PathBuf};
+mod in_group;
+mod position_file;
+
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_cluster::id::Offset;
-use rivven_cluster::partition::replicas::io::PartitionRequestError;
+use rivven_cluster::client::{Discontinuity, RecordPosition};
+use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::quic::{ConsumeFailure, Consumed, Consumer, PartitionManager, RouteBy, StartAt};
-use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::Exact;
+use self::position_file::PositionFile;
+use super::{Form, print, start_at};
 use crate::Failure;
 use crate::access::Access;
-use crate::output;
 
+/// Number of empty answers before the end after which a run without `--follow` fails.
+const EMPTY_ANSWERS_MAX: u32 = 30;
 /// The pause before `--follow` reads again after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
 /// How often a position is stored.
@@ -34,7 +36,7 @@ pub struct ConsumeOptions {
     /// Only this partition; by default all of them.
     #[arg(long)]
     partition: Option<u32>,
-    /// Start here: `earliest`, `latest`, or an offset.
+    /// Start here: `earliest`, `latest`, or an offset. With --position and --group it counts only in the first run.
     #[arg(long, default_value = "earliest", value_parser = start_at)]
     from: StartAt,
     /// Wait for new records at the end, until the command is stopped. It also waits while the cluster does not answer.
@@ -42,9 +44,17 @@ pub struct ConsumeOptions {
     follow: bool,
     /// Continue where the last run with this file stopped, and store the new position in it. After a run was killed,
     /// some records may be printed again, but none is skipped.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = crate::values::created())]
     position: Option<PathBuf>,
-    /// Print JSON: one object per line, with partition, offset, time (in seconds since 1970), key and value.
+    /// Store the position in the cluster, under this name. Commands with one name share the partitions, and take over from
+    /// one that fails.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["position", "partition"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    group: Option<String>,
+    /// What to do if records that were printed are not in the log any more: after a restore, an unclean election, or if
+    /// the topic was created again.
+    #[arg(long, value_name = "ACTION", default_value = "continue")]
+    on_difference: OnDifference,
+    /// Print JSON: one object per line, with partition, offset, time (in seconds since 1970, 0 if unknown), key and value.
     #[arg(long)]
     json: bool,
     /// Print JSON with key and value in Base64, so that any bytes survive: `produce --base64` reads it.
@@ -52,120 +62,89 @@ pub struct ConsumeOptions {
     base64: bool,
 }
 
-fn start_at(text: &str) -> Result<StartAt, String> {
-    match text {
-        "earliest" => Ok(StartAt::Earliest),
-        "latest" => Ok(StartAt::Latest),
-        offset => offset
-            .parse()
-            .map(|offset| StartAt::Offset(Offset::new(offset)))
-            .map_err(|_| format!("{offset:?} is not a position: use `earliest`, `latest` or an offset")),
+#[derive(Clone, Copy, Eq, PartialEq, clap::ValueEnum)]
+enum OnDifference {
+    /// Report it, and go on with the first record that differs.
+    Continue,
+    /// Fail, and keep the position.
+    Stop,
+}
+
+impl ConsumeOptions {
+    /// Returns whether the command commits before it ends by a signal.
+    pub fn handles_signals(&self) -> bool {
+        self.group.is_some()
     }
-}
 
-/// A record in the output of `consume --json`.
-#[derive(Serialize)]
-struct Line {
-    partition: u32,
-    offset: u64,
-    time: u64,
-    key: Option<String>,
-    value: String,
-}
-
-/// Position up to which a topic was printed.
-#[derive(Default, Deserialize, Serialize)]
-struct Position {
-    topic: String,
-    /// The next offset of each partition.
-    partitions: BTreeMap<u32, u64>,
-}
-
-impl Position {
-    fn read(path: &Path, topic: &str) -> Result<Position, Failure> {
-        let problem = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", path.display()));
-        let position = match std::fs::read(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                return Ok(Position { topic: topic.to_owned(), partitions: BTreeMap::new() });
-            }
-            read => read.map_err(|error| problem(&error))?,
-        };
-        let position: Position = serde_json::from_slice(&position).map_err(|error| problem(&error))?;
-        if position.topic != topic {
-            return Err(problem(&format_args!(
-                "the file has a position in topic {:?}: use another file",
-                position.topic
-            )));
+    fn form(&self) -> Form {
+        match (self.json, self.base64) {
+            (true, _) => Form::Json,
+            (false, true) => Form::Exact,
+            (false, false) => Form::Value,
         }
-        Ok(position)
-    }
-
-    fn write(&self, path: &Path) -> Result<(), Failure> {
-        let beside = path.with_added_extension("new");
-        let written = serde_json::to_vec(self).map_err(io::Error::other);
-        written
-            .and_then(|text| std::fs::write(&beside, text))
-            .and_then(|()| std::fs::rename(&beside, path))
-            .map_err(|error| Failure(format!("{}: {error}", path.display())))
     }
 }
 
 pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
     let (client, partitions) = options.access.partitions().await?;
-    let partitions = Arc::new(partitions);
-    let numbers: Vec<u32> = match options.partition {
-        Some(number) => vec![partitions.number(&options.topic, RouteBy::Partition(number))?],
-        None => (0..partitions.partitions(&options.topic)?).collect(),
+    let ended = match &options.group {
+        Some(group) => in_group::consume(options, group, Arc::new(partitions)).await,
+        None => consume_alone(options, Arc::new(partitions)).await,
     };
-    let place = options.position.as_deref();
-    let position = place.map(|path| Position::read(path, &options.topic)).transpose()?;
-    let mut position = position.unwrap_or_default();
-    if position.partitions.is_empty() {
-        check_start(&partitions, &options.topic, &numbers, options.from).await?;
+    client.close();
+    ended
+}
+
+async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManager>) -> Result<(), Failure> {
+    let topic = &options.topic;
+    let mut numbers = match options.partition {
+        Some(number) => partitions.number(topic, RouteBy::Partition(number))?..number + 1,
+        None => 0..partitions.partitions(topic)?,
+    };
+    let mut file = PositionFile::read(options.position.as_deref(), topic)?;
+    if file.is_empty() {
+        check_start(&partitions, topic, &Vec::from_iter(numbers.clone()), options.from).await?;
     }
     let (sender, mut receiver) = mpsc::channel(64);
-    let mut readers: JoinSet<Result<(), Failure>> = JoinSet::new();
-    for number in numbers {
-        let stored = position.partitions.get(&number).map(|offset| StartAt::Offset(Offset::new(*offset)));
-        let reader = Reader {
-            consumer: Consumer::new(partitions.clone(), &options.topic, number, options.from),
-            number,
-            from: stored.unwrap_or(options.from),
-            skips_dropped: stored.is_some() || !matches!(options.from, StartAt::Offset(_)),
-            follows: options.follow,
-            is_away: false,
+    let reader = |number: u32, from: StartAt, file: &PositionFile| {
+        let id = partitions
+            .look(|metadata| metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number }));
+        let (consumer, from) = match id.and_then(|id| file.position(id)) {
+            Some(position) => (Consumer::resume(partitions.clone(), topic, position), None),
+            None => (Consumer::new(partitions.clone(), topic, number, from), Some(from)),
         };
-        readers.spawn(reader.read(sender.clone()));
-    }
-    drop(sender);
-    let (mut is_stored, mut ticks) = (true, tokio::time::interval(STORED_EVERY));
+        let (follows, on_difference) = (options.follow, options.on_difference);
+        Reader { consumer, number, from, follows, on_difference, is_away: false }.read(sender.clone())
+    };
+    // A partition that the file does not know was added since. All its records are new.
+    let from = if file.is_empty() || options.partition.is_some() { options.from } else { StartAt::Earliest };
+    let mut readers: JoinSet<_> = numbers.clone().map(|number| reader(number, from, &file)).collect();
+    let mut ticks = tokio::time::interval(STORED_EVERY);
     let ended = loop {
         tokio::select! {
             biased;
-            _ = ticks.tick(), if !is_stored => {
-                place.map_or(Ok(()), |path| position.write(path))?;
-                is_stored = true;
+            _ = ticks.tick() => {
+                file.write()?;
+                if options.follow && options.partition.is_none() {
+                    numbers = numbers.end..partitions.partitions(topic).unwrap_or(0).max(numbers.end);
+                    readers.extend(numbers.clone().map(|number| reader(number, StartAt::Earliest, &file)));
+                }
             }
-            Some((partition, next, consumed)) = receiver.recv() => {
-                if !print(partition, &consumed, options)? {
+            Some((position, consumed)) = receiver.recv() => {
+                if !print(position.partition().number, &consumed, options.form())? {
                     // The reader closed the pipe.
                     break Ok(());
                 }
-                position.partitions.insert(partition, next.value());
-                is_stored = false;
+                file.note(position);
             }
-            Some(ended) = readers.join_next() => {
-                if let Err(failure) = ended? {
-                    break Err(failure);
-                }
+            ended = readers.join_next(), if receiver.is_empty() => match ended.transpose()? {
+                Some(Ok(())) => {}
+                Some(Err(failure)) => break Err(failure),
+                None => break Ok(()),
             }
-            else => break Ok(()),
         }
     };
-    if let (Some(path), false) = (place, is_stored) {
-        position.write(path)?;
-    }
-    client.close();
+    file.write()?;
     ended
 }
 
@@ -198,9 +177,9 @@ async fn check_start(
 struct Reader {
     consumer: Consumer,
     number: u32,
-    from: StartAt,
-    /// Whether it skips records that were deleted.
-    skips_dropped: bool,
+    /// Where it starts, unless it continues at a stored position.
+    from: Option<StartAt>,
+    on_difference: OnDifference,
     follows: bool,
     /// Whether the current outage was reported.
     is_away: bool,
@@ -208,60 +187,69 @@ struct Reader {
 
 impl Reader {
     /// Reads until the end of what was committed at the start, or forever.
-    /// Sends the start offset first, then the records, each time with the offset after them.
-    async fn read(mut self, sender: mpsc::Sender<(u32, Offset, Vec<Consumed>)>) -> Result<(), Failure> {
-        let offsets = loop {
-            match self.consumer.offsets().await {
-                Ok(offsets) => break offsets,
-                Err(failure) => self.wait(failure).await?,
-            }
-        };
-        let (end, mut next) = match self.from {
-            StartAt::Offset(offset) => (offsets.high_watermark, offset),
-            StartAt::Earliest => (offsets.high_watermark, offsets.start),
-            StartAt::Latest => (offsets.high_watermark, offsets.high_watermark),
-        };
-        self.consumer.seek(StartAt::Offset(next));
-        if sender.send((self.number, next, Vec::new())).await.is_err() {
-            return Ok(());
+    /// Sends the records, each time with the position after them.
+    async fn read(mut self, sender: mpsc::Sender<(RecordPosition, Vec<Consumed>)>) -> Result<(), Failure> {
+        let mut end = self.find_end().await?;
+        if matches!((self.from, end), (Some(StartAt::Offset(from)), Some(end)) if end < from) {
+            self.consumer.seek(StartAt::Latest);
         }
-        while self.follows || next < end {
-            let consumed = match self.consumer.next().await {
+        let (mut wait, mut empty) = (Duration::ZERO, 0);
+        while self.follows || empty < EMPTY_ANSWERS_MAX {
+            let consumed = match self.consumer.next_within(wait).await {
                 Ok(consumed) => consumed,
-                Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, .. }))
-                    if start > next && self.skips_dropped =>
-                {
-                    let number = self.number;
-                    eprintln!(
-                        "partition {number}: skipped records before offset {start}, which were deleted"
-                    );
-                    self.consumer.seek(StartAt::Offset(start));
-                    next = start;
-                    continue;
-                }
                 Err(failure) => {
-                    self.wait(failure).await?;
+                    self.go_on(failure).await?;
+                    end = end.min(self.find_end().await?);
                     continue;
                 }
             };
-            self.is_away = false;
-            if let Some(last) = consumed.last() {
-                next = last.offset.plus(1);
-            } else if !self.follows {
-                // Either all records up to `end` were deleted, or the current leader will soon know that they are
-                // committed.
-                next = next.max(self.consumer.offsets().await?.start);
-            }
-            if !consumed.is_empty() && sender.send((self.number, next, consumed)).await.is_err() {
+            (self.is_away, wait) = (false, PAUSE);
+            empty = if consumed.is_empty() { empty.saturating_add(1) } else { 0 };
+            let Some(position) = self.consumer.position().filter(|_| self.consumer.is_checked()) else {
+                continue;
+            };
+            if sender.send((position.clone(), consumed)).await.is_err()
+                || end.is_some_and(|end| end <= position.offset())
+            {
                 return Ok(());
             }
+        }
+        let number = self.number;
+        Err(Failure(format!(
+            "the leader of partition {number} does not know yet which records are committed: try again later"
+        )))
+    }
+
+    /// Returns the offset at which this run stops, if it does.
+    async fn find_end(&mut self) -> Result<Option<Offset>, Failure> {
+        Ok(if self.follows { None } else { Some(self.consumer.offsets().await?.high_watermark) })
+    }
+
+    /// Prepares the next attempt after a failure, or returns the failure.
+    async fn go_on(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
+        let number = self.number;
+        match self.consumer.go_on() {
+            None => return self.wait(failure).await,
+            Some(Discontinuity::Deleted { .. }) if matches!(self.from, Some(StartAt::Offset(_))) => {
+                return Err(failure.into());
+            }
+            Some(deleted @ Discontinuity::Deleted { .. }) => eprintln!("partition {number}: {deleted}"),
+            Some(other) if self.on_difference == OnDifference::Stop => {
+                return Err(Failure(format!(
+                    "partition {number}: {other}; `--on-difference continue` goes on"
+                )));
+            }
+            Some(other) => eprintln!("partition {number}: {other}; going on with the first new record"),
         }
         Ok(())
     }
 
     /// With `--follow`, waits before the next attempt. Otherwise returns the failure.
     async fn wait(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
-        let ConsumeFailure::TooLate(reason) = &failure else { return Err(failure.into()) };
+        let ConsumeFailure::TooLate(reason) = &failure else {
+            let at = self.consumer.position().map(|position| format!(" at offset {}", position.offset()));
+            return Err(Failure(format!("partition {}{}: {failure}", self.number, at.unwrap_or_default())));
+        };
         if !self.follows {
             return Err(failure.into());
         }
@@ -271,25 +259,4 @@ impl Reader {
         sleep(PAUSE).await;
         Ok(())
     }
-}
-
-/// Prints records. Returns false once the reader has closed the pipe.
-fn print(partition: u32, all: &[Consumed], options: &ConsumeOptions) -> Result<bool, Failure> {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let mut printed = Vec::new();
-    for Consumed { offset, record, time } in all {
-        let (offset, time) = (offset.value(), time.unix());
-        if options.json {
-            let key = record.key.as_deref().map(text);
-            let line = Line { partition, offset, time, key, value: text(&record.value) };
-            serde_json::to_writer(&mut printed, &line)?;
-        } else if options.base64 {
-            serde_json::to_writer(&mut printed, &Exact::of(partition, offset, time, record))?;
-        } else {
-            printed.extend_from_slice(&record.value);
-        }
-        printed.push(b'\n');
-    }
-    let mut out = io::stdout().lock();
-    Ok(output::note(out.write_all(&printed).and_then(|()| out.flush())))
 }

@@ -56,7 +56,7 @@ pub struct ProduceOptions {
     #[arg(long, value_enum, default_value = "all")]
     acks: Until,
     /// Time limit for each line, in seconds, at most 60. By default lines wait until the cluster can write them.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=60))]
+    #[arg(long, value_parser = crate::values::seconds::<u64, 1, 60>)]
     timeout_s: Option<u64>,
 }
 

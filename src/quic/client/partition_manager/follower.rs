@@ -17,6 +17,7 @@ pub(super) struct Copy {
 }
 
 /// Task that keeps the copy up to date.
+#[derive(Clone)]
 pub(super) struct Follower {
     pub(super) client: Client,
     pub(super) copy: Arc<RwLock<Copy>>,
@@ -56,7 +57,7 @@ impl Follower {
         self.at.send_if_modified(|at| core::mem::replace(at, copy.at) != copy.at);
     }
 
-    fn replace(&self, at: LogIndex, metadata: Metadata) {
+    pub(super) fn replace(&self, at: LogIndex, metadata: Metadata) {
         let mut copy = self.copy.write().unwrap_or_else(PoisonError::into_inner);
         if at > copy.at {
             *copy = Copy { at, metadata };

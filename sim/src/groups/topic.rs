@@ -1,0 +1,90 @@
+//! The topic of a simulated group: a model of the committed records, and of what their leaders answer.
+
+use bytes::Bytes;
+use rivven_cluster::id::{LeaderEpoch, Offset};
+use rivven_cluster::partition::records::{self, Record};
+use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::time::WallSeconds;
+
+/// One partition. Each record has a unique value.
+#[derive(Clone, Default)]
+pub(super) struct Partition {
+    pub(super) epoch: LeaderEpoch,
+    /// All batches, also those before the start.
+    batches: Vec<Batch>,
+    start: Offset,
+    /// Log of the leader before the last unclean election. Another one can bring it back.
+    other: Vec<Batch>,
+    /// End of the committed records as a new leader knows it, until it writes.
+    pub(super) known_end: Option<Offset>,
+}
+
+impl Partition {
+    fn end(&self) -> Offset {
+        self.batches.last().map(Batch::end).unwrap_or_default()
+    }
+
+    pub(super) fn append(&mut self, name: u64, count: u32) {
+        let all: Vec<Record> =
+            (0..count).map(|place| Record { key: None, value: format!("{name}.{place}").into() }).collect();
+        let (first, epoch, time, records) =
+            (self.end(), self.epoch, WallSeconds::UNKNOWN, records::encode(&all));
+        self.batches.push(Batch { first, epoch, count, stamp: None, time, records });
+        self.known_end = None;
+    }
+
+    pub(super) fn elect(&mut self, fate: &mut Stream) {
+        self.epoch = self.epoch.next();
+        self.known_end = Some(self.any_boundary(fate)).filter(|_| fate.chance(1, 2));
+    }
+
+    /// Elects a leader with a shorter log, or with that of an earlier leader. Returns the records that are gone.
+    pub(super) fn elect_uncleanly(&mut self, fate: &mut Stream) -> Vec<Bytes> {
+        let (before, end) = (self.values(), self.any_boundary(fate));
+        if self.other.is_empty() || fate.chance(1, 2) {
+            self.other = self.batches.iter().filter(|batch| batch.end() <= end).cloned().collect();
+        }
+        core::mem::swap(&mut self.batches, &mut self.other);
+        self.elect(fate);
+        let after = self.values();
+        before.into_iter().filter(|value| !after.contains(value)).collect()
+    }
+
+    pub(super) fn trim(&mut self, fate: &mut Stream) {
+        (self.start, self.known_end) = (self.any_boundary(fate), None);
+        self.other.clear();
+    }
+
+    fn any_boundary(&self, fate: &mut Stream) -> Offset {
+        let any = Offset::new(fate.between(self.start.value(), self.end().value() + 1));
+        self.batches.iter().map(Batch::end).rfind(|end| *end <= any).unwrap_or_default()
+    }
+
+    /// Returns the values of all records from the start on.
+    pub(super) fn values(&self) -> Vec<Bytes> {
+        let kept = self.batches.iter().filter(|batch| self.start < batch.end());
+        let decoded =
+            kept.flat_map(|batch| records::decode(&batch.records, batch.count).expect("it was encoded here"));
+        decoded.map(|record| record.value).collect()
+    }
+
+    pub(super) fn answer(&self, request: &PartitionRequest) -> Result<Answer, PartitionRequestError> {
+        let (start, end) = (self.start, self.known_end.unwrap_or(self.end()));
+        let PartitionRequest::Consume(consume) = request else {
+            return Ok(Answer::Offsets {
+                start,
+                high_watermark: end,
+                end: self.end(),
+                followers: Vec::new(),
+            });
+        };
+        if consume.from < start || (end < consume.from && self.known_end.is_none()) {
+            return Err(PartitionRequestError::OutOfRange { start, end });
+        }
+        let later = self.batches.iter().filter(|batch| consume.from < batch.end() && batch.end() <= end);
+        let batches = later.take(if consume.bytes == 1 { 1 } else { 3 }).cloned().collect();
+        Ok(Answer::Consumed { batches, high_watermark: end })
+    }
+}

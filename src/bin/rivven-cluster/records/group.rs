@@ -1,0 +1,196 @@
+//! `group`: lists, describes, resets and deletes consumer groups.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_cluster::client::{Consumer, GroupMember, GroupPositions, PartitionManager, StartAt};
+use rivven_cluster::id::Offset;
+use serde::Serialize;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::start_at;
+use crate::Failure;
+use crate::access::Access;
+use crate::output::print_json;
+
+/// Time after which a partition is described without its end.
+const END_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(clap::Args)]
+pub struct GroupOptions {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(clap::Subcommand)]
+enum Action {
+    /// List all groups, each with its topic.
+    List {
+        #[command(flatten)]
+        access: Access,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show the owner, the committed position and the lag of each partition.
+    Describe {
+        #[command(flatten)]
+        named: Named,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Set the positions, also while members run. Creates the group if it does not exist.
+    Reset {
+        #[command(flatten)]
+        named: Named,
+        /// The new position: `earliest`, `latest`, or an offset.
+        #[arg(long, value_parser = start_at)]
+        to: StartAt,
+        /// Only this partition; by default all of them.
+        #[arg(long)]
+        partition: Option<u32>,
+    },
+    /// Delete the positions of a group that has no members.
+    Delete(Named),
+}
+
+#[derive(clap::Args)]
+struct Named {
+    #[command(flatten)]
+    access: Access,
+    /// Name of the group.
+    group: String,
+    /// The topic.
+    topic: String,
+}
+
+impl Named {
+    fn positions(&self, partitions: &Arc<PartitionManager>) -> GroupPositions {
+        GroupPositions::new(partitions.clone(), &self.group, &self.topic)
+    }
+
+    fn unknown(&self) -> Failure {
+        Failure(format!("there is no group {:?} for topic {:?}: see `group list`", self.group, self.topic))
+    }
+}
+
+/// One partition in the description of a group. The end and the lag are unknown without a leader.
+#[derive(Serialize)]
+struct Row {
+    partition: u32,
+    position: Option<u64>,
+    end: Option<u64>,
+    lag: Option<u64>,
+    owner: Option<String>,
+}
+
+pub async fn group(options: &GroupOptions) -> Result<(), Failure> {
+    let access = match &options.action {
+        Action::List { access, .. } => access,
+        Action::Describe { named, .. } | Action::Reset { named, .. } | Action::Delete(named) => &named.access,
+    };
+    let (client, partitions) = access.partitions().await?;
+    let partitions = Arc::new(partitions);
+    let done = match &options.action {
+        Action::List { json, .. } => list(&GroupPositions::list(&client).await?, *json),
+        Action::Describe { named, json } => describe(&partitions, named, *json).await,
+        Action::Reset { named, to, partition } => reset(&partitions, named, *to, *partition).await,
+        Action::Delete(named) => delete(&named.positions(&partitions), named).await,
+    };
+    client.close();
+    done
+}
+
+fn list(groups: &[(String, String)], json: bool) -> Result<(), Failure> {
+    if json {
+        print_json(&Vec::from_iter(
+            groups.iter().map(|(group, topic)| json!({ "group": group, "topic": topic })),
+        ))?;
+    } else {
+        println!("{:<24} topic", "group");
+        groups.iter().for_each(|(group, topic)| {
+            println!("{:<24} {}", group.escape_debug().to_string(), topic.escape_debug())
+        });
+    }
+    Ok(())
+}
+
+async fn describe(partitions: &Arc<PartitionManager>, named: &Named, json: bool) -> Result<(), Failure> {
+    let positions = named.positions(partitions);
+    let (mut committed, members) = (positions.committed().await?, positions.members().await?);
+    if committed.is_empty() && members.is_empty() {
+        return Err(named.unknown());
+    }
+    let mut rows = JoinSet::new();
+    for partition in 0..partitions.partitions(&named.topic)? {
+        let owns = |member: &&GroupMember| member.partitions.contains(&partition);
+        let (owner, stored) = (
+            members.iter().find(owns).map(|member| member.name.clone()),
+            committed.remove(&partition).flatten(),
+        );
+        let mut consumer = Consumer::new(partitions.clone(), &named.topic, partition, StartAt::Earliest);
+        rows.spawn(async move {
+            let log = timeout(END_TIMEOUT, consumer.offsets()).await.ok().and_then(Result::ok);
+            // A position in an earlier topic of this name does not count.
+            let stored =
+                stored.filter(|stored| consumer.partition().is_none_or(|id| id == stored.partition()));
+            let position = stored.map(|stored| stored.offset());
+            let end = log.as_ref().map(|log| log.high_watermark.value());
+            let lag = log
+                .zip(end)
+                .map(|(log, end)| end.saturating_sub(log.start.max(position.unwrap_or_default()).value()));
+            Row { partition, position: position.map(Offset::value), end, lag, owner }
+        });
+    }
+    let mut rows = rows.join_all().await;
+    rows.sort_by_key(|row| row.partition);
+    if json {
+        print_json(&json!({ "members": members, "partitions": rows }))?;
+        return Ok(());
+    }
+    println!("{:>9} {:>12} {:>12} {:>12}  owner", "partition", "position", "end", "lag");
+    for Row { partition, position, end, lag, owner } in rows {
+        let [position, end, lag] =
+            [position, end, lag].map(|number| number.map_or("-".to_owned(), |number| number.to_string()));
+        println!(
+            "{partition:>9} {position:>12} {end:>12} {lag:>12}  {}",
+            owner.as_deref().unwrap_or("-").escape_debug()
+        );
+    }
+    Ok(())
+}
+
+async fn reset(
+    partitions: &Arc<PartitionManager>,
+    named: &Named,
+    to: StartAt,
+    only: Option<u32>,
+) -> Result<(), Failure> {
+    let (positions, count) = (named.positions(partitions), partitions.partitions(&named.topic)?);
+    let mut found = Vec::new();
+    for number in only.map_or_else(|| (0..count).collect(), |only| vec![only]) {
+        let position = positions.find(number, to).await;
+        found.push(
+            position.map_err(|error| Failure(format!("partition {number}: {error}; nothing was changed")))?,
+        );
+    }
+    positions.store(&found).await?;
+    for position in found {
+        println!("partition {} continues at offset {}", position.partition().number, position.offset());
+    }
+    Ok(())
+}
+
+async fn delete(positions: &GroupPositions, named: &Named) -> Result<(), Failure> {
+    if let Some(member) = positions.members().await?.first() {
+        return Err(Failure(format!("the group has members, such as {:?}: stop them first", member.name)));
+    }
+    if !positions.delete().await? {
+        return Err(named.unknown());
+    }
+    println!("deleted group {:?} of topic {:?}", named.group, named.topic);
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! `salvage`: reads what is left of a damaged data folder.
+
+use std::path::PathBuf;
+
+use rivven_cluster::driver::backup::write_file;
+use rivven_cluster::driver::{Folder, ReadOnly, Salvage, Storage as _, SystemFolder};
+use rivven_cluster::id::PartitionId;
+use rivven_cluster::partition::log::{Log, Read};
+use rivven_cluster::partition::metadata::Metadata;
+use rivven_cluster::quic::Consumed;
+
+use super::{Form, print};
+use crate::Failure;
+use crate::offline::Place;
+
+/// Approximate number of bytes of records per read.
+const READ_BYTES: usize = 1024 * 1024;
+
+/// Reads around the damage in the data folder of a stopped node, and lists what is left of each partition. Changes nothing.
+#[derive(clap::Args)]
+pub struct SalvageOptions {
+    #[command(flatten)]
+    place: Place,
+    /// Read the files `damaged.NUMBER.*`. By default the last ones that were set aside, or else the present files.
+    #[arg(long, value_name = "NUMBER")]
+    damaged: Option<u64>,
+    /// Read the present files, although some were set aside.
+    #[arg(long, conflicts_with = "damaged")]
+    present: bool,
+    /// Print all records that are left of this topic, for `produce --base64`. The last ones may never have been acknowledged.
+    #[arg(long)]
+    topic: Option<String>,
+    /// Write a backup for `restore`: keys, topics and records, each up to their first gap.
+    #[arg(long, value_name = "FILE", conflicts_with = "topic", value_parser = crate::values::created())]
+    out: Option<PathBuf>,
+}
+
+type Store = Salvage<ReadOnly<SystemFolder>>;
+
+pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
+    let (path, owner) = options.place.find()?;
+    let folder = SystemFolder::look(&path)?;
+    let number = |name: &String| name.strip_prefix("damaged.")?.split('.').next()?.parse::<u64>().ok();
+    let last = folder.list()?.iter().filter_map(number).max().filter(|last| *last > 0 && !options.present);
+    let prefix = options.damaged.or(last).map(|number| format!("damaged.{number}.")).unwrap_or_default();
+    let mut store = Salvage::read(folder, &owner, &prefix)?;
+    let metadata = read_metadata(&mut store).unwrap_or_else(|failure| {
+        eprintln!("topics have numbers instead of names: {failure}");
+        Metadata::default()
+    });
+    let name = |id: PartitionId| {
+        metadata.topic(id.topic).map_or_else(|| id.topic.to_string(), |topic| topic.spec.name.clone())
+    };
+    let logs = store.logs();
+    if let Some(topic) = &options.topic {
+        let mut chosen = logs.iter().filter(|(id, _)| name(*id) == *topic).peekable();
+        if chosen.peek().is_none() {
+            return Err(Failure(format!(
+                "{prefix}log-* has no topic {topic:?}: leave out --topic for a list"
+            )));
+        }
+        return chosen.try_for_each(|(id, log)| {
+            eprintln!("{topic}/{}: {}", id.number, describe(log));
+            print_records(&mut store, id, log)
+        });
+    }
+    println!("{prefix}log-*: lost writes: {}", store.lost_writes());
+    logs.iter().for_each(|(id, log)| println!("{}/{}: {}", name(id), id.number, describe(log)));
+    if let Some(out) = &options.out {
+        let contents = write_file(&mut store, &owner, out)?;
+        println!(
+            "saved the state up to index {}, and {} bytes of records",
+            contents.last, contents.record_bytes
+        );
+    }
+    Ok(())
+}
+
+fn read_metadata(store: &mut Store) -> Result<Metadata, Failure> {
+    Ok(store.recover()?.metadata()?)
+}
+
+/// Says how many records of a log are left, and which ones are known to be missing.
+fn describe(log: &Log<()>) -> String {
+    let end = log.end().max(log.high_watermark());
+    let (mut at, mut left, mut gaps) = (log.start(), 0, String::new());
+    for (first, end) in log.batches().map(|batch| (batch.first, batch.end())).chain([(end, end)]) {
+        if at < first {
+            gaps += &format!("; offsets {at} to {} are lost", first.value() - 1);
+        }
+        left += end.value().saturating_sub(first.max(at).value());
+        at = end;
+    }
+    format!("{left} records are left{gaps}")
+}
+
+fn print_records(store: &mut Store, partition: PartitionId, log: &Log<()>) -> Result<(), Failure> {
+    let mut from = log.start();
+    loop {
+        let batches = store.read(&Read { partition, from, until: log.end(), bytes: READ_BYTES })?;
+        let Some(last) = batches.last() else { return Ok(()) };
+        if !print(partition.number, &Consumed::decode(&batches, from)?, Form::Exact)? {
+            return Ok(());
+        }
+        from = last.end();
+    }
+}

@@ -1,0 +1,550 @@
+//! One member of a consumer group, for one session: a state machine without IO.
+//!
+//! # The problem
+//!
+//! Consumers with one name share the partitions of a topic. Each partition needs one owner at a time, and the next owner must
+//! continue where the last one stopped, although that one may only be paused.
+//!
+//! # The idea
+//!
+//! Everything is in the [map](keys), so nodes know nothing of groups. A member has a key that ends with its session and lists its
+//! partitions. All members watch these keys, and each computes its own [share]. There is no coordinator, and no moment in which
+//! all stop (as in KIP-429).
+//!
+//! ```text
+//!   take      read the positions ─► read the members: no owner? ─► if the positions are unchanged: write them, and the own key
+//!   commit    if the own key exists: write the positions, and the changes of the program
+//!   give up   stop reading ─► the program finishes its records ─► commit, with the own key
+//! ```
+//!
+//! Each owner wrote the position when it took the partition. If that was before the first read, the second one shows the owner.
+//! If it was later, the condition fails. So there is one owner. A member that has lost its key changes nothing any more.
+//!
+//! A member has one transaction in progress. If its outcome is unknown, the driver drops the machine and the session, and joins
+//! again. The stored positions then show what has happened.
+
+mod keys;
+mod share;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+use self::share::{Share, share};
+use super::outcome::ClientError;
+use super::position::RecordPosition;
+use super::reader::Consumed;
+use crate::id::LogIndex;
+use crate::kv::{
+    Changes, Entry, OPERATIONS_MAX, Operation, Outcome, Page, Range, Scan, Test, Transacted, Transaction,
+};
+use crate::machine::Machine;
+use crate::time::Instant;
+
+pub use self::keys::{GroupKeys, GroupMember};
+
+/// Maximum number of positions in one transaction, beside the key of the member.
+const POSITIONS_MAX: usize = OPERATIONS_MAX - 1;
+
+/// Configuration of a member.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct GroupSettings {
+    /// Name under which operators see the member. It need not be unique.
+    pub member: String,
+    /// Whether a new group leaves out the records that exist. Partitions that are added later are always read from their start.
+    pub begins_at_end: bool,
+    /// Whether a log that differs from the position is an error. By default the member goes on at the first record that differs.
+    pub stops_at_difference: bool,
+    /// Lifetime of its lease: the others take over this long after a crash. 10 s by default.
+    pub lifetime: Duration,
+    /// Maximum time between finishing records and committing them. 2.5 s by default.
+    pub commit_interval: Duration,
+    /// Time that the program has to finish the records of a partition that it must give up. After it, the next owner gets them,
+    /// too. 60 s by default.
+    pub hand_over_within: Duration,
+}
+
+impl Default for GroupSettings {
+    fn default() -> GroupSettings {
+        GroupSettings {
+            member: String::new(),
+            begins_at_end: false,
+            stops_at_difference: false,
+            lifetime: Duration::from_secs(10),
+            commit_interval: Duration::from_millis(2500),
+            hand_over_within: Duration::from_secs(60),
+        }
+    }
+}
+
+/// Consecutive records of one partition.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct GroupRecords {
+    /// The records.
+    pub records: Vec<Consumed>,
+    /// Their partition, and the position after them.
+    pub position: RecordPosition,
+    /// Fencing token: each later owner of the partition has a higher one.
+    pub token: LogIndex,
+}
+
+/// Input of a [`Group`].
+#[derive(Clone, Debug)]
+pub enum GroupInput {
+    /// The topic has this number of partitions.
+    Partitions(u32),
+    /// Result of [`GroupOutput::Scan`].
+    Scanned(Page),
+    /// Result of [`GroupOutput::Watch`]; `None` if the map has forgotten these changes.
+    Watched(Option<Changes>),
+    /// Result of [`GroupOutput::Transact`].
+    Transacted(Transacted),
+    /// Records of a partition. If there are none, the reader is at its end and reads on. Otherwise it waits for
+    /// [`GroupOutput::Continue`].
+    Read(GroupRecords),
+    /// The program has finished the records that it has [taken](Group::take).
+    Finished,
+    /// Commit everything, also the records that the program has taken, together with these changes. Their `otherwise` is ignored.
+    Commit(Transaction),
+    /// Commit what is finished, and leave the group.
+    Leave,
+}
+
+/// Output of a [`Group`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum GroupOutput {
+    /// Read keys, linearizably.
+    Scan(Scan),
+    /// Wait for the changes of these keys after this index.
+    Watch(Range, LogIndex),
+    /// Execute a transaction in the session.
+    Transact(Transaction),
+    /// Begin to read a partition.
+    Start {
+        /// Number of the partition.
+        number: u32,
+        /// Token for its [`GroupRecords`].
+        token: LogIndex,
+        /// Position of the group; `None` for the start of the log.
+        position: Option<RecordPosition>,
+    },
+    /// Read the next records of a partition.
+    Continue(u32),
+    /// Stop reading a partition.
+    Stop(u32),
+    /// Result of [`GroupInput::Commit`]. If the conditions of the program are not met, nothing was committed with them.
+    Committed(Transacted),
+    /// The member has left, or was removed ([`ClientError::LeaseLost`]), or cannot read a key. This is the last output.
+    Ended(Result<(), ClientError>),
+}
+
+/// One member of a consumer group, from its first transaction to the end of its session.
+#[derive(Clone, Debug)]
+pub struct Group {
+    keys: GroupKeys,
+    own: Bytes,
+    settings: GroupSettings,
+    now: Instant,
+    partitions: u32,
+    /// All members with the index at which they joined, as of the index `seen`.
+    members: BTreeMap<Bytes, (LogIndex, GroupMember)>,
+    seen: LogIndex,
+    watch: Watch,
+    share: Option<Share>,
+    owned: BTreeMap<u32, Owned>,
+    /// Partitions that are to be given up, each with the time until which the program may work on it.
+    revoked: BTreeMap<u32, Instant>,
+    /// Records that wait for the program; one answer of each partition at most.
+    ready: VecDeque<GroupRecords>,
+    /// Position after the records that the program has taken.
+    in_work: Option<RecordPosition>,
+    /// Positions after finished records that are not committed yet, and the time at which they are.
+    finished: BTreeMap<u32, RecordPosition>,
+    commit_at: Instant,
+    /// Partition at which a commit continues that needs several transactions.
+    commit_from: u32,
+    /// Commit that the program waits for, with the position after its records.
+    ordered: Option<(Transaction, Option<RecordPosition>)>,
+    is_leaving: bool,
+    step: Step,
+    outputs: VecDeque<GroupOutput>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Owned {
+    token: LogIndex,
+    is_at_end: bool,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Watch {
+    /// The members must be read before their changes can be watched.
+    NeedsScan,
+    Idle,
+    Waiting,
+}
+
+/// Request in progress, beside the watch.
+#[derive(Clone, Debug)]
+enum Step {
+    Idle,
+    ReadingPositions(Vec<u32>),
+    /// With the keys of the positions that were read before.
+    ReadingMembers(Vec<(u32, Option<Entry>)>),
+    Taking(Vec<(u32, Option<RecordPosition>)>),
+    /// Any transaction of which only the success matters.
+    Writing,
+    /// With the number of the program's operations, and the positions that are written beside them.
+    Committing(usize, Vec<RecordPosition>),
+    Leaving,
+    Ended,
+}
+
+impl Group {
+    /// Joins a group with a new session, for a topic with this number of partitions.
+    #[must_use]
+    pub fn join(
+        keys: GroupKeys,
+        session: LogIndex,
+        settings: GroupSettings,
+        partitions: u32,
+        now: Instant,
+    ) -> Group {
+        let mut group = Group {
+            own: keys.member(session),
+            keys,
+            settings,
+            now,
+            partitions,
+            members: BTreeMap::new(),
+            seen: LogIndex::default(),
+            watch: Watch::NeedsScan,
+            share: None,
+            owned: BTreeMap::new(),
+            revoked: BTreeMap::new(),
+            ready: VecDeque::new(),
+            in_work: None,
+            finished: BTreeMap::new(),
+            commit_at: now,
+            commit_from: 0,
+            ordered: None,
+            is_leaving: false,
+            step: Step::Writing,
+            outputs: VecDeque::new(),
+        };
+        group.outputs.push_back(GroupOutput::Transact(Transaction::new().then(group.announce([]))));
+        group
+    }
+
+    /// Takes the next records for the program, if it has finished the last ones. Poll the machine afterwards.
+    pub fn take(&mut self) -> Option<GroupRecords> {
+        if self.in_work.is_some() || self.is_committing() {
+            return None;
+        }
+        let next = self.ready.pop_front()?;
+        self.in_work = Some(next.position.clone());
+        self.outputs.push_back(GroupOutput::Continue(next.position.partition().number));
+        Some(next)
+    }
+
+    /// Returns whether the program has taken records, and their partition has not been given up since.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        self.in_work.is_some()
+    }
+
+    /// Returns whether a [`GroupInput::Commit`] has no result yet. No other one may be passed until then.
+    #[must_use]
+    pub fn is_committing(&self) -> bool {
+        self.ordered.is_some() || matches!(self.step, Step::Committing(..))
+    }
+
+    /// Returns whether the member has its whole share, and the program has taken all records that exist in it.
+    #[must_use]
+    pub fn is_at_end(&self) -> bool {
+        self.share.as_ref().is_some_and(|share| share.count == self.owned.len())
+            && self.owned.values().all(|owned| owned.is_at_end)
+    }
+
+    /// Returns the numbers of the partitions that the member owns.
+    pub fn partitions(&self) -> impl Iterator<Item = u32> {
+        self.owned.keys().copied()
+    }
+
+    fn on_input(&mut self, input: GroupInput) -> Result<(), ClientError> {
+        match input {
+            GroupInput::Partitions(count) => (self.partitions, self.share) = (count, None),
+            GroupInput::Scanned(page) => self.on_page(page)?,
+            GroupInput::Watched(None) => self.watch = Watch::NeedsScan,
+            GroupInput::Watched(Some(Changes { changes, until })) => {
+                let seen = self.seen;
+                for change in changes.into_iter().filter(|change| seen < change.at) {
+                    self.note_member(change.key, change.after)?;
+                }
+                (self.seen, self.watch) = (seen.max(until), Watch::Idle);
+            }
+            GroupInput::Transacted(done) => self.on_transacted(done)?,
+            GroupInput::Read(read) => {
+                let number = read.position.partition().number;
+                let owned = self.owned.get_mut(&number).filter(|owned| owned.token == read.token);
+                if let Some(owned) = owned.filter(|_| !self.revoked.contains_key(&number)) {
+                    owned.is_at_end = read.records.is_empty();
+                    self.ready.extend((!owned.is_at_end).then_some(read));
+                }
+            }
+            GroupInput::Finished => {
+                self.in_work.take().into_iter().for_each(|position| self.finish(position))
+            }
+            GroupInput::Commit(changes) => self.ordered = Some((changes, self.in_work.clone())),
+            GroupInput::Leave => {
+                self.is_leaving = true;
+                self.ready.clear();
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, position: RecordPosition) {
+        if self.finished.is_empty() {
+            self.commit_at = self.now + self.settings.commit_interval;
+        }
+        self.finished.insert(position.partition().number, position);
+    }
+
+    fn note_member(&mut self, key: Bytes, entry: Option<Entry>) -> Result<(), ClientError> {
+        self.share = None;
+        match entry {
+            Some(entry) => self.members.insert(key, (entry.created, self.keys.decode_member(&entry.value)?)),
+            None => self.members.remove(&key),
+        };
+        Ok(())
+    }
+
+    fn on_page(&mut self, page: Page) -> Result<(), ClientError> {
+        if let Step::ReadingPositions(numbers) = &self.step {
+            let mut entries: BTreeMap<Bytes, Entry> = page.entries.into_iter().collect();
+            let keys = numbers.iter().map(|number| (*number, self.keys.position(*number)));
+            let read = keys.filter(|(_, key)| page.next.as_ref().is_none_or(|next| key < next));
+            let read = read.map(|(number, key)| (number, entries.remove(&key))).collect();
+            self.scan(self.keys.members(), Step::ReadingMembers(read));
+        } else if let Step::ReadingMembers(read) = core::mem::replace(&mut self.step, Step::Idle) {
+            if self.seen <= page.at {
+                (self.members, self.seen, self.share) = (BTreeMap::new(), page.at, None);
+                page.entries.into_iter().try_for_each(|(key, entry)| self.note_member(key, Some(entry)))?;
+            }
+            if self.watch == Watch::NeedsScan {
+                self.watch = Watch::Idle;
+            }
+            self.take_free(read)?;
+        }
+        Ok(())
+    }
+
+    /// Takes those partitions that still have no owner, now that the members were read after their positions.
+    fn take_free(&mut self, mut read: Vec<(u32, Option<Entry>)>) -> Result<(), ClientError> {
+        let free = &self.plan()?.free;
+        read.retain(|(number, _)| free.binary_search(number).is_ok());
+        if read.is_empty() {
+            return Ok(());
+        }
+        let mut transaction = Transaction::new().then(self.announce(read.iter().map(|(number, _)| *number)));
+        let mut taken = Vec::new();
+        for (number, entry) in read {
+            let key = self.keys.position(number);
+            let is_unchanged = entry.as_ref().map_or(Test::Absent, |entry| Test::ModifiedAt(entry.modified));
+            let value = entry.map(|entry| entry.value).unwrap_or_default();
+            taken.push((number, self.keys.decode_position(&value)?));
+            transaction = transaction.when(key.clone(), is_unchanged).then(Operation::put(key, value));
+        }
+        self.transact(transaction, Step::Taking(taken));
+        Ok(())
+    }
+
+    fn on_transacted(&mut self, mut done: Transacted) -> Result<(), ClientError> {
+        if !done.is_met && !matches!(&done.outcomes[..], [Outcome::Scanned(own)] if !own.entries.is_empty()) {
+            return Err(ClientError::LeaseLost);
+        }
+        match core::mem::replace(&mut self.step, Step::Idle) {
+            Step::Taking(taken) if done.is_met => {
+                self.share = None;
+                for (number, position) in taken {
+                    self.owned.insert(number, Owned { token: done.at, is_at_end: false });
+                    self.outputs.push_back(GroupOutput::Start { number, token: done.at, position });
+                }
+            }
+            Step::Committing(operations, positions) => {
+                if done.is_met {
+                    positions
+                        .iter()
+                        .for_each(|position| drop(self.finished.remove(&position.partition().number)));
+                }
+                done.outcomes.truncate(if done.is_met { operations } else { 0 });
+                self.outputs.push_back(GroupOutput::Committed(done));
+            }
+            Step::Leaving => self.end(Ok(())),
+            Step::Idle
+            | Step::ReadingPositions(_)
+            | Step::ReadingMembers(_)
+            | Step::Taking(_)
+            | Step::Writing
+            | Step::Ended => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the share of this member, and stops reading what is beyond it.
+    fn plan(&mut self) -> Result<&Share, ClientError> {
+        if self.share.is_none() {
+            let (joined, own) = self.members.get_mut(&self.own).ok_or(ClientError::LeaseLost)?;
+            // The watch may lag behind the transactions of this member.
+            own.partitions = self.owned.keys().copied().collect();
+            let joined = *joined;
+            let by_age: BTreeMap<_, _> =
+                self.members.values().map(|(at, member)| (*at, &member.partitions)).collect();
+            let owned: Vec<&BTreeSet<u32>> = by_age.values().copied().collect();
+            let share = share(self.partitions, &owned, by_age.range(..joined).count());
+            for number in &share.surplus {
+                self.revoked.entry(*number).or_insert_with(|| {
+                    self.outputs.push_back(GroupOutput::Stop(*number));
+                    self.now + self.settings.hand_over_within
+                });
+            }
+            self.ready.retain(|read| !self.revoked.contains_key(&read.position.partition().number));
+            self.share = Some(share);
+        }
+        Ok(self.share.get_or_insert_default())
+    }
+
+    /// Begins the most urgent request, unless one is in progress.
+    fn proceed(&mut self) -> Result<(), ClientError> {
+        if !matches!(self.step, Step::Idle) {
+            return Ok(());
+        }
+        match self.watch {
+            Watch::NeedsScan => {
+                self.scan(self.keys.members(), Step::ReadingMembers(Vec::new()));
+                return Ok(());
+            }
+            Watch::Idle => self.outputs.push_back(GroupOutput::Watch(self.keys.members(), self.seen)),
+            Watch::Waiting => {}
+        }
+        self.watch = Watch::Waiting;
+        let free: Vec<u32> = self.plan()?.free.iter().take(POSITIONS_MAX).copied().collect();
+        let busy = self.in_work.as_ref().map(|position| position.partition().number);
+        let done =
+            self.revoked.iter().filter(|(number, until)| Some(**number) != busy || **until <= self.now);
+        let done: Vec<u32> = done.take(POSITIONS_MAX).map(|(number, _)| *number).collect();
+        if let Some((changes, position)) = self.ordered.take() {
+            self.commit_with(changes, position);
+        } else if !done.is_empty() {
+            self.give_up(&done);
+        } else if !self.finished.is_empty() && (self.commit_at <= self.now || self.is_leaving) {
+            self.commit_finished(None);
+        } else if self.is_leaving {
+            self.transact(Transaction::new().then(Operation::delete(self.own.clone())), Step::Leaving);
+        } else if let (Some(first), Some(last)) = (free.first(), free.last()) {
+            let range = Range::between(self.keys.position(*first), self.keys.position(last + 1));
+            self.scan(range, Step::ReadingPositions(free));
+        }
+        Ok(())
+    }
+
+    /// Commits the changes of the program and the position after its records in one transaction.
+    fn commit_with(&mut self, mut changes: Transaction, position: Option<RecordPosition>) {
+        let own = position.as_ref().map(|position| position.partition().number);
+        let others = self.finished.iter().filter(|(number, _)| Some(**number) != own);
+        let mut positions: Vec<RecordPosition> =
+            others.take(OPERATIONS_MAX).map(|(_, other)| other.clone()).collect();
+        let operations = changes.then.len();
+        if !positions.is_empty() && operations + positions.len() > POSITIONS_MAX {
+            self.ordered = Some((changes, position));
+            return self.commit_finished(own);
+        }
+        positions.extend(position);
+        changes.then.extend(positions.iter().map(|position| self.keys.store(position)));
+        self.transact(changes, Step::Committing(operations, positions));
+    }
+
+    fn commit_finished(&mut self, except: Option<u32>) {
+        let is_due = |number: &u32, _: &mut RecordPosition| Some(*number) != except;
+        let due: Vec<_> = self.finished.extract_if(self.commit_from.., is_due).take(POSITIONS_MAX).collect();
+        match due.get(POSITIONS_MAX - 1) {
+            Some((last, _)) => self.commit_from = last + 1,
+            None => (self.commit_from, self.commit_at) = (0, self.now + self.settings.commit_interval),
+        }
+        let then = due.iter().map(|(_, position)| self.keys.store(position)).collect();
+        self.transact(Transaction { then, ..Transaction::new() }, Step::Writing);
+    }
+
+    fn give_up(&mut self, numbers: &[u32]) {
+        let mut transaction = Transaction::new();
+        for number in numbers {
+            self.owned.remove(number);
+            self.revoked.remove(number);
+            self.in_work.take_if(|position| position.partition().number == *number);
+            transaction.then.extend(self.finished.remove(number).map(|position| self.keys.store(&position)));
+        }
+        self.share = None;
+        self.transact(transaction.then(self.announce([])), Step::Writing);
+    }
+
+    /// Returns the operation that writes the key of this member, with its partitions and `more`.
+    fn announce(&self, more: impl IntoIterator<Item = u32>) -> Operation {
+        let member = GroupMember {
+            name: self.settings.member.clone(),
+            partitions: self.partitions().chain(more).collect(),
+        };
+        Operation::hold(self.own.clone(), keys::encode(&member))
+    }
+
+    fn scan(&mut self, range: Range, step: Step) {
+        self.step = step;
+        self.outputs.push_back(GroupOutput::Scan(Scan::of(range)));
+    }
+
+    /// Executes a transaction, unless this member was removed.
+    fn transact(&mut self, transaction: Transaction, step: Step) {
+        let fenced = transaction.when(self.own.clone(), Test::Present);
+        let otherwise = vec![Operation::get(self.own.clone())];
+        self.step = step;
+        self.outputs.push_back(GroupOutput::Transact(Transaction { otherwise, ..fenced }));
+    }
+
+    fn end(&mut self, result: Result<(), ClientError>) {
+        (self.step, self.in_work, self.share) = (Step::Ended, None, None);
+        self.ready.clear();
+        self.outputs.push_back(GroupOutput::Ended(result));
+    }
+}
+
+impl Machine for Group {
+    type Input = GroupInput;
+    type Output = GroupOutput;
+
+    fn handle(&mut self, now: Instant, input: GroupInput) {
+        self.now = now;
+        if matches!(self.step, Step::Ended) {
+            return;
+        }
+        if let Err(error) = self.on_input(input).and_then(|()| self.proceed()) {
+            self.end(Err(error));
+        }
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        self.now = now;
+        if let Err(error) = self.proceed() {
+            self.end(Err(error));
+        }
+    }
+
+    fn poll(&mut self) -> Option<GroupOutput> {
+        self.outputs.pop_front()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let commit = (!self.finished.is_empty()).then_some(self.commit_at);
+        matches!(self.step, Step::Idle).then(|| self.revoked.values().copied().chain(commit).min())?
+    }
+}

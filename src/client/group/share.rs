@@ -1,0 +1,55 @@
+//! Which partitions a member takes and gives up. Each member computes this for itself.
+//!
+//! Shares differ by one at most, and older members have the larger ones. So no share shrinks when a member leaves, and none grows
+//! when one joins: as few partitions move as possible.
+
+use std::collections::BTreeSet;
+
+/// What one member has to change.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct Share {
+    /// Number of partitions that it is to own.
+    pub(super) count: usize,
+    pub(super) surplus: Vec<u32>,
+    /// Partitions without an owner that it is to take, in ascending order.
+    pub(super) free: Vec<u32>,
+}
+
+/// Returns the share of the member at `place`. `owned` has the partitions of all members, the oldest member first.
+pub(super) fn share(partitions: u32, owned: &[&BTreeSet<u32>], place: usize) -> Share {
+    let all = usize::try_from(partitions).unwrap_or(usize::MAX);
+    let count = |place: usize| all / owned.len() + usize::from(place < all % owned.len());
+    let lacks = |place: usize| count(place).saturating_sub(owned[place].range(..partitions).count());
+    let taken: BTreeSet<u32> = owned.iter().copied().flatten().copied().collect();
+    let free = (0..partitions).filter(|number| !taken.contains(number));
+    Share {
+        count: count(place),
+        surplus: owned[place].iter().skip(count(place) - lacks(place)).copied().collect(),
+        free: free.skip((0..place).map(lacks).sum()).take(lacks(place)).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn changes(partitions: u32, owned: &[&[u32]]) -> Vec<(Vec<u32>, Vec<u32>)> {
+        let owned: Vec<BTreeSet<u32>> = owned.iter().map(|own| own.iter().copied().collect()).collect();
+        let owned: Vec<_> = owned.iter().collect();
+        (0..owned.len())
+            .map(|place| share(partitions, &owned, place))
+            .map(|it| (it.surplus, it.free))
+            .collect()
+    }
+
+    #[test]
+    fn a_new_member_waits_until_the_others_have_given_up_their_surplus() {
+        let expected = [(vec![2], vec![]), (vec![], vec![]), (vec![], vec![])];
+        assert_eq!(changes(5, &[&[0, 1, 2], &[3, 4], &[]]), expected);
+    }
+
+    #[test]
+    fn free_partitions_are_dealt_out_and_those_that_no_longer_exist_are_given_up() {
+        assert_eq!(changes(5, &[&[1, 7], &[4]]), [(vec![7], vec![0, 2]), (vec![], vec![3])]);
+    }
+}

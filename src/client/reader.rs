@@ -1,0 +1,257 @@
+//! The rules by which a consumer reads one partition: a state machine without IO.
+//!
+//! A new leader may have another log, after an unclean election or a restore. So the first read in each leader epoch begins one
+//! record *before* the [position](RecordPosition). If that record has the expected epoch, the log is the same. Otherwise a
+//! bisection finds the first record that differs.
+//!
+//! ```text
+//!   Unchecked ── same record ──► Checked ── answer of another leader ──► Unchecked
+//!     │  ▲
+//!     │  └─ no record there yet ─► Shorter?  ── the log ends before the position ─┐
+//!     └──── another record ───────────────────────────────────────────────────────┴─► Search ─► Discontinuity
+//! ```
+//!
+//! Differs from KIP-320: there is no request for the end of an epoch, so this works with nodes of every version.
+
+use core::time::Duration;
+
+use super::position::{Discontinuity, RecordPosition};
+use crate::id::{LeaderEpoch, Offset, PartitionId};
+use crate::partition::records::{self, Record, RecordsError};
+use crate::partition::replica::io::Batch;
+use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
+use crate::time::WallSeconds;
+
+/// Position at which a consumer starts.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum StartAt {
+    /// At the first record that is still in the log.
+    Earliest,
+    /// After the last committed record.
+    Latest,
+    /// At this offset.
+    Offset(Offset),
+}
+
+/// A record with its offset and time.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Consumed {
+    /// Offset of the record in the partition.
+    pub offset: Offset,
+    /// The record as it was produced.
+    pub record: Record,
+    /// Time when the record was written, by the clock of the leader at that time; zero if it is unknown.
+    pub time: WallSeconds,
+}
+
+impl Consumed {
+    /// Decodes the records of these batches from the offset `from` on.
+    ///
+    /// # Errors
+    ///
+    /// [`RecordsError`] if a batch is damaged.
+    pub fn decode(batches: &[Batch], from: Offset) -> Result<Vec<Consumed>, RecordsError> {
+        let mut all = Vec::new();
+        for batch in batches {
+            let time = Some(batch.time).filter(|time| *time != WallSeconds::UNKNOWN).unwrap_or_default();
+            let placed = records::decode(&batch.records, batch.count)?.into_iter().zip(0..);
+            let placed =
+                placed.map(|(record, index)| Consumed { offset: batch.first.plus(index), record, time });
+            all.extend(placed.filter(|consumed| consumed.offset >= from));
+        }
+        Ok(all)
+    }
+}
+
+/// What follows from the answer of a leader.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum ReaderStep {
+    /// The next records; none if the leader had none in time. The position is after them.
+    Records(Vec<Consumed>),
+    /// Send the next request at once.
+    Again,
+    /// The log does not continue at the position, which is unchanged. The reader goes on without skipping a record.
+    ///
+    /// A deposed leader may only seem to have a shorter log. Check first that the leader epoch of the answer is still current.
+    Stopped(Discontinuity, Reader),
+    /// The leader rejected the request, or sent damaged records. The position is unchanged.
+    Refused(PartitionRequestError),
+}
+
+/// Reads one partition, with one request at a time.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Reader {
+    /// Where reading was to begin, until there are records.
+    start: Option<StartAt>,
+    position: Option<RecordPosition>,
+    check: Check,
+}
+
+/// Progress of the comparison between the position and the leader's log.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Check {
+    Unchecked,
+    /// The record before the position is not committed. A read at the position shows whether the leader knows its end.
+    MayBeShorter,
+    /// The first record that differs in the log of this leader has an offset from `low` to `high`.
+    Search {
+        epoch: LeaderEpoch,
+        low: u64,
+        high: u64,
+    },
+    Checked(LeaderEpoch),
+}
+
+impl Reader {
+    /// Creates a reader that has read nothing yet.
+    #[must_use]
+    pub fn new(start: StartAt) -> Reader {
+        Reader { start: Some(start), position: None, check: Check::Unchecked }
+    }
+
+    /// Creates a reader that continues at a position.
+    #[must_use]
+    pub fn resume(position: RecordPosition) -> Reader {
+        Reader { start: None, position: Some(position), check: Check::Unchecked }
+    }
+
+    /// Returns the position after the last records, or `None` before the first answer.
+    #[must_use]
+    pub fn position(&self) -> Option<&RecordPosition> {
+        self.position.as_ref()
+    }
+
+    /// Returns whether the last leader that answered has the log of the position.
+    #[must_use]
+    pub fn is_checked(&self) -> bool {
+        matches!(self.check, Check::Checked(_))
+    }
+
+    /// Returns the next request, for up to `bytes` of records. Send it with the leader epoch of its route.
+    #[must_use]
+    pub fn request(&self, bytes: u32, wait: Duration) -> PartitionRequest {
+        let Some(from) = self.asks_from() else { return PartitionRequest::Offsets };
+        let bytes = if matches!(self.check, Check::Search { .. }) { 1 } else { bytes };
+        PartitionRequest::Consume(Consume { from, bytes, wait, from_anybody: false })
+    }
+
+    fn asks_from(&self) -> Option<Offset> {
+        let Some(position) = &self.position else {
+            return if let Some(StartAt::Offset(offset)) = self.start { Some(offset) } else { None };
+        };
+        Some(match self.check {
+            Check::Unchecked if !position.is_bare() => {
+                Offset::new(position.offset().value().saturating_sub(1))
+            }
+            Check::Search { low, high, .. } => Offset::new(low.midpoint(high)),
+            Check::Unchecked | Check::MayBeShorter | Check::Checked(_) => position.offset(),
+        })
+    }
+
+    /// Handles the answer to [`request`](Reader::request), from the leader of `partition` in this epoch.
+    pub fn answered(
+        &mut self,
+        partition: PartitionId,
+        epoch: LeaderEpoch,
+        answer: Result<Answer, PartitionRequestError>,
+    ) -> ReaderStep {
+        let from = match (self.asks_from(), &answer) {
+            (Some(from), _) => from,
+            (None, Ok(Answer::Offsets { start, high_watermark, .. })) => {
+                let offset = if self.start == Some(StartAt::Latest) { *high_watermark } else { *start };
+                (self.position, self.check) =
+                    (Some(RecordPosition::begin(partition, offset, epoch)), Check::Checked(epoch));
+                return ReaderStep::Again;
+            }
+            (None, _) => return answer.map_or_else(ReaderStep::Refused, |_| ReaderStep::Records(Vec::new())),
+        };
+        let position = self.position.get_or_insert_with(|| RecordPosition::new(partition, from)).clone();
+        if position.partition() != partition {
+            return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
+        }
+        if matches!(self.check, Check::Checked(of) | Check::Search { epoch: of, .. } if of != epoch) {
+            self.check = Check::Unchecked;
+            return ReaderStep::Again;
+        }
+        match answer {
+            Ok(Answer::Consumed { batches, .. }) => self.on_batches(position, epoch, from, &batches),
+            Ok(Answer::Offsets { .. } | Answer::Produced { .. }) => ReaderStep::Records(Vec::new()),
+            Err(PartitionRequestError::OutOfRange { start, .. }) if from < start => {
+                self.on_deleted(&position, epoch, start)
+            }
+            Err(PartitionRequestError::OutOfRange { end, .. }) if !position.is_bare() => {
+                self.search(&position, epoch, 0, end.value())
+            }
+            Err(error) => ReaderStep::Refused(error),
+        }
+    }
+
+    fn on_batches(
+        &mut self,
+        mut position: RecordPosition,
+        epoch: LeaderEpoch,
+        from: Offset,
+        batches: &[Batch],
+    ) -> ReaderStep {
+        let is_probe = from < position.offset();
+        let differs = batches.first().map(|first| is_probe && position.contradicts(from, first.epoch));
+        match (self.check, differs) {
+            (Check::Search { .. }, None) => return ReaderStep::Records(Vec::new()),
+            (Check::Search { high, .. }, Some(false)) => {
+                return self.search(&position, epoch, from.value() + 1, high);
+            }
+            (Check::Search { low, .. }, Some(true)) => {
+                return self.search(&position, epoch, low, from.value());
+            }
+            (Check::Unchecked, Some(true)) => return self.search(&position, epoch, 0, from.value()),
+            (Check::Unchecked, None) if is_probe => {
+                self.check = Check::MayBeShorter;
+                return ReaderStep::Again;
+            }
+            (Check::MayBeShorter, _) => {
+                self.check = Check::Unchecked;
+                return if batches.is_empty() { ReaderStep::Records(Vec::new()) } else { ReaderStep::Again };
+            }
+            (Check::Unchecked | Check::Checked(_), _) => {}
+        }
+        let records = match Consumed::decode(batches, position.offset()) {
+            Ok(records) => records,
+            Err(error) => return ReaderStep::Refused(error.into()),
+        };
+        if position.is_bare() {
+            position = RecordPosition::begin(position.partition(), position.offset(), epoch);
+        }
+        batches.iter().for_each(|batch| position.advance(batch.epoch, batch.end()));
+        (self.position, self.check) = (Some(position), Check::Checked(epoch));
+        self.start = self.start.filter(|_| records.is_empty());
+        if is_probe && records.is_empty() { ReaderStep::Again } else { ReaderStep::Records(records) }
+    }
+
+    /// Handles that the log starts after the record that was asked for.
+    fn on_deleted(&mut self, position: &RecordPosition, epoch: LeaderEpoch, start: Offset) -> ReaderStep {
+        if let Check::Search { high, .. } = self.check {
+            return self.search(position, epoch, start.value(), high);
+        }
+        let (had, next) = (position.offset(), RecordPosition::begin(position.partition(), start, epoch));
+        if had < start && self.start != Some(StartAt::Earliest) {
+            return ReaderStep::Stopped(Discontinuity::Deleted { had, start }, Reader::resume(next));
+        }
+        // Nothing is left to compare, and no record that exists is skipped.
+        (self.position, self.check) = (Some(next), Check::Checked(epoch));
+        ReaderStep::Again
+    }
+
+    fn search(&mut self, position: &RecordPosition, epoch: LeaderEpoch, low: u64, high: u64) -> ReaderStep {
+        if low < high {
+            self.check = Check::Search { epoch, low, high };
+            return ReaderStep::Again;
+        }
+        self.check = Check::Unchecked;
+        let common = Some(position.before(Offset::new(high))).filter(|common| !common.is_bare());
+        let (had, from) = (position.offset(), common.as_ref().map(RecordPosition::offset));
+        ReaderStep::Stopped(
+            Discontinuity::Differs { had, from },
+            common.map_or(Reader::new(StartAt::Earliest), Reader::resume),
+        )
+    }
+}

@@ -1,0 +1,151 @@
+//! The checkpoint: the result of replaying all segments up to one of them, so that a start reads only the later ones.
+//!
+//! ```text
+//!   checkpoint:   XXH3-64 of the rest, seeded with the format 8 │ a `Replay`
+//! ```
+//!
+//! It holds nothing that the segments lack. It is valid only if the next segment continues after its last record. One that is
+//! missing, damaged, of another format or out of date is ignored. So it need not be durable, and versions that do not know it
+//! can use the folder.
+//!
+//! A job beside the storage thread brings it forward, by replaying the segments that were filled since. No write waits for it.
+
+use std::io;
+use std::sync::mpsc::{self, TryRecvError};
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::content::{Content, position, read_file};
+use super::current::Full;
+use super::record::HEADER_BYTES;
+use super::replay::Replay;
+use crate::driver::folder::{Bytes as FileBytes, Folder};
+use crate::wire::codec;
+
+pub(super) const NAME: &str = "checkpoint";
+const UNFINISHED: &str = "checkpoint.new";
+/// Format of the file. Raise it when a type inside of `Replay` changes.
+const FORMAT: u64 = 1;
+/// Minimum number of segments between two checkpoints.
+pub(super) const INTERVAL_MIN: u64 = 2;
+/// Minimum ratio of the bytes of segments between two checkpoints to those of a checkpoint.
+const BYTES_PER_BYTE: u64 = 8;
+/// Maximum number of intervals that one job replays, because a store that is closed waits for it.
+const INTERVALS_PER_JOB: u64 = 16;
+
+/// Reads the checkpoint, if it belongs to a log that consists of the segments `numbers`.
+pub(super) fn load<F: Folder>(folder: &F, owner: u64, numbers: &[u64]) -> Option<Replay> {
+    let bytes = read_file(folder, NAME, FileBytes::read).ok()?;
+    let (checksum, body) = bytes.split_first_chunk()?;
+    let is_sound = u64::from_le_bytes(*checksum) == xxh3_64_with_seed(body, FORMAT);
+    let mut replay: Replay = is_sound.then(|| codec::decode_state(body))?.ok()?;
+    let (first, next) = (*numbers.first()?, replay.full.back()?.number + 1);
+    while let Some(released) = replay.full.pop_front_if(|full| full.number < first) {
+        replay.before = replay.before.max(released.highest);
+    }
+    let expected: Vec<u64> = replay.full.iter().map(|full| full.number).chain([next]).collect();
+    if !numbers.starts_with(&expected) {
+        return None;
+    }
+    let header = Content::load(folder, next, owner).ok()?.record(HEADER_BYTES)?;
+    replay.continues_with(header).then_some(replay)
+}
+
+/// Replaces the checkpoint. Returns its length in bytes, or `None` if it cannot be written.
+pub(super) fn save<F: Folder>(folder: &F, replay: &Replay) -> Option<u64> {
+    let mut bytes = vec![0; 8];
+    codec::encode_into(replay, &mut bytes);
+    let checksum = xxh3_64_with_seed(&bytes[8..], FORMAT);
+    bytes[..8].copy_from_slice(&checksum.to_le_bytes());
+    let write = || -> io::Result<()> {
+        let mut file = folder.create(UNFINISHED)?;
+        file.write(0, &bytes)?;
+        file.sync()?;
+        folder.rename(UNFINISHED, NAME)
+    };
+    if let Err(error) = write() {
+        tracing::debug!(%error, "cannot write a checkpoint");
+        let _ = folder.remove(UNFINISHED);
+        return None;
+    }
+    u64::try_from(bytes.len()).ok()
+}
+
+/// Replays up to `most` of the `full` segments after the checkpoint, and saves the result. Returns its length in bytes.
+///
+/// It gives up if a segment is released meanwhile, or is damaged.
+fn advance<F: Folder>(folder: &F, owner: u64, full: &[Full], most: u64) -> Option<u64> {
+    let numbers: Vec<u64> = full.iter().map(|full| full.number).collect();
+    let mut replay = load(folder, owner, &numbers).unwrap_or_default();
+    for written in full.iter().skip(replay.full.len()).take(position(most)) {
+        let found = replay.run(&mut Content::load(folder, written.number, owner).ok()?).ok()?.full;
+        if found.end != written.end {
+            return None;
+        }
+        replay.full.push_back(found);
+        replay.entries.clear();
+    }
+    save(folder, &replay)
+}
+
+/// Runs the jobs that bring the checkpoint forward, one at a time.
+pub(super) struct Checkpoints<F: Folder> {
+    folder: F,
+    /// Receives the length of the checkpoint when the running job has released the folder.
+    job: Option<mpsc::Receiver<Option<u64>>>,
+    /// Number of the segment that was the current one when the last job began.
+    begun_in: u64,
+    /// Length of the last checkpoint, in bytes.
+    length: u64,
+}
+
+impl<F: Folder> Checkpoints<F> {
+    pub(super) fn new(folder: F, segment: u64) -> Checkpoints<F> {
+        Checkpoints { folder, job: None, begun_in: segment, length: 0 }
+    }
+
+    /// Starts a job if enough segments were filled since the last one, and that has ended.
+    pub(super) fn begin_if_due(&mut self, owner: u64, full: &[Full]) {
+        match self.job.as_ref().map(mpsc::Receiver::try_recv) {
+            Some(Err(TryRecvError::Empty)) => return,
+            Some(Ok(Some(length))) => self.length = length,
+            Some(Ok(None) | Err(TryRecvError::Disconnected)) | None => {}
+        }
+        self.job = None;
+        let Some(last) = full.last() else { return };
+        let interval = INTERVAL_MIN.max(self.length * BYTES_PER_BYTE / last.length);
+        if last.number + 1 < self.begun_in + interval {
+            return;
+        }
+        let (result, job) = mpsc::channel();
+        (self.job, self.begun_in) = (Some(job), last.number + 1);
+        let (folder, full) = (self.folder.share(), full.to_vec());
+        self.folder.run(Box::new(move || {
+            let length = advance(&folder, owner, &full, interval * INTERVALS_PER_JOB);
+            drop(folder);
+            let _ = result.send(length);
+        }));
+    }
+
+    /// Removes the checkpoint, and writes no other one.
+    pub(super) fn remove(&mut self) {
+        self.wait();
+        self.begun_in = u64::MAX / 2;
+        // If it stays, the next read of the damaged records leads here again.
+        let _ = self.folder.remove(NAME);
+    }
+
+    fn wait(&mut self) {
+        if let Some(job) = self.job.take() {
+            self.folder.wait_for_jobs();
+            let _ = job.recv();
+        }
+    }
+}
+
+/// Releases the folder, so that it can be opened again at once.
+impl<F: Folder> Drop for Checkpoints<F> {
+    fn drop(&mut self) {
+        self.wait();
+    }
+}

@@ -1,0 +1,232 @@
+//! A segment in memory, and the records that are valid in it.
+//!
+//! A single flipped bit in a payload is corrected. The CRC of the record locates it, and the payload's own checksum confirms
+//! the result. Other parts of a record have no second checksum, so they are never corrected.
+
+use std::io;
+
+use super::Record;
+use super::logs::{self, Found};
+use super::record::{
+    ALIGNMENT, HEADER_BYTES, Header, HeaderError, Offsets, RECORD_HEADER_BYTES, Segment, record_bytes,
+};
+use super::spares::segment_name;
+use crate::driver::folder::{Bytes as FileBytes, Folder, is_lost};
+use crate::driver::storage::StorageError;
+use crate::partition::records;
+use crate::wire::codec;
+
+/// Number of bytes that are given up together when the disk cannot read one of them.
+const BLOCK_BYTES: usize = 4096;
+
+/// A segment in memory.
+pub(super) struct Content {
+    pub(super) segment: Segment,
+    pub(super) bytes: Vec<u8>,
+    /// Offsets and right values of the bytes that were corrected. The file still has the wrong ones.
+    pub(super) corrections: Vec<(u64, u8)>,
+}
+
+/// A valid record.
+pub(super) struct Decoded {
+    pub(super) header: Header,
+    pub(super) record: Record<'static>,
+    /// Number of the segment, and offset of the first payload in it.
+    segment: u64,
+    payloads_at: u64,
+    pub(super) payload_bytes: u64,
+}
+
+impl Decoded {
+    /// Returns its changes of partition logs.
+    pub(super) fn changes(&self) -> impl Iterator<Item = Found<'_>> {
+        logs::found(self.record.logs(), self.segment, self.payloads_at)
+    }
+}
+
+/// Reason why one segment cannot be read.
+pub(super) enum Fault {
+    System(io::Error),
+    Owner,
+    Header(HeaderError),
+    Body(String),
+}
+
+impl Fault {
+    pub(super) fn at(self, place: &str, number: u64) -> StorageError {
+        let (place, record) = (place.to_owned(), segment_name(number));
+        match self {
+            Fault::System(error) if is_lost(&error) => {
+                StorageError::Damaged { place, record, reason: format!("the disk cannot read it: {error}") }
+            }
+            Fault::System(error) => StorageError::Failed { place, reason: error.to_string() },
+            Fault::Owner => StorageError::Foreign { place },
+            Fault::Header(HeaderError::Format(found)) => {
+                StorageError::Format { place, found, supported: super::record::FORMAT }
+            }
+            Fault::Header(HeaderError::Torn) => {
+                let reason = "its header is invalid".to_owned();
+                StorageError::Damaged { place, record, reason }
+            }
+            Fault::Body(reason) => StorageError::Damaged { place, record, reason },
+        }
+    }
+}
+
+impl Content {
+    /// Reads a whole segment.
+    pub(super) fn load<F: Folder>(folder: &F, number: u64, owner: u64) -> Result<Content, Fault> {
+        let bytes = read_file(folder, &segment_name(number), FileBytes::read).map_err(Fault::System)?;
+        Content::of(bytes, number, owner)
+    }
+
+    /// Reads a segment from the file `name`, with zeros for the blocks that the disk has lost.
+    pub(super) fn load_readable<F: Folder>(
+        folder: &F,
+        name: &str,
+        number: u64,
+        owner: u64,
+    ) -> Result<Content, Fault> {
+        Content::of(read_file(folder, name, read_readable).map_err(Fault::System)?, number, owner)
+    }
+
+    fn of(bytes: Vec<u8>, number: u64, owner: u64) -> Result<Content, Fault> {
+        let segment = Segment::decode(&bytes).map_err(Fault::Header)?;
+        if segment.owner != owner {
+            return Err(Fault::Owner);
+        }
+        if segment.number != number {
+            return Err(Fault::Body(format!("its header belongs to segment {}", segment.number)));
+        }
+        Ok(Content { segment, bytes, corrections: Vec::new() })
+    }
+
+    pub(super) fn length(&self) -> u64 {
+        in_file(self.bytes.len())
+    }
+
+    /// Returns the header of the record at `offset`, if the whole record is valid.
+    pub(super) fn record(&mut self, offset: u64) -> Option<Header> {
+        let header = Header::decode(self.bytes.get(position(offset)..)?)?;
+        let is_valid = self.segment.begins(offset, header)
+            && (self.segment.holds(offset, header, self.body(offset, header))
+                || self.correct(offset, header));
+        is_valid.then_some(header)
+    }
+
+    fn body(&self, offset: u64, header: Header) -> &[u8] {
+        &self.bytes[position(offset) + RECORD_HEADER_BYTES..][..header.length]
+    }
+
+    pub(super) fn decode(&self, offset: u64, header: Header) -> Result<Decoded, Fault> {
+        let (record, used): (Record<'_>, usize) = codec::decode_prefix(self.body(offset, header))
+            .map_err(|error| Fault::Body(error.to_string()))?;
+        let payload_bytes = in_file(header.length - used);
+        if payload_bytes != logs::payload_bytes(record.logs()) {
+            let reason =
+                format!("a record has {payload_bytes} bytes of payload, which is not the expected length");
+            return Err(Fault::Body(reason));
+        }
+        let (segment, payloads_at) = (self.segment.number, offset + in_file(RECORD_HEADER_BYTES + used));
+        Ok(Decoded { header, record, segment, payloads_at, payload_bytes })
+    }
+
+    /// Corrects a record in which one bit of a payload has flipped. Returns whether it was such a record.
+    fn correct(&mut self, offset: u64, header: Header) -> bool {
+        let Some(bit) = self.segment.flipped_bit(offset, header, self.body(offset, header)) else {
+            return false;
+        };
+        let (byte, mask) = (position(offset) + RECORD_HEADER_BYTES + bit / 8, 1 << (bit % 8));
+        self.bytes[byte] ^= mask;
+        let confirms = |found: Found<'_>| {
+            let Some(payload) = found.batch().map(|(_, entry)| entry.records.range()) else { return false };
+            payload.contains(&byte) && records::is_sound(&self.bytes[payload])
+        };
+        if !self.decode(offset, header).is_ok_and(|decoded| decoded.changes().any(confirms)) {
+            self.bytes[byte] ^= mask;
+            return false;
+        }
+        let name = segment_name(self.segment.number);
+        tracing::warn!("a bit has flipped at byte {byte} of {name}; it is corrected, but check the disk");
+        metrics::counter!("rivven_damage_found_total").increment(1);
+        self.corrections.push((in_file(byte), self.bytes[byte]));
+        true
+    }
+
+    /// Passes each valid record before `end` to `visit`. Returns the first offset at which there is none, if that is before
+    /// `end`.
+    pub(super) fn scan(&mut self, end: u64, mut visit: impl FnMut(Decoded)) -> Option<u64> {
+        let (mut offset, mut gap) = (HEADER_BYTES, None);
+        while offset < end {
+            if let Some(decoded) = self.record(offset).and_then(|header| self.decode(offset, header).ok()) {
+                offset += record_bytes(decoded.header.length);
+                visit(decoded);
+            } else {
+                gap.get_or_insert(offset);
+                offset += ALIGNMENT;
+            }
+        }
+        gap
+    }
+}
+
+/// Returns whether a valid record with a serial number above `serial` lies at `offset` or later, even at a wrong place.
+///
+/// A write that the disk has misdirected may have replaced the last records before it, too. Then no record is left behind
+/// them at its own place.
+pub(super) fn has_record_behind(content: &Content, offset: u64, serial: u64) -> bool {
+    let length = content.length();
+    let aligned = usize::try_from(ALIGNMENT).unwrap_or(1);
+    let offsets = Offsets::of(&content.segment);
+    let is_later = |at: u64| {
+        let bytes = &content.bytes[position(at)..];
+        let Some(header) = Header::decode(bytes).filter(|header| header.serial > serial) else {
+            return false;
+        };
+        let written_for = offsets.find(&header);
+        // Few other bytes get this far, so that few bodies are read in vain.
+        let is_possible = written_for < length && written_for.is_multiple_of(ALIGNMENT);
+        let body = &bytes[RECORD_HEADER_BYTES..][..header.length];
+        is_possible && content.segment.holds(written_for, header, body)
+    };
+    (offset..length).step_by(aligned).any(is_later)
+}
+
+/// Reads a whole file with `read`.
+pub(super) fn read_file<F: Folder>(
+    folder: &F,
+    name: &str,
+    read: impl FnOnce(&F::File, u64, &mut [u8]) -> io::Result<()>,
+) -> io::Result<Vec<u8>> {
+    let file = folder.open(name)?;
+    let mut bytes = vec![0; position(file.length()?)];
+    read(&file, 0, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// Fills `buffer` from a file, with zeros for the blocks that the disk has lost.
+pub(super) fn read_readable(file: &impl FileBytes, mut offset: u64, mut buffer: &mut [u8]) -> io::Result<()> {
+    match file.read(offset, buffer) {
+        Err(error) if is_lost(&error) => {}
+        read => return read,
+    }
+    while !buffer.is_empty() {
+        let length = (BLOCK_BYTES - position(offset) % BLOCK_BYTES).min(buffer.len());
+        let (block, rest) = buffer.split_at_mut(length);
+        match file.read(offset, block) {
+            Err(error) if is_lost(&error) => block.fill(0),
+            read => read?,
+        }
+        (offset, buffer) = (offset + in_file(length), rest);
+    }
+    Ok(())
+}
+
+/// Converts an offset in a file to one in memory.
+pub(super) fn position(offset: u64) -> usize {
+    usize::try_from(offset).unwrap_or(usize::MAX)
+}
+
+fn in_file(bytes: usize) -> u64 {
+    u64::try_from(bytes).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,75 @@
+//! Progress of a start that takes long. The node does not answer yet, so it writes to its log, and to a file in its folder.
+
+use core::cell::Cell;
+use core::time::Duration;
+use std::path::Path;
+
+use tokio::time::Instant;
+
+use super::folder::{Bytes as _, Folder, SystemFolder};
+use super::segments::Progress;
+
+const NAME: &str = "starting";
+/// Time before the first report, and between two reports.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Age after which the file is taken for that of a process that was killed.
+const AGE_MAX: Duration = Duration::from_secs(30);
+
+/// Reports the progress of a start. Its file is removed when it is dropped.
+pub struct StartReport {
+    folder: SystemFolder,
+    last: Cell<Instant>,
+}
+
+impl StartReport {
+    /// Begins a start in this folder.
+    #[must_use]
+    pub fn begin(folder: &SystemFolder) -> StartReport {
+        StartReport { folder: folder.share(), last: Cell::new(Instant::now()) }
+    }
+
+    /// Reports this progress, unless the start or the last report was a moment ago.
+    pub fn note(&self, Progress { read, segments }: Progress) {
+        if self.last.get().elapsed() < INTERVAL {
+            return;
+        }
+        self.last.set(Instant::now());
+        let text = format!("the node is starting, and has read {read} of {segments} files of its log");
+        tracing::warn!("{text}");
+        // The start does not depend on it, for example on a full disk.
+        let _ = self.folder.create(NAME).and_then(|mut file| file.write(0, text.as_bytes()));
+    }
+
+    /// Returns the last report of the node that is starting in this folder, if there is one.
+    #[must_use]
+    #[expect(clippy::disallowed_methods, reason = "this is the folder of the system")]
+    pub fn read(folder: &Path) -> Option<String> {
+        let path = folder.join(NAME);
+        let age = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
+        std::fs::read_to_string(path).ok().filter(|text| age < AGE_MAX && !text.is_empty())
+    }
+}
+
+impl Drop for StartReport {
+    fn drop(&mut self) {
+        let _ = self.folder.remove(NAME);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_long_start_is_reported_and_only_while_it_lasts() {
+        let folder = tempfile::tempdir().unwrap();
+        let report = StartReport::begin(&SystemFolder::claim(folder.path()).unwrap());
+        report.note(Progress { read: 1, segments: 9 });
+        assert_eq!(StartReport::read(folder.path()), None);
+        tokio::time::advance(INTERVAL).await;
+        report.note(Progress { read: 2, segments: 9 });
+        assert!(StartReport::read(folder.path()).unwrap().contains("2 of 9"));
+        drop(report);
+        assert_eq!(StartReport::read(folder.path()), None);
+    }
+}

@@ -1,0 +1,74 @@
+//! Summaries of logs, folded from their changes without keeping the batches.
+//!
+//! A disk that moves batches finds them out of order. So a log consists of *runs* of consecutive batches, each with a summary
+//! of its own. They are joined when the log is complete.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Entry, Stored, What};
+use crate::id::{Offset, PartitionId};
+
+/// The runs of each log, by ascending offsets.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Summaries(BTreeMap<PartitionId, Vec<Stored>>);
+
+impl Summaries {
+    pub(super) fn of(all: Vec<Stored>) -> Summaries {
+        Summaries(all.into_iter().map(|log| (log.partition, vec![log])).collect())
+    }
+
+    /// Adds a batch, unless a run contains it already.
+    pub(crate) fn add<T>(&mut self, partition: PartitionId, entry: &Entry<T>) {
+        let runs = self.0.entry(partition).or_default();
+        let mut place = runs.partition_point(|run| run.start < entry.end());
+        match runs[..place].last() {
+            Some(before) if entry.first < before.end => return,
+            Some(before) if entry.first == before.end => place -= 1,
+            Some(_) | None => runs.insert(place, Stored::new(partition, entry.first, Offset::default())),
+        }
+        runs[place].push(entry);
+        if let Some(stamp) = entry.stamp {
+            runs[place].producers.keep_recent(stamp.producer);
+        }
+    }
+
+    /// Applies a change other than an append.
+    pub(crate) fn change(&mut self, partition: PartitionId, what: &What) {
+        let Some(runs) = self.0.get_mut(&partition) else { return };
+        match *what {
+            What::Append(_) => {}
+            What::Restart(_) | What::Remove => drop(self.0.remove(&partition)),
+            What::Committed(end) => runs.iter_mut().for_each(|run| run.high_watermark = end),
+            What::Truncate(end) => {
+                runs.retain(|run| run.start < end);
+                if let Some(last) = runs.last_mut().filter(|last| end < last.end) {
+                    (last.end, last.high_watermark) = (end, last.high_watermark.min(end));
+                    last.epochs.truncate(end);
+                    last.producers.truncate(end);
+                    last.chunks.truncate(end);
+                }
+            }
+            What::Trim(start) => {
+                runs.retain(|run| start < run.end);
+                if let Some(first) = runs.first_mut().filter(|first| first.start < start) {
+                    first.start = start;
+                    first.epochs.trim(start);
+                    first.producers.trim(start);
+                    first.chunks.trim(start);
+                }
+            }
+        }
+    }
+
+    /// Appends all runs of its partition to an empty log.
+    pub(crate) fn fill(&self, log: &mut Stored) {
+        for run in self.0.get(&log.partition).into_iter().flatten() {
+            log.end = run.end;
+            run.epochs.iter().for_each(|(epoch, first)| log.epochs.begin(epoch, first.max(log.start)));
+            log.producers.extend(&run.producers, log.high_watermark);
+            log.chunks.extend(&run.chunks);
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! The task of a member: opens a lease, carries out the outputs of its [`Group`], and joins again when the lease is lost.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{sleep, sleep_until};
+
+use super::{GroupFailure, GroupNews, Shared};
+use crate::client::{
+    Answered, ClientError, Discontinuity, Group, GroupInput, GroupOutput, GroupRecords, PartitionError,
+    StartAt, WatchPosition,
+};
+use crate::id::LogIndex;
+use crate::machine::Machine as _;
+use crate::quic::client::Client;
+use crate::quic::client::consumer::{BYTES, ConsumeFailure, Consumer};
+use crate::quic::client::lease::Lease;
+
+/// Pause after a failure, and between two looks at the number of partitions.
+const PAUSE: Duration = Duration::from_millis(500);
+/// Time for which a node holds the read of a partition without new records.
+const IDLE_WAIT: Duration = Duration::from_secs(4);
+/// Bytes of records that the members of a group read ahead together, unless one batch of each partition is more.
+const READ_AHEAD_BYTES: u32 = 64 * 1024 * 1024;
+
+pub(super) async fn run(shared: Arc<Shared>) {
+    loop {
+        let ended = take_part(&shared).await;
+        {
+            let mut state = shared.state();
+            state.member = None;
+            state.committed = state.committed.take().or(ended.clone().err().map(Err));
+            shared.wakes_program.notify_one();
+            if state.is_closing {
+                return state.closed = Some(ended);
+            }
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Takes part in the group for one session.
+async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
+    let lease = shared.positions.map().lease(shared.settings.lifetime).await;
+    let lease = lease.inspect_err(|error| shared.report(error.clone().into()))?;
+    let mut session = Session { shared, lease, tasks: JoinSet::new(), readers: BTreeMap::new() };
+    let ended = session.drive().await;
+    for number in session.readers.keys() {
+        let _ = shared.news.send(GroupNews::Lost(*number));
+    }
+    if let Some(failure) = ended.as_ref().err().filter(|failure| !failure.is_temporary()) {
+        shared.report(failure.clone());
+    }
+    ended
+}
+
+struct Session<'a> {
+    shared: &'a Arc<Shared>,
+    lease: Lease,
+    /// Requests to the map, and the readers, which end only when they are aborted.
+    tasks: JoinSet<Result<GroupInput, ClientError>>,
+    /// Task of each reader, and the signal that lets it continue.
+    readers: BTreeMap<u32, (AbortHandle, Arc<Notify>)>,
+}
+
+impl Session<'_> {
+    async fn drive(&mut self) -> Result<(), GroupFailure> {
+        let shared = self.shared;
+        let (positions, client) = (&shared.positions, shared.positions.map());
+        let count = || positions.partitions.partitions(&positions.topic);
+        let (mut partitions, mut input) = (count()?, None);
+        let (keys, session) = (positions.keys.clone(), self.lease.session().id());
+        let group = Group::join(keys, session, shared.settings.clone(), partitions, client.now());
+        shared.state().member = Some((group, self.lease.clone()));
+        loop {
+            let wake_at = {
+                let state = &mut *shared.state();
+                let (group, _) = state.member.as_mut().expect("only this task removes it");
+                match input.take() {
+                    Some(input) => group.handle(client.now(), input),
+                    None => group.handle_timeout(client.now()),
+                }
+                if let Some(changed) = Some(count()?).filter(|count| *count != partitions) {
+                    partitions = changed;
+                    group.handle(client.now(), GroupInput::Partitions(changed));
+                }
+                while let Some(output) = group.poll() {
+                    if let GroupOutput::Committed(done) = output {
+                        state.committed = Some(Ok(done));
+                    } else if let GroupOutput::Ended(ended) = output {
+                        let is_removed = ended == Err(ClientError::LeaseLost);
+                        return if is_removed { Err(GroupFailure::Lost) } else { Ok(ended?) };
+                    } else {
+                        self.carry_out(output, partitions);
+                    }
+                }
+                group.deadline().into_iter().fold(client.now() + PAUSE, Ord::min)
+            };
+            shared.wakes_program.notify_one();
+            tokio::select! {
+                biased;
+                Some(done) = self.tasks.join_next() => input = done.ok().transpose()?,
+                () = self.lease.lost() => {
+                    return Err(ClientError::Unknown("the lease of the member was lost".to_owned()).into());
+                }
+                () = shared.wakes_task.notified() => {}
+                () = sleep_until(client.wake_at(wake_at)) => {}
+            }
+        }
+    }
+
+    fn carry_out(&mut self, output: GroupOutput, partitions: u32) {
+        let (shared, session) = (self.shared, self.lease.session().clone());
+        match output {
+            GroupOutput::Scan(scan) => {
+                self.tasks.spawn(async move { session.client().scan(scan).await.map(GroupInput::Scanned) });
+            }
+            GroupOutput::Transact(changes) => {
+                self.tasks.spawn(async move { session.execute(&changes).await.map(GroupInput::Transacted) });
+            }
+            GroupOutput::Watch(range, after) => {
+                self.tasks.spawn(async move {
+                    Ok(watch(session.client(), WatchPosition::new(range, after)).await)
+                });
+            }
+            GroupOutput::Start { number, token, position } => {
+                let (manager, topic) = (shared.positions.partitions.clone(), &shared.positions.topic);
+                let consumer = match position {
+                    Some(position) => Consumer::resume(manager, topic, position),
+                    None => Consumer::new(manager, topic, number, StartAt::Earliest),
+                };
+                let (continues, bytes) = (Arc::default(), BYTES.min(READ_AHEAD_BYTES / partitions.max(1)));
+                let reader = PartitionReader { shared: Arc::clone(shared), consumer, number, token, bytes };
+                self.readers
+                    .insert(number, (self.tasks.spawn(reader.run(Arc::clone(&continues))), continues));
+                let _ = shared.news.send(GroupNews::Gained(number));
+            }
+            GroupOutput::Continue(number) => {
+                self.readers.get(&number).iter().for_each(|(_, continues)| continues.notify_one())
+            }
+            GroupOutput::Stop(number) => {
+                self.readers.remove(&number).iter().for_each(|(task, _)| task.abort());
+                let _ = shared.news.send(GroupNews::Lost(number));
+            }
+            GroupOutput::Committed(_) | GroupOutput::Ended(_) => unreachable!("these go to the program"),
+        }
+    }
+}
+
+async fn watch(client: &Client, mut position: WatchPosition) -> GroupInput {
+    let query = position.query();
+    let answered = |answer: &Answered| {
+        let changes = position.answered(answer.applied, &answer.answer)?;
+        let has_news = !changes.changes.is_empty();
+        Ok((changes, has_news))
+    };
+    let changes = client.ask_map_for(&query, answered).await.ok();
+    if changes.is_none() {
+        sleep(PAUSE).await;
+    }
+    GroupInput::Watched(changes)
+}
+
+struct PartitionReader {
+    shared: Arc<Shared>,
+    consumer: Consumer,
+    number: u32,
+    token: LogIndex,
+    bytes: u32,
+}
+
+impl PartitionReader {
+    async fn run<T>(mut self, continues: Arc<Notify>) -> T {
+        // The first read after records does not wait, so that the member learns at once that it is at the end.
+        let mut wait = Duration::ZERO;
+        loop {
+            let records = match self.consumer.read(self.bytes, wait).await {
+                Ok(records) => records,
+                Err(failure) => {
+                    self.on_failure(failure).await;
+                    continue;
+                }
+            };
+            let has_records = !records.is_empty();
+            wait = if has_records { Duration::ZERO } else { IDLE_WAIT };
+            if let Some(position) = self.consumer.position().filter(|_| self.consumer.is_checked()) {
+                let read = GroupRecords { records, position: position.clone(), token: self.token };
+                self.shared.pass(&mut self.shared.state(), GroupInput::Read(read));
+            }
+            if has_records {
+                continues.notified().await;
+            }
+        }
+    }
+
+    async fn on_failure(&mut self, failure: ConsumeFailure) {
+        let (number, shared) = (self.number, &self.shared);
+        let differs = matches!(
+            failure,
+            ConsumeFailure::Differs { .. } | ConsumeFailure::Partition(PartitionError::TopicReplaced(_))
+        );
+        let went_on: Option<Discontinuity> =
+            if differs && shared.settings.stops_at_difference { None } else { self.consumer.go_on() };
+        if let Some(discontinuity) = went_on {
+            tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
+            let _ = shared.news.send(GroupNews::WentOn(number, discontinuity));
+        } else {
+            shared.report(GroupFailure::Partition { number, failure });
+            sleep(IDLE_WAIT).await;
+        }
+    }
+}

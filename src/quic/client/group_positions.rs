@@ -1,0 +1,141 @@
+//! [`GroupPositions`]: reads and changes what a consumer group has stored, without being a member.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Client;
+use super::consumer::{ConsumeFailure, Consumer};
+use super::partition_manager::PartitionManager;
+use crate::client::{ClientError, GroupKeys, GroupMember, PartitionError, RecordPosition, StartAt};
+use crate::kv::{OPERATIONS_MAX, Operation, Scan, Test, Transaction};
+
+/// The positions that are stored under one name for one topic.
+///
+/// If the client has a [prefix](Client::with_prefix), it is a part of the name.
+#[derive(Clone)]
+pub struct GroupPositions {
+    pub(super) partitions: Arc<PartitionManager>,
+    pub(super) topic: String,
+    pub(super) keys: GroupKeys,
+}
+
+impl GroupPositions {
+    /// Names a group. It sends no request.
+    #[must_use]
+    pub fn new(partitions: Arc<PartitionManager>, group: &str, topic: impl Into<String>) -> GroupPositions {
+        let topic = topic.into();
+        let keys = GroupKeys::new(&partitions.client().namespace.name(group), &topic);
+        GroupPositions { partitions, topic, keys }
+    }
+
+    /// Returns the name and the topic of each group.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError`] if the cluster does not answer, or has no map.
+    pub async fn list(client: &Client) -> Result<Vec<(String, String)>, ClientError> {
+        let (prefix, mut range, mut groups) =
+            (client.namespace.name(""), GroupKeys::all_positions(), Vec::new());
+        loop {
+            let page = client.bare().scan(Scan::of(range.clone())).await?;
+            let found = page.entries.iter().filter_map(|(key, _)| GroupKeys::parse(key));
+            groups.extend(
+                found.filter_map(|(group, topic, _)| Some((group.strip_prefix(&prefix)?.to_owned(), topic))),
+            );
+            groups.dedup();
+            let Some(next) = page.next else { return Ok(groups) };
+            range = range.starting_at(next);
+        }
+    }
+
+    /// Returns the committed position of each partition that the group knows; `None` if it begins at the start.
+    ///
+    /// # Errors
+    ///
+    /// As [`GroupPositions::list`].
+    pub async fn committed(&self) -> Result<BTreeMap<u32, Option<RecordPosition>>, ClientError> {
+        let entries = self.map().range(self.keys.positions()).await?;
+        let numbered = entries.iter().filter_map(|(key, entry)| Some((GroupKeys::parse(key)?.2, entry)));
+        numbered.map(|(number, entry)| Ok((number, self.keys.decode_position(&entry.value)?))).collect()
+    }
+
+    /// Returns the members.
+    ///
+    /// # Errors
+    ///
+    /// As [`GroupPositions::list`].
+    pub async fn members(&self) -> Result<Vec<GroupMember>, ClientError> {
+        let entries = self.map().range(self.keys.members()).await?;
+        entries.iter().map(|(_, entry)| self.keys.decode_member(&entry.value)).collect()
+    }
+
+    /// Stores positions. Members that are running lose what they have not committed, join again, and continue at these.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError`]; some of the positions may be stored. Repeat the call.
+    pub async fn store(&self, positions: &[RecordPosition]) -> Result<(), ClientError> {
+        for some in positions.chunks(OPERATIONS_MAX - 1) {
+            let stores = some.iter().map(|position| self.keys.store(position));
+            self.map().transact(&stores.fold(self.keys.fence(), Transaction::then)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the position in a partition at which a new consumer would start.
+    ///
+    /// # Errors
+    ///
+    /// [`ConsumeFailure`], also if the log does not have the offset.
+    pub async fn find(&self, partition: u32, at: StartAt) -> Result<RecordPosition, ConsumeFailure> {
+        let mut consumer = Consumer::new(self.partitions.clone(), &self.topic, partition, at);
+        loop {
+            consumer.step(1, Duration::ZERO).await?;
+            if let Some(position) = consumer.position() {
+                return Ok(if let StartAt::Offset(offset) = at {
+                    position.before(offset)
+                } else {
+                    position.clone()
+                });
+            }
+        }
+    }
+
+    /// Deletes the positions. Members that are running begin again at the start. Returns whether there were any positions.
+    ///
+    /// # Errors
+    ///
+    /// As [`GroupPositions::store`].
+    pub async fn delete(&self) -> Result<bool, ClientError> {
+        let entries = self.map().range(self.keys.positions()).await?;
+        for some in entries.chunks(OPERATIONS_MAX - 1) {
+            let deletions = some.iter().map(|(key, _)| Operation::delete(key.clone()));
+            self.map().transact(&deletions.fold(self.keys.fence(), Transaction::then)).await?;
+        }
+        Ok(!entries.is_empty())
+    }
+
+    /// Stores the end of each partition, unless the group exists.
+    pub(super) async fn begin_at_end(&self) -> Result<(), ConsumeFailure> {
+        if self.map().count(self.keys.positions()).await.map_err(PartitionError::from)? > 0 {
+            return Ok(());
+        }
+        let mut ends = Vec::new();
+        for number in 0..self.partitions.partitions(&self.topic)? {
+            ends.push((self.keys.position(number), self.find(number, StartAt::Latest).await?));
+        }
+        for some in ends.chunks(OPERATIONS_MAX) {
+            let all = some.iter().fold(Transaction::new(), |all, (key, end)| {
+                all.when(key.clone(), Test::Absent).then(self.keys.store(end))
+            });
+            self.map().transact(&all).await.map_err(PartitionError::from)?;
+        }
+        Ok(())
+    }
+
+    /// Returns a client without a prefix.
+    pub(super) fn map(&self) -> Client {
+        self.partitions.client().bare()
+    }
+}

@@ -1,0 +1,72 @@
+//! Rounds: the batches of a producer for one node leave together.
+//!
+//! Each packet, step and sync of a node costs more than a small batch in it. So while batches are on their way to a node, those
+//! of its other partitions wait and grow. They leave together when the earlier ones are answered. An idle producer never waits.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use crate::id::NodeId;
+
+/// Maximum time that a round waits for the one before, in which a partition may be unable to commit.
+const WAIT_MAX: Duration = Duration::from_millis(50);
+
+/// The last round for each node.
+#[derive(Default)]
+pub(super) struct Rounds(Mutex<BTreeMap<NodeId, Weak<Round>>>);
+
+/// Batches that leave together. The round is over when all of them have dropped it.
+pub(super) struct Round {
+    alive: watch::Sender<()>,
+    /// Closes when the round before is over.
+    before: Option<watch::Receiver<()>>,
+    leaves_by: Instant,
+    has_left: AtomicBool,
+}
+
+impl Rounds {
+    /// Waits until the next round for this node leaves.
+    pub(super) async fn wait(&self, node: NodeId) -> Arc<Round> {
+        let round = self.join(node);
+        if let Some(mut before) = round.before.clone() {
+            let _ = timeout_at(round.leaves_by, before.changed()).await;
+        }
+        round.has_left.store(true, Ordering::Relaxed);
+        round
+    }
+
+    fn join(&self, node: NodeId) -> Arc<Round> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = all.entry(node).or_default();
+        let before = match last.upgrade() {
+            Some(open) if !open.has_left.load(Ordering::Relaxed) => return open,
+            before => before.map(|before| before.alive.subscribe()),
+        };
+        let (alive, leaves_by) = (watch::Sender::new(()), Instant::now() + WAIT_MAX);
+        let round = Arc::new(Round { alive, before, leaves_by, has_left: AtomicBool::new(false) });
+        *last = Arc::downgrade(&round);
+        round
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn batches_leave_together_and_one_that_is_stuck_delays_them_once() {
+        let (rounds, began) = (Rounds::default(), Instant::now());
+        let [node, other] = [1, 2].map(|id| NodeId::new(id).unwrap());
+        let _stuck = (rounds.wait(node).await, rounds.wait(other).await);
+        assert_eq!(began.elapsed(), Duration::ZERO);
+        let (first, second) = tokio::join!(rounds.wait(node), rounds.wait(node));
+        assert!(Arc::ptr_eq(&first, &second));
+        tokio::join!(rounds.wait(node), async { drop((first, second)) });
+        assert_eq!(began.elapsed(), WAIT_MAX);
+    }
+}

@@ -1,0 +1,150 @@
+//! Starts from a checkpoint, and what damage costs.
+
+use std::cell::Cell;
+use std::fs;
+use std::path::Path;
+
+use rivven_cluster::driver::{Salvage, SegmentStorage, Storage, StorageError, SystemFolder, set_aside};
+use rivven_cluster::id::Offset;
+use rivven_cluster::partition::log::Read;
+
+use super::{SEGMENT_BYTES, batch, compact, filled, open, partition, remove_all_but_the_first};
+use crate::owner;
+
+/// Number of batches in each partition. They fill 20 segments.
+const COUNT: u64 = 60;
+
+/// Returns the store, and the number of segments that it has replayed.
+fn resume(folder: &Path) -> Result<(SegmentStorage<SystemFolder>, usize), StorageError> {
+    let (folder, read) = (SystemFolder::claim(folder)?, Cell::new(0));
+    let store = SegmentStorage::resume_sized(folder, &owner(1), 2, SEGMENT_BYTES, |progress| {
+        read.set(progress.read)
+    })?;
+    Ok((store, read.get()))
+}
+
+/// Creates a log whose entries up to `compacted` are in a snapshot, with a recent checkpoint.
+fn long_log(compacted: u64) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let mut store = filled(folder.path(), COUNT);
+    compact(&mut store, compacted);
+    drop(store);
+    drop(resume(folder.path()).unwrap());
+    folder
+}
+
+/// Flips bits of one byte in the second batch of partition 0.
+fn damage(folder: &Path, bits: u8) {
+    let (path, records) = (folder.join("log-0000000000000001"), batch(1).records);
+    let mut bytes = fs::read(&path).unwrap();
+    let at = bytes.windows(records.len()).position(|found| *found == records).unwrap();
+    bytes[at + 100] ^= bits;
+    fs::write(path, bytes).unwrap();
+}
+
+/// Returns the offsets of partition 0 that are reported as damaged. All others must be right.
+fn lost(store: &mut impl Storage) -> Vec<u64> {
+    let is_lost = |from: &u64| {
+        let read = Read {
+            partition: partition(0),
+            from: Offset::new(*from),
+            until: Offset::new(COUNT),
+            bytes: 1 << 20,
+        };
+        let found = store.read(&read);
+        assert!(found.iter().flatten().zip(*from..).all(|(found, number)| *found == batch(number)));
+        assert!(matches!(found.as_deref(), Ok([_, ..]) | Err(StorageError::Damaged { .. })), "{found:?}");
+        found.is_err()
+    };
+    (0..COUNT).filter(is_lost).collect()
+}
+
+#[test]
+fn a_start_reads_only_what_follows_the_checkpoint_and_finds_everything() {
+    let folder = long_log(30);
+    let whole = open(folder.path()).recover().unwrap();
+    let (mut store, read) = resume(folder.path()).unwrap();
+    let found = store.recover().unwrap();
+    assert!(read <= 2, "{read} segments");
+    assert_eq!((found.logs.stored(), found.entries), (whole.logs.stored(), whole.entries));
+    assert_eq!(lost(&mut store), [0; 0]);
+}
+
+#[test]
+fn a_checkpoint_that_is_damaged_or_of_another_log_is_ignored() {
+    let (folder, other) = (long_log(30), tempfile::tempdir().unwrap());
+    drop(filled(other.path(), 0));
+    drop(filled(other.path(), COUNT));
+    let mut damaged = fs::read(folder.path().join("checkpoint")).unwrap();
+    damaged[500] ^= 1;
+    for checkpoint in [damaged, fs::read(other.path().join("checkpoint")).unwrap()] {
+        fs::write(folder.path().join("checkpoint"), checkpoint).unwrap();
+        assert_eq!(resume(folder.path()).unwrap().1, 20);
+    }
+}
+
+#[test]
+fn the_checkpoint_keeps_its_format() {
+    let folder = long_log(30);
+    fs::remove_file(folder.path().join("checkpoint")).unwrap();
+    drop(resume(folder.path()).unwrap());
+    let hash = xxhash_rust::xxh3::xxh3_64(&fs::read(folder.path().join("checkpoint")).unwrap());
+    assert_eq!(hash, 0x0, "raise the format of the checkpoint");
+}
+
+#[test]
+fn a_segment_that_is_missing_before_the_checkpoint_is_noticed() {
+    for name in ["log-0000000000000001", "log-0000000000000003"] {
+        let folder = long_log(COUNT);
+        fs::remove_file(folder.path().join(name)).unwrap();
+        assert!(matches!(resume(folder.path()), Err(StorageError::Damaged { .. })), "{name}");
+    }
+}
+
+#[test]
+fn a_flipped_bit_in_a_record_costs_nothing() {
+    let folder = long_log(COUNT);
+    let (mut store, _) = resume(folder.path()).unwrap();
+    assert_eq!(lost(&mut store), [0; 0]);
+    damage(folder.path(), 0b100);
+    assert_eq!(lost(&mut store), [0; 0], "while it runs");
+    drop(store);
+    let mut store = open(folder.path());
+    assert_eq!((store.corrected_bits(), lost(&mut store)), (1, Vec::new()));
+}
+
+#[test]
+fn other_damage_costs_one_write_and_keeps_no_segment() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut store = filled(folder.path(), COUNT);
+    compact(&mut store, COUNT + 1);
+    damage(folder.path(), 0xff);
+    assert_eq!(lost(&mut store), [1]);
+    remove_all_but_the_first(&mut store);
+    while store.tidy().unwrap() {}
+    assert_eq!(lost(&mut store), [1]);
+    assert!(folder.path().join("damaged.0.log-0000000000000001").exists());
+    assert!(!folder.path().join("log-0000000000000002").exists());
+    store.verify_at_next_start();
+    drop(store);
+    assert!(
+        matches!(resume(folder.path()), Err(StorageError::Damaged { .. })),
+        "so the cluster can repair it"
+    );
+}
+
+#[test]
+fn salvage_reads_around_the_damage_of_a_store_that_was_set_aside() {
+    let folder = long_log(30);
+    damage(folder.path(), 0xff);
+    set_aside(&SystemFolder::claim(folder.path()).unwrap()).unwrap();
+    let mut salvage =
+        Salvage::read(SystemFolder::look(folder.path()).unwrap(), &owner(1), "damaged.1.").unwrap();
+    let all =
+        Read { partition: partition(0), from: Offset::new(0), until: Offset::new(COUNT), bytes: usize::MAX };
+    let left: Vec<_> = (0..COUNT).filter(|number| *number != 1).map(batch).collect();
+    assert!(salvage.read(&all).unwrap() == left);
+    let durable = salvage.recover().unwrap();
+    let end = durable.logs.get(partition(0)).unwrap().end();
+    assert_eq!((salvage.lost_writes(), durable.entries.len(), end), (1, 31, Offset::new(1)));
+}
