@@ -18,7 +18,7 @@ use std::time::{Duration, Instant as Clock};
 
 use bytes::Bytes;
 use rivven_cluster::id::{BootId, LogIndex, NodeId, PartitionId, RequestId, Token, TopicId};
-use rivven_cluster::kv::KeyValue;
+use rivven_cluster::kv::{self, KeyValue};
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{
@@ -48,13 +48,16 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 type Row = (&'static str, u64, fn(u64) -> World);
 
 /// Name, limit and function of each row.
-const ROWS: [Row; 6] = [
+const ROWS: [Row; 9] = [
     ("members", 64, members),
     ("sessions", 16_384, sessions),
     ("partitions", 100_000, partitions),
     ("metadata", 100_000, metadata),
     ("entries-behind", 1_000_000, entries_behind),
     ("partitions-deleted", 10_000, partitions_deleted),
+    ("state-mebibytes", 4096, state),
+    ("callers", 100_000, callers),
+    ("readers", 100_000, readers),
 ];
 /// Number of partitions in a topic.
 const TOPIC: u64 = 1000;
@@ -265,6 +268,66 @@ fn sessions(size: u64) -> World {
     }
     world.pass(Duration::from_secs(61));
     world.ask([Request::Propose(Proposal::Command(Bytes::from_static(b"later")))].into_iter());
+    world
+}
+
+/// A follower receives a state of this size.
+fn state(mebibytes: u64) -> World {
+    const VALUES_PER_MEBIBYTE: u64 = 256;
+    let last = at(1000, 1);
+    let durable = |me: u64| {
+        let newborn = formed(2);
+        if me == 2 {
+            return newborn;
+        }
+        let mut map = KeyValue::default();
+        for key in 0..mebibytes * VALUES_PER_MEBIBYTE {
+            map.apply(last.index, &put(key, 4070));
+        }
+        let encoded = map.snapshot();
+        drop(map);
+        let state = ClusterState::default().snapshot(&encoded);
+        let snapshot = newborn.snapshot.map(|snapshot| Snapshot { at: last, state, ..snapshot });
+        Durable { snapshot, hard_state: HardState { commit: last.index, ..newborn.hard_state }, ..newborn }
+    };
+    let world = World::start(2, durable, |_| {});
+    assert_eq!(world.nodes[1].status().stats.snapshots_installed, 1);
+    world
+}
+
+fn put(key: u64, bytes: usize) -> Bytes {
+    kv::Command::Put { key: key.to_string().into(), value: vec![7; bytes].into() }.encode()
+}
+
+fn callers(size: u64) -> World {
+    flood(size, |key| Request::Propose(Proposal::Command(put(key, 256))))
+}
+
+fn readers(size: u64) -> World {
+    flood(size, |key| Request::Query { query: key.to_string().into() })
+}
+
+/// Callers in the process of the leader fill each turn of its driver, and four turns pass before a follower answers.
+fn flood(size: u64, request: impl Fn(u64) -> Request) -> World {
+    const TURN: usize = 1024;
+    let mut world = World::start(3, |_| formed(3), |_| {});
+    let leader = world.leader().expect("a node leads");
+    world.begin();
+    let mut inputs = (1..=size)
+        .map(|id| Input::Request { id: RequestId::new(id), from: Caller::Client, request: request(id) })
+        .peekable();
+    while inputs.peek().is_some() {
+        for _ in 0..4 {
+            let turn: Vec<Input> = inputs.by_ref().take(TURN).collect();
+            world.step(leader, "a turn of requests".to_owned(), |node, now| {
+                turn.into_iter().for_each(|input| node.handle(now, input))
+            });
+        }
+        world.pass(Duration::from_millis(5));
+    }
+    let served =
+        world.replies.iter().filter(|reply| matches!(reply, Reply::Done { .. } | Reply::Answer { .. }));
+    assert_eq!(served.count(), to_usize(size));
     world
 }
 

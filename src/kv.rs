@@ -48,7 +48,7 @@ pub use self::transaction::{
 use crate::history::{CHANGE_BYTES_MAX, Change, History};
 use crate::id::LogIndex;
 use crate::shared_map::SharedMap;
-use crate::state_machine::{Context, Frozen, RestoreError, Rules, StateMachine};
+use crate::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
 use crate::wire::codec;
 
 /// Lowest feature level at which the map executes transactions.
@@ -662,6 +662,15 @@ impl StateMachine for KeyValue {
     fn freeze(&self) -> Frozen {
         let copy = self.clone();
         Frozen::appending(move |bytes| copy.append_snapshot(bytes))
+    }
+
+    fn decoder(&self) -> Option<Decoder> {
+        let mut map = KeyValue::default();
+        Some(Decoder::new(|_, snapshot| map.restore(snapshot).map(|()| map)))
+    }
+
+    fn exchange(&mut self, decoded: &mut Decoded) -> bool {
+        decoded.swap(self)
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {

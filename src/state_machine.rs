@@ -23,11 +23,14 @@
 //! not take part, and all nodes execute each command by the same rules while they are upgraded. The chapter on
 //! [state machines](crate::guide::state_machine) leads from the first version to the third.
 
+mod decoder;
+
 use core::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::decoder::{Decoded, Decoder};
 use crate::id::LogIndex;
 pub use crate::rules::{OtherRules, Rules, RulesInForce};
 
@@ -171,6 +174,18 @@ pub trait StateMachine {
     /// As [`restore`](StateMachine::restore).
     fn restore_as(&mut self, _version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.restore(snapshot)
+    }
+
+    /// Returns a function that decodes a snapshot on another thread, so that the node does not stand still for a large state.
+    /// Implement [`exchange`](StateMachine::exchange) with it. By default there is none, and the node calls `restore_as`.
+    fn decoder(&self) -> Option<Decoder> {
+        None
+    }
+
+    /// [Swaps](Decoded::swap) the state with one that the [`decoder`](StateMachine::decoder) has made, with the same effect as
+    /// `restore_as`. The earlier state is freed on another thread. Returns `false` if nothing was changed.
+    fn exchange(&mut self, _decoded: &mut Decoded) -> bool {
+        false
     }
 
     /// Returns the hashes that a node computed when it was recorded. Only the replay of a recording has them.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::LogIndex;
 use crate::kv::{command_of_own, own_command, own_query, query_of_own};
-use crate::state_machine::{Context, Frozen, RestoreError, Rules, StateMachine};
+use crate::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
 use crate::wire::codec::{self, CodecError};
 
 /// First byte of a typed command. Commands without it come from a log that is older than the types.
@@ -207,6 +207,14 @@ impl<T: Replicated> StateMachine for Typed<T> {
     fn freeze(&self) -> Frozen {
         let (state, version) = (self.state.clone(), self.version);
         Frozen::new(move || state.save(version).into())
+    }
+
+    fn decoder(&self) -> Option<Decoder> {
+        Some(Decoder::new(|version, snapshot| Ok(Typed { state: T::load(version, snapshot)?, version })))
+    }
+
+    fn exchange(&mut self, decoded: &mut Decoded) -> bool {
+        decoded.swap(self)
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {

@@ -34,6 +34,7 @@ pub mod faults;
 pub mod flight;
 pub mod groups;
 pub mod guide;
+pub mod load;
 pub mod observe;
 pub mod protocol;
 pub mod quic;

@@ -51,6 +51,8 @@ enum Command {
     Stores(cli::parts::Arguments),
     /// Test one consumer group with random faults, from many seeds.
     Groups(cli::parts::Arguments),
+    /// Test three nodes under load, with rules about time, from many seeds.
+    Load(cli::parts::Arguments),
     /// Upgrade clusters from earlier releases, one node after the other.
     Releases(cli::releases::Arguments),
     /// Try every order of events in a small cluster.
@@ -80,6 +82,7 @@ fn main() -> ExitCode {
         Some(Command::Mutants(arguments)) => cli::mutants::run(&arguments),
         Some(Command::Replicas(arguments)) => cli::replicas::run(&arguments),
         Some(Command::Stores(arguments)) => cli::parts::stores(&arguments),
+        Some(Command::Load(arguments)) => cli::parts::load(&arguments),
         Some(Command::Groups(arguments)) => cli::parts::groups(&arguments),
         Some(Command::Releases(arguments)) => cli::releases::run(&arguments),
         Some(Command::Explore(arguments)) => cli::explore::run(&arguments),

@@ -70,7 +70,7 @@ pub use self::watch::{Leadership, Watched, Watcher, watched};
 
 /// Maximum number of inputs that wait for the node's task. When the queue is full, senders wait.
 const INBOX_CAPACITY: usize = 1024;
-/// Maximum number of callers that wait for room in the queue. The others wait for them, so that a message of another node
+/// Maximum number of callers that wait for room in the queue. The others wait for them, so that an input in the same queue
 /// waits for this many requests at most.
 const CALLERS_MAX: usize = 256;
 /// Maximum number of inputs that are passed to the node before it is drained.
@@ -228,6 +228,8 @@ pub enum Inbound {
 #[derive(Clone)]
 pub struct Handle {
     inbox: mpsc::Sender<Inbound>,
+    /// Queue for the inputs of the transport: the same one, or one of their own.
+    inputs: mpsc::Sender<Inbound>,
     /// One permit for each caller that may wait for room in the queue.
     callers: Arc<Semaphore>,
 }
@@ -237,13 +239,25 @@ pub struct Handle {
 #[must_use]
 pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
     let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
-    (Handle { inbox: sender, callers: Arc::new(Semaphore::new(CALLERS_MAX)) }, receiver)
+    (
+        Handle { inputs: sender.clone(), inbox: sender, callers: Arc::new(Semaphore::new(CALLERS_MAX)) },
+        receiver,
+    )
 }
 
 impl Handle {
+    /// Gives the inputs of this handle and its later clones a queue of their own, for [`Driver::with_inputs`]. Messages of other
+    /// nodes then never wait behind callers.
+    #[must_use]
+    pub fn separate_inputs(&mut self) -> mpsc::Receiver<Inbound> {
+        let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
+        self.inputs = sender;
+        receiver
+    }
+
     /// Sends an input to the node, and waits while the queue is full. Does nothing if the node has stopped.
     pub async fn input(&self, input: Input) {
-        let _ = self.inbox.send(Inbound::Input(input)).await;
+        let _ = self.inputs.send(Inbound::Input(input)).await;
     }
 
     /// Sends a request whose reply goes to `reply_to`, which is dropped if the node has stopped.
@@ -276,6 +290,8 @@ pub struct Driver<S, C, T, D, O> {
     disk: D,
     observer: O,
     inbox: mpsc::Receiver<Inbound>,
+    /// Queue that is read before the inbox. It is closed if inputs have none of their own.
+    inputs: mpsc::Receiver<Inbound>,
     clock: C,
     callers: BTreeMap<RequestId, ReplyTo>,
     last_request: RequestId,
@@ -307,12 +323,19 @@ where
             disk,
             observer,
             inbox,
+            inputs: mpsc::channel(1).1,
             clock,
             callers: BTreeMap::new(),
             last_request: RequestId::default(),
             held_queries: HeldQueries::default(),
             jobs: Vec::new(),
         }
+    }
+
+    /// Reads the queue of [`Handle::separate_inputs`] before that of the callers, in each turn.
+    #[must_use]
+    pub fn with_inputs(self, inputs: mpsc::Receiver<Inbound>) -> Driver<S, C, T, D, O> {
+        Driver { inputs, ..self }
     }
 
     /// Runs the node until a request to shut down.
@@ -379,7 +402,7 @@ where
                 biased;
                 done = self.disk.completed() => self.handle(into_input(done))?,
                 result = finished(&mut self.jobs) => self.handle(result)?,
-                inbound = self.inbox.recv() => {
+                inbound = next(&mut self.inputs, &mut self.inbox) => {
                     let Some(inbound) = inbound else { return Ok(()) };
                     if self.receive(inbound)? {
                         leaves_by.get_or_insert(TokioInstant::now() + LEAVE_TIMEOUT);
@@ -395,7 +418,12 @@ where
     fn receive(&mut self, first: Inbound) -> Result<bool, DriverError> {
         let mut stops = false;
         let mut next = Some(first);
+        // Peers get half of a turn at most, so that they cannot keep callers out either.
+        let mut inputs = self.inputs.len().min(INPUTS_PER_DRAIN / 2);
         for _ in 0..INPUTS_PER_DRAIN {
+            if next.is_none() && inputs > 0 {
+                (next, inputs) = (self.inputs.try_recv().ok(), inputs - 1);
+            }
             let Some(inbound) = next.take().or_else(|| self.inbox.try_recv().ok()) else { break };
             match inbound {
                 Inbound::Input(input) => self.handle(input)?,
@@ -494,6 +522,15 @@ where
             }
         }
         Ok(())
+    }
+}
+
+/// Waits for a message in either queue. Returns `None` when the inbox is closed.
+async fn next(inputs: &mut mpsc::Receiver<Inbound>, inbox: &mut mpsc::Receiver<Inbound>) -> Option<Inbound> {
+    tokio::select! {
+        biased;
+        Some(input) = inputs.recv() => Some(input),
+        inbound = inbox.recv() => inbound,
     }
 }
 

@@ -214,6 +214,10 @@ impl<S: StateMachine> Observer<S> for Recorder {
 
     fn settled(&mut self, _now: Instant, node: &Node<S>) {
         self.ring.settled(node);
+        if let Some(discarded) = self.ring.take_discarded() {
+            // Without a thread, it is dropped here.
+            let _ = std::thread::Builder::new().name("rivven free".to_owned()).spawn(|| drop(discarded));
+        }
         if let Some(halt) = node.halted() {
             self.write_last(Reason::Halted(halt.to_string()));
         } else if let Some((reason, by)) = self.take_wanted() {

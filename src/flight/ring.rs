@@ -16,7 +16,7 @@ use super::file::Chunks;
 use super::replay::Digester;
 use super::{Digest, Key, Payloads, Reason, Step};
 use crate::id::NodeId;
-use crate::node::{Image, Input, Node, Output, Said};
+use crate::node::{Image, Input, Message, Node, Output, Said, SnapshotMessage};
 use crate::state_machine::StateMachine;
 use crate::time::Instant;
 use crate::wire::codec;
@@ -103,6 +103,10 @@ pub struct Ring {
     built: Option<Bytes>,
     /// Whether a snapshot has arrived while payloads are hashed. Nothing before its arrival can be replayed then.
     begins_anew: bool,
+    /// Whether a part of a snapshot has arrived since the last snapshot was saved.
+    has_received: bool,
+    /// Images and states of the halves that were dropped last.
+    discarded: Vec<(Image, Vec<Bytes>)>,
 }
 
 /// The content of a ring, from which a flight is written.
@@ -132,11 +136,15 @@ impl Ring {
             is_settled: true,
             built: None,
             begins_anew: false,
+            has_received: false,
+            discarded: Vec::new(),
         }
     }
 
     /// Records an input, before the node handles it.
     pub fn input(&mut self, now: Instant, input: &Input) {
+        self.has_received |=
+            matches!(input, Input::Message { message: Message::Transfer(SnapshotMessage::Part { .. }), .. });
         let Input::SnapshotBuilt(state) = input else {
             return self.push(&Kept::Input(now, Cow::Borrowed(input)));
         };
@@ -157,7 +165,9 @@ impl Ring {
         if let Output::SaveSnapshot(snapshot) = output {
             // A snapshot that the node built itself shares its memory with the recorded state.
             let is_own = self.built.take().is_some_and(|built| built.as_ptr() == snapshot.state.as_ptr());
-            self.begins_anew |= !is_own && self.payloads == Payloads::Hashed;
+            // So does a large one that it has joined. Earlier images would keep all its parts.
+            let has_received = core::mem::take(&mut self.has_received);
+            self.begins_anew |= (!is_own || has_received) && self.payloads == Payloads::Hashed;
         }
         if self.newer.is_some() {
             let digest = self.digests.of(output);
@@ -212,13 +222,21 @@ impl Ring {
         Some(Tape { reason, payloads: self.payloads, key: self.key, image, steps: (steps, more), built })
     }
 
+    /// Takes what the recording does not need any more. It may hold a whole state, so drop it on another thread.
+    pub fn take_discarded(&mut self) -> Option<impl Send + use<>> {
+        Some(core::mem::take(&mut self.discarded)).filter(|discarded| !discarded.is_empty())
+    }
+
     /// Starts a new half, in the memory of the older one. Returns `false` if no image of the node can be taken now.
     fn turn<S>(&mut self, node: &Node<S>) -> bool {
         let Some(mut next) = begin(node) else { return false };
+        self.discarded.clear();
         if let Some(older) = self.older.take() {
             next.steps = older.steps.cleared();
+            self.discarded.push((older.image, older.built));
         }
-        self.older = self.newer.replace(next).filter(|_| !self.begins_anew);
+        self.older = self.newer.replace(next);
+        self.discarded.extend(self.older.take_if(|_| self.begins_anew).map(|half| (half.image, half.built)));
         self.begins_anew = false;
         true
     }

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes};
 
 use super::KeyValue;
 use crate::id::LogIndex;
-use crate::state_machine::{Context, Frozen, RestoreError, Rules, StateMachine};
+use crate::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
 
 /// First byte of a command for the other state machine. The map never uses it.
 const OWN_COMMAND: u8 = 0xfe;
@@ -245,27 +245,68 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        if !self.has_both(version) {
-            if self.has_map(version) {
-                self.map.restore_as(version, snapshot)?;
-            } else {
-                self.machine.restore_as(version, snapshot)?;
-            }
-        } else {
-            let torn = || RestoreError("it does not begin with the map beside the state machine".to_owned());
-            let rest = snapshot.strip_prefix(&BOTH).ok_or_else(torn)?;
-            let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
-            let length = usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX);
-            let (map, machine) = rest.split_at_checked(length).ok_or_else(torn)?;
-            let mut restored = KeyValue::default();
-            restored.restore_as(version, map)?;
-            // If this fails, nothing has changed.
+        let (map, machine) = split(snapshot, self.has_map(version), self.has_machine(version))?;
+        if let Some(machine) = machine {
             self.machine.restore_as(version, machine)?;
-            self.map = restored;
+        }
+        if let Some(map) = map {
+            self.map = map;
         }
         (self.version, self.last_own) = (version, None);
         Ok(())
     }
+
+    fn decoder(&self) -> Option<Decoder> {
+        let (decoder, map_since, machine_since) =
+            (self.machine.decoder()?, self.map_since, self.machine_since);
+        Some(Decoder::new(move |version, snapshot| {
+            let (map, machine) = split(snapshot, version >= map_since, version >= machine_since)?;
+            let machine = machine.map(|machine| decoder.decode(version, machine)).transpose()?;
+            Ok(DecodedParts { version, map, machine })
+        }))
+    }
+
+    fn exchange(&mut self, decoded: &mut Decoded) -> bool {
+        let Some(DecodedParts { version, map, machine }) = decoded.value() else { return false };
+        if machine.as_mut().is_some_and(|machine| !self.machine.exchange(machine)) {
+            return false;
+        }
+        if let Some(map) = map {
+            core::mem::swap(&mut self.map, map);
+        }
+        (self.version, self.last_own) = (*version, None);
+        true
+    }
+}
+
+/// The parts that exist in the version of a snapshot.
+struct DecodedParts {
+    version: u16,
+    map: Option<KeyValue>,
+    machine: Option<Decoded>,
+}
+
+/// Returns the map in a snapshot, and the bytes of the other state machine.
+fn split(
+    snapshot: &[u8],
+    has_map: bool,
+    has_machine: bool,
+) -> Result<(Option<KeyValue>, Option<&[u8]>), RestoreError> {
+    if !has_map {
+        return Ok((None, Some(snapshot)));
+    }
+    let (map, machine) = if has_machine {
+        let torn = || RestoreError("it does not begin with the map beside the state machine".to_owned());
+        let rest = snapshot.strip_prefix(&BOTH).ok_or_else(torn)?;
+        let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
+        let length = usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX);
+        rest.split_at_checked(length).map(|(map, machine)| (map, Some(machine))).ok_or_else(torn)?
+    } else {
+        (snapshot, None)
+    };
+    let mut restored = KeyValue::default();
+    restored.restore(map)?;
+    Ok((Some(restored), machine))
 }
 
 #[cfg(test)]
@@ -324,6 +365,16 @@ mod tests {
             Ok(Answer::Value(value)) => value,
             other => panic!("{other:?}"),
         }
+    }
+
+    #[test]
+    fn a_state_that_is_decoded_elsewhere_equals_a_restored_one() {
+        let [mut both, mut copy] = [(); 2].map(|()| WithMap::new(KeyValue::default()));
+        both.apply_in(&context(1, 1), &own_command(&put("own")));
+        both.apply_in(&context(2, 1), &put("key"));
+        let mut decoded = copy.decoder().unwrap().decode(1, &both.snapshot()).unwrap();
+        assert!(copy.exchange(&mut decoded));
+        assert_eq!((copy.machine(), copy.map()), (both.machine(), both.map()));
     }
 
     #[test]

@@ -5,6 +5,14 @@ use crate::about::{About, MachineStatus};
 use crate::id::{LogIndex, RequestId};
 use crate::state_machine::{RulesInForce, StateMachine};
 
+impl Request {
+    /// Returns the request with which an operator makes a node take a snapshot now.
+    #[must_use]
+    pub fn snapshot() -> Request {
+        Request::QueryStale { query: About::Snapshot.query() }
+    }
+}
+
 impl<S: StateMachine> Node<S> {
     /// Answers a question about the state machine. Returns false if the request is another one.
     pub(super) fn answers_about(&mut self, id: RequestId, from: Caller, request: &Request) -> bool {

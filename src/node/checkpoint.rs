@@ -71,7 +71,7 @@ impl<S> Node<S> {
     /// [`Output::BuildSnapshot`](super::Output::BuildSnapshot) announced, or if the node has halted.
     #[must_use]
     pub fn image(&self) -> Option<Image> {
-        if !self.outputs.is_empty() || self.snapshot_job.is_some() || self.halted.is_some() {
+        if !self.outputs.is_empty() || self.jobs.waiting.is_some() || self.halted.is_some() {
             return None;
         }
         let raft = match &self.raft {

@@ -88,6 +88,7 @@ use self::requests::Requests;
 use self::requests::metadata_watch::MetadataWatchers;
 use self::rules::Programs;
 use self::snapshots::Snapshots;
+use self::snapshots::jobs::Jobs;
 use self::snapshots::transfer::Transfers;
 use crate::formation::{self, Formation};
 use crate::id::{BootId, LogIndex, NodeId, PeerName};
@@ -96,7 +97,7 @@ use crate::machine::Machine;
 use crate::partition::metadata::Metadata;
 use crate::raft::{self, Raft, Recovered, RecoveryError};
 use crate::rng::Seed;
-use crate::state_machine::{Frozen, StateMachine};
+use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
 pub use self::api::{
@@ -129,8 +130,7 @@ with_image! {
     pub struct Node<S> {
         raft: Option<Raft>,
         state_machine: S,
-        /// Part of the snapshot in progress that runs on another thread.
-        snapshot_job: Option<Frozen>,
+        jobs: Jobs,
         tap: StateMachineTap,
         halted: Option<Halt>,
         outputs: VecDeque<Output>,
@@ -208,7 +208,7 @@ impl<S: StateMachine> Node<S> {
         let mut node = Node {
             raft: None,
             state_machine,
-            snapshot_job: None,
+            jobs: Jobs::default(),
             tap: StateMachineTap::default(),
             halted: None,
             outputs: VecDeque::new(),

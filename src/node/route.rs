@@ -44,6 +44,7 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         self.finish_incoming_snapshot();
+        self.free_garbage();
         self.flush();
     }
 
@@ -120,6 +121,7 @@ impl<S: StateMachine> Node<S> {
         match state {
             LinkState::Up { node } => {
                 if node != self.config.id {
+                    self.note_lost_parts(node);
                     self.introduce_program(node);
                     self.introduce_to(node);
                 }
@@ -210,6 +212,7 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn handle_unreachable(&mut self, node: NodeId) {
         self.lose_reads_at(node);
         self.lose_forwards_to(node);
+        self.note_lost_parts(node);
         self.handle_raft(raft::Input::Unreachable(node));
     }
 

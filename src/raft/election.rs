@@ -113,6 +113,7 @@ impl ElectionClock {
     /// heartbeat. It is also false while committed entries are still to be output, because raft-rs would copy them
     /// to search them for changes of the membership.
     pub(super) fn deliver_ticks(&mut self, now: Instant, raw: &mut RawNode<Log>, may_campaign: bool) {
+        self.forgive_short_pause(now, raw);
         for _ in 0..self.skip_pause(self.due_ticks(now)) {
             let campaigns = raw.raft.state != StateRole::Leader && ticks_until_event(raw) == Some(1);
             if campaigns && !may_campaign {
@@ -123,6 +124,17 @@ impl ElectionClock {
             if campaigns {
                 self.draw(raw);
             }
+        }
+    }
+
+    /// Drops the ticks of a leader's pause, except those up to its next heartbeat, unless all followers have timed out.
+    ///
+    /// It has asked no follower meanwhile. So that time must not count towards the check for a majority (Raft thesis §6.2).
+    fn forgive_short_pause(&mut self, now: Instant, raw: &RawNode<Log>) {
+        let (due, heartbeat) =
+            (self.due_ticks(now), u64::try_from(raw.raft.heartbeat_timeout()).unwrap_or(u64::MAX));
+        if raw.raft.state == StateRole::Leader && (heartbeat..self.range.end).contains(&due) {
+            self.ticked_until = self.ticked_until + ticks(due - heartbeat);
         }
     }
 

@@ -21,6 +21,8 @@ use crate::effort;
 const CHUNK: usize = 256;
 /// Number of chunks that are freed at a time.
 const FREED_AT_A_TIME: usize = 16;
+/// Number of bytes after which no more are freed at a time.
+const FREED_BYTES_AT_A_TIME: u64 = 8 * 1024 * 1024;
 
 /// Entries in the order of the log.
 ///
@@ -130,6 +132,9 @@ impl Entries {
         self.forgotten = forgotten % CHUNK;
         // The removed entries of a chunk that is still needed stay, but without their content.
         let Some(first) = self.chunks.front_mut().filter(|_| self.forgotten > 0) else { return };
+        if first.bytes > FREED_BYTES_AT_A_TIME {
+            self.waste.push(Arc::clone(first));
+        }
         let first = Arc::make_mut(first);
         for entry in first.entries.iter_mut().take(self.forgotten) {
             let length = length_of(entry);
@@ -162,7 +167,18 @@ impl Entries {
 
     /// Frees the memory of some removed entries.
     pub(super) fn free_some(&mut self) {
-        self.waste.truncate(self.waste.len().saturating_sub(FREED_AT_A_TIME));
+        let mut freed = 0;
+        for _ in 0..FREED_AT_A_TIME {
+            let Some(chunk) = self.waste.last_mut() else { break };
+            // A chunk that an image shares is freed with the image.
+            while let Some(entry) = Arc::get_mut(chunk).and_then(|chunk| chunk.entries.pop()) {
+                freed += length_of(&entry);
+                if freed >= FREED_BYTES_AT_A_TIME {
+                    return;
+                }
+            }
+            self.waste.pop();
+        }
         if self.waste.is_empty() {
             self.waste = Vec::new();
         }

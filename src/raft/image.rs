@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 use raft::eraftpb::{self, MessageType};
 use raft::{INVALID_ID, Inflights, ProgressState, RawNode, StateRole};
 
+use super::announce::Announcement;
 use super::election::ClockImage;
 use super::flow::Flow;
 use super::log::Log;
@@ -75,6 +76,7 @@ pub struct Image {
     unapplied: VecDeque<(Position, Change)>,
     refusals: BTreeMap<Refusal, u64>,
     heard_after: BTreeMap<NodeId, Instant>,
+    announcement: Announcement,
 }
 
 /// Counters of raft-rs that appear nowhere else in the image.
@@ -156,6 +158,7 @@ impl Raft {
             unapplied: self.unapplied.clone(),
             refusals: self.refusals.clone(),
             heard_after: self.heard_after.clone(),
+            announcement: self.announcement.clone(),
         })
     }
 }
@@ -203,6 +206,7 @@ impl Image {
             handed_out: self.indexes.applied.value(),
             refusals: self.refusals,
             heard_after: self.heard_after,
+            announcement: self.announcement,
         }
     }
 

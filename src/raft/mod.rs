@@ -44,6 +44,7 @@
 //! back until the writes that it depends on are durable. It serves no reads; it only reports the index from
 //! which on they may be served. It does not choose the changes of the membership; its caller does.
 
+mod announce;
 mod change;
 mod election;
 mod entries;
@@ -72,6 +73,7 @@ use bytes::Bytes;
 use raft::eraftpb::{self, MessageType};
 use raft::{RawNode, StateRole};
 
+use self::announce::Announcement;
 use self::election::ElectionClock;
 use self::log::Log;
 use self::outstanding::Outstanding;
@@ -134,6 +136,7 @@ pub struct Raft {
     refusals: BTreeMap<Refusal, u64>,
     /// Last periodic heartbeat after which each follower has responded to this leader.
     heard_after: BTreeMap<NodeId, Instant>,
+    announcement: Announcement,
 }
 
 impl Raft {
@@ -189,6 +192,7 @@ impl Raft {
             handed_out: config.applied,
             refusals: BTreeMap::new(),
             heard_after: BTreeMap::new(),
+            announcement: Announcement::default(),
         })
     }
 
@@ -397,6 +401,7 @@ impl Machine for Raft {
         }
         self.clock.settle(&mut self.raw);
         self.note_standing();
+        self.announce();
     }
 
     fn handle_timeout(&mut self, now: Instant) {
@@ -407,6 +412,7 @@ impl Machine for Raft {
         self.work = 0;
         self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
         self.note_standing();
+        self.announce();
     }
 
     fn poll(&mut self) -> Option<Output> {
@@ -423,7 +429,10 @@ impl Machine for Raft {
     }
 
     fn deadline(&self) -> Option<Instant> {
-        if self.has_more { Some(self.now) } else { self.clock.deadline(&self.raw) }
+        if self.has_more {
+            return Some(self.now);
+        }
+        self.clock.deadline(&self.raw).into_iter().chain(self.announcement.deadline()).min()
     }
 }
 

@@ -185,3 +185,15 @@ async fn a_message_of_another_node_waits_for_a_bounded_number_of_requests() {
     message.await.expect("no panic");
     assert!((1024..=1536).contains(&before), "{before} requests of {CALLERS}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_message_in_a_queue_of_its_own_waits_for_no_request() {
+    let (mut handle, inbox) = inbox();
+    let mut inputs = handle.separate_inputs();
+    while inbox.capacity() > 0 {
+        handle.submit(Caller::Client, Request::Status, Box::new(drop)).await;
+    }
+    let message = handle.input(Input::Unreachable(support::node(2)));
+    tokio::time::timeout(std::time::Duration::from_secs(1), message).await.expect("there is room for it");
+    assert!(matches!(inputs.try_recv(), Ok(Inbound::Input(Input::Unreachable(_)))));
+}

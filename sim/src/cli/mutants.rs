@@ -73,6 +73,8 @@ enum Stage {
     Store,
     /// One consumer group, with random faults. A seed takes a few milliseconds.
     Group,
+    /// Three nodes under load, with rules about time.
+    Load,
     /// Three members, with every order of events.
     SmallMembers,
     /// Three replicas, with every order of events.

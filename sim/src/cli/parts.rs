@@ -1,20 +1,20 @@
-//! `stores` and `groups`: test one part alone with random faults, from many seeds.
+//! `stores`, `groups` and `load`: test one part alone with random faults, from many seeds.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Instant;
 
-use rivven_sim::groups;
 use rivven_sim::runtime::lock::lock;
 use rivven_sim::search::sweep::each_seed;
 use rivven_sim::storage::threads;
+use rivven_sim::{groups, load};
 
 use super::hunt::one_by_one;
 
 /// Number of seeds from which every event must have happened.
 const COVERING_SEEDS: u64 = 500;
 
-/// The arguments of `stores` and `groups`.
+/// The arguments of `stores`, `groups` and `load`.
 #[derive(clap::Args)]
 pub struct Arguments {
     /// First seed.
@@ -50,6 +50,17 @@ pub fn groups(arguments: &Arguments) -> Result<bool, String> {
     run("groups", arguments, |seed, narrates| {
         let outcome = groups::play(seed, narrates);
         (groups::MARKS.into_iter().zip(outcome.marks).collect(), outcome.violation)
+    })
+}
+
+/// Tests three nodes under load. Returns whether no rule was broken.
+pub fn load(arguments: &Arguments) -> Result<bool, String> {
+    run("load", arguments, |seed, narrates| {
+        let (disturbance, violation) = load::play(seed);
+        if narrates {
+            println!("{disturbance}");
+        }
+        (vec![(disturbance, 1)], violation)
     })
 }
 

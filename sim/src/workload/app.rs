@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Answer, Command, KeyValue};
 use rivven_cluster::rng::Stream;
-use rivven_cluster::state_machine::{Context, Frozen, RestoreError, Rules, StateMachine};
+use rivven_cluster::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
 use rivven_cluster::wire::codec;
 
 use crate::scenario::shape::Shape;
@@ -291,6 +291,14 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn freeze(&self) -> Frozen {
         self.machine.freeze()
+    }
+
+    fn decoder(&self) -> Option<Decoder> {
+        self.machine.decoder()
+    }
+
+    fn exchange(&mut self, decoded: &mut Decoded) -> bool {
+        self.machine.exchange(decoded)
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {

@@ -70,7 +70,7 @@ pub enum Input {
         /// Error that the disk reported.
         reason: String,
     },
-    /// Result of [`Output::BuildSnapshot`]: the encoded state.
+    /// Result of [`Output::BuildSnapshot`].
     SnapshotBuilt(#[serde(serialize_with = "payload::snapshot")] Bytes),
     /// The snapshot of the last [`Output::SaveSnapshot`] is durable.
     SnapshotSaved,
@@ -105,7 +105,7 @@ pub enum Output {
         read: Read,
     },
     /// Call [`Node::take_job`](crate::node::Node::take_job), run the job on another thread, then pass
-    /// [`Input::SnapshotBuilt`].
+    /// [`Input::SnapshotBuilt`] with its result. The job encodes, decodes or frees a state.
     BuildSnapshot,
     /// Make this snapshot durable beside the batches, then pass [`Input::SnapshotSaved`]. The snapshot takes effect
     /// only when a later batch refers to it. Until then, keep the snapshot that the last durable batch referred to.

@@ -198,6 +198,7 @@ impl<S: StateMachine> Node<S> {
             match reader {
                 Reader::Caller(id, query) => reads.push((id, query)),
                 Reader::Node(node, call) => {
+                    self.raft.iter_mut().for_each(raft::Raft::hasten_announcement);
                     self.send_to(node, Message::ReadIndexAt { call, index: Some(index) });
                 }
             }

@@ -18,13 +18,15 @@
 //! which names the snapshot, is the commit point. Until the record is durable, the previous snapshot is valid. After
 //! that, the new one replaces the entries that it contains.
 
+pub(super) mod jobs;
 pub(super) mod transfer;
 
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Event, Halt, Node, Output, gate};
+use self::jobs::Restored;
+use super::{Event, Halt, Node, Output, SnapshotMeta, gate};
 use crate::formation;
 use crate::id::{LogIndex, NodeId, Term};
 use crate::ledger::ClusterState;
@@ -34,6 +36,8 @@ use crate::raft::{self, Entry, HardState, Membership, Position, Recovered, Refus
 use crate::state_machine::{Frozen, StateMachine};
 use crate::time::Instant;
 
+/// Maximum length of a state that the node joins, decodes or frees itself, in parts of a transfer.
+const PARTS_PER_STEP: u64 = 4;
 /// Shortest and longest pause after a snapshot that had no room.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
 
@@ -42,6 +46,10 @@ const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 pub(super) enum SnapshotTask {
     /// The state at this position is being encoded.
     Building(Position, Membership),
+    /// The parts of a large snapshot from this leader are being joined and decoded.
+    Joining(NodeId, SnapshotMeta),
+    /// A large state is being freed.
+    Freeing,
     /// A snapshot that this node has built is being saved.
     Saving(Snapshot),
     /// A snapshot that this leader sent in this term is being saved.
@@ -62,6 +70,8 @@ pub(super) struct Snapshots {
     pub(super) first: Option<Recovered>,
     /// Snapshot in progress.
     pub(super) task: Option<SnapshotTask>,
+    /// Whether something large waits for a job that frees it.
+    has_garbage: bool,
     /// Whether the disk was full when the node started. Then the node does without snapshots that fail.
     lacks_room: bool,
     /// Last index of the log at that time. A snapshot of less says nothing about the room for the state.
@@ -138,10 +148,43 @@ impl<S: StateMachine> Node<S> {
         let (at, membership) = (raft.applied_position(), raft.membership().clone());
         let snapshot = self.cluster_state.snapshot_later();
         let state = self.state_machine.freeze();
-        self.snapshot_job = Some(Frozen::new(move || snapshot(state)));
+        self.jobs.begin_to_build(move || snapshot(state));
         (self.applied_bytes, self.snapshots.is_wanted) = (0, false);
-        self.snapshots.task = Some(SnapshotTask::Building(at, membership));
+        self.hand_out(SnapshotTask::Building(at, membership));
+    }
+
+    /// Asks the driver to run the job that was begun for this task.
+    fn hand_out(&mut self, task: SnapshotTask) {
+        (self.snapshots.task, self.snapshots.has_garbage) = (Some(task), false);
         self.outputs.push_back(Output::BuildSnapshot);
+    }
+
+    /// Returns whether a state of this length is too large to be joined, decoded or freed in a step.
+    fn is_large(&self, length: impl TryInto<u64>) -> bool {
+        length.try_into().unwrap_or(u64::MAX)
+            > self.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_STEP)
+    }
+
+    /// Drops something of about this length: at once, or in a job if it is large.
+    fn discard(&mut self, length: impl TryInto<u64>, value: impl Send + 'static) {
+        if self.is_large(length) {
+            self.snapshots.has_garbage = true;
+            self.jobs.discard(value);
+        }
+    }
+
+    pub(super) fn free_garbage(&mut self) {
+        if self.snapshots.has_garbage && self.snapshots.task.is_none() {
+            self.jobs.begin(bytes::Bytes::new);
+            self.hand_out(SnapshotTask::Freeing);
+        }
+    }
+
+    fn replace_latest(&mut self, snapshot: Snapshot) {
+        self.jobs.note_latest();
+        if let Some(earlier) = self.snapshots.latest.replace(snapshot) {
+            self.discard(earlier.state.len(), earlier);
+        }
     }
 
     /// Builds a snapshot as soon as possible, unless the last one has everything that this node has executed.
@@ -155,28 +198,36 @@ impl<S: StateMachine> Node<S> {
 
     /// Returns the work that [`Output::BuildSnapshot`] asks for, once.
     pub fn take_job(&mut self) -> Option<Frozen> {
-        self.snapshot_job.take()
+        self.jobs.waiting.take()
     }
 
-    /// Saves the encoded state.
+    /// Continues with the result of a job.
     pub(super) fn snapshot_built(&mut self, state: bytes::Bytes) {
-        let membership = match &self.snapshots.task {
-            Some(SnapshotTask::Building(_, membership)) => membership.clone(),
-            Some(SnapshotTask::Saving(_) | SnapshotTask::Receiving(..) | SnapshotTask::Recording) | None => {
-                return;
+        match self.snapshots.task.take() {
+            Some(SnapshotTask::Building(at, membership)) => self.save_own(Snapshot { at, membership, state }),
+            Some(SnapshotTask::Joining(from, parcel)) => {
+                self.snapshot_joined(from, parcel, Some(state).filter(|state| !state.is_empty()))
             }
-        };
-        let Some(SnapshotTask::Building(at, _)) = self.snapshots.task else { return };
+            Some(SnapshotTask::Freeing) => self.consider_snapshot(),
+            other @ (Some(
+                SnapshotTask::Saving(_) | SnapshotTask::Receiving(..) | SnapshotTask::Recording,
+            )
+            | None) => self.snapshots.task = other,
+        }
+    }
+
+    fn save_own(&mut self, snapshot: Snapshot) {
         // While a snapshot is written that has no room, the log has none either. The last attempts only find out whether an
         // operator has freed some.
         let snapshots = &self.snapshots;
         if snapshots.lacks_room
-            && (1..=state.len()).contains(&snapshots.too_long)
+            && (1..=snapshot.state.len()).contains(&snapshots.too_long)
             && snapshots.pause < PAUSE.1
         {
+            self.discard(snapshot.state.len(), snapshot);
             return self.postpone_snapshot();
         }
-        self.save(Snapshot { at, membership, state }, SnapshotTask::Saving);
+        self.save(snapshot, SnapshotTask::Saving);
     }
 
     /// Saves a snapshot that was received completely.
@@ -193,13 +244,22 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn snapshot_saved(&mut self) {
         match self.snapshots.task.take() {
             Some(SnapshotTask::Saving(snapshot)) => self.keep_own(snapshot),
-            Some(SnapshotTask::Receiving(_, term, snapshot)) if self.raft.is_none() => {
-                self.begin_with(term, snapshot)
+            Some(SnapshotTask::Receiving(from, term, snapshot)) => {
+                let (state, mut restored) = (snapshot.state.clone(), self.jobs.take_restored());
+                if self.raft.is_none() {
+                    self.begin_with(term, snapshot, restored.as_mut());
+                } else {
+                    self.install(from, term, snapshot, restored.as_mut());
+                }
+                self.discard(state.len(), (state, restored));
             }
-            Some(SnapshotTask::Receiving(from, term, snapshot)) => self.install(from, term, snapshot),
-            unfinished @ (Some(SnapshotTask::Building(..) | SnapshotTask::Recording) | None) => {
-                self.snapshots.task = unfinished
-            }
+            unfinished @ (Some(
+                SnapshotTask::Building(..)
+                | SnapshotTask::Joining(..)
+                | SnapshotTask::Freeing
+                | SnapshotTask::Recording,
+            )
+            | None) => self.snapshots.task = unfinished,
         }
     }
 
@@ -216,7 +276,7 @@ impl<S: StateMachine> Node<S> {
         self.snapshots.task = Some(SnapshotTask::Recording);
         self.gate.compact(snapshot.clone());
         self.handle_raft(raft::Input::Compact { at, membership, retained });
-        self.snapshots.latest = Some(snapshot);
+        self.replace_latest(snapshot);
     }
 
     /// Returns how many of the last entries in a snapshot stay in memory.
@@ -255,9 +315,16 @@ impl<S: StateMachine> Node<S> {
 
     /// Replaces the state by that of a snapshot. Returns false if the snapshot is unreadable or needs a later
     /// version.
-    fn takes(&mut self, snapshot: &Snapshot) -> bool {
+    fn takes(&mut self, snapshot: &Snapshot, restored: Option<&mut Restored>) -> bool {
         if !self.supports_rules_of(snapshot) {
             return false;
+        }
+        if restored.is_some_and(|restored| self.exchange(restored)) {
+            self.note_restored(snapshot.at);
+            return !self.halts_if_outdated();
+        }
+        if self.state_machine.decoder().is_some() {
+            jobs::note_decoding(&snapshot.state);
         }
         if let Err(error) = self.restore(snapshot) {
             let reason = error.to_string();
@@ -268,20 +335,23 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Installs a snapshot of the leader, unless the node has caught up meanwhile or cannot read it.
-    fn install(&mut self, from: NodeId, term: Term, snapshot: Snapshot) {
+    fn install(&mut self, from: NodeId, term: Term, snapshot: Snapshot, restored: Option<&mut Restored>) {
         let Some(raft) = &self.raft else { return };
+        // A snapshot has only committed entries. So it is as good under a leader that was elected while it was saved.
+        let standing = raft.standing();
+        let (from, term) = standing.leader.map_or((from, term), |leader| (leader, standing.term));
         match raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership) {
             Ok(()) => {}
             Err(Refusal::SnapshotBehind) => return self.transfer_done(from, term, &snapshot),
             Err(_) => return,
         }
-        if !self.takes(&snapshot) {
+        if !self.takes(&snapshot, restored) {
             return;
         }
         self.snapshots.task = Some(SnapshotTask::Recording);
         self.stats.snapshots_installed += 1;
         self.applied_bytes = 0;
-        self.snapshots.latest = Some(snapshot.clone());
+        self.replace_latest(snapshot.clone());
         self.transfer_done(from, term, &snapshot);
         self.handle_raft(raft::Input::Install { from, term, snapshot });
         self.serve_reads();
@@ -289,14 +359,14 @@ impl<S: StateMachine> Node<S> {
 
     /// Restores the first snapshot of a node that joins a cluster. Consensus starts when the record that names it is
     /// durable.
-    fn begin_with(&mut self, term: Term, snapshot: Snapshot) {
-        if !self.takes(&snapshot) {
+    fn begin_with(&mut self, term: Term, snapshot: Snapshot, restored: Option<&mut Restored>) {
+        if !self.takes(&snapshot, restored) {
             return;
         }
         let hard_state = HardState { term, vote: None, commit: snapshot.at.index };
         self.snapshots.task = Some(SnapshotTask::Recording);
         self.stats.snapshots_installed += 1;
-        self.snapshots.latest = Some(snapshot.clone());
+        self.replace_latest(snapshot.clone());
         self.snapshots.first = Some(Recovered { snapshot, hard_state, entries: Vec::new() });
         self.formation.handle(self.now, formation::Input::TakenIn);
     }
@@ -308,7 +378,23 @@ impl<S: StateMachine> Node<S> {
         self.tap.restored(&restored);
         restored?;
         self.cluster_state = ledger;
-        self.applied = snapshot.at.index;
+        self.note_restored(snapshot.at);
+        Ok(())
+    }
+
+    /// Swaps the state with one that a job has decoded. Returns whether the state machine has taken it.
+    fn exchange(&mut self, (ledger, decoded): &mut Restored) -> bool {
+        self.tap.asks();
+        let is_taken = self.state_machine.exchange(decoded);
+        if is_taken {
+            self.tap.restored(&Ok(()));
+            core::mem::swap(&mut self.cluster_state, ledger);
+        }
+        is_taken
+    }
+
+    fn note_restored(&mut self, at: Position) {
+        self.applied = at.index;
         self.miss_answers();
         self.start_heartbeats();
         self.begin_following();
@@ -316,12 +402,12 @@ impl<S: StateMachine> Node<S> {
             let (at, deltas) = (self.applied, Vec::new());
             self.outputs.push_back(Output::Event(Event::Metadata { at, deltas }));
         }
-        Ok(())
     }
 
     /// Restores the state from the durable snapshot when the node starts.
     pub(super) fn resume(&mut self, snapshot: Snapshot) -> Result<(), crate::state_machine::RestoreError> {
         self.restore(&snapshot)?;
+        self.jobs.checksum(&snapshot.state);
         self.snapshots.latest = Some(snapshot);
         Ok(())
     }

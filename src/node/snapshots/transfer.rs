@@ -1,7 +1,8 @@
 //! Transfers snapshots from a leader to a follower, in parts that are acknowledged, in a lane of their own.
 //!
 //! The leader keeps a few parts in flight, and continues at the offset that the follower has acknowledged last. So a
-//! lost part, a broken connection or a new leader costs only the parts in flight. The follower accepts parts only
+//! lost part or a broken connection costs only the parts in flight, and so does a new or restarted leader that has the same
+//! snapshot. The follower accepts parts only
 //! from the leader of its term, only in order, and receives one snapshot at a time. The complete state must have the
 //! checksum that the first part has announced.
 //!
@@ -11,16 +12,16 @@
 //! A snapshot is sent only to nodes that it lists as members, because raft-rs drops any other. If the latest one is
 //! older than the membership of the node, the leader first builds a new one.
 //!
-//! A follower keeps received parts in memory. If its process ends, the transfer starts again from the beginning.
+//! A follower keeps received parts in memory. If its process ends, the transfer starts again with its first answer. It drops
+//! the parts when its log has passed the snapshot.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::SnapshotTask;
+use super::{SnapshotTask, jobs};
 use crate::formation::FormationState;
 use crate::id::{LogIndex, NodeId, Term};
 use crate::node::gate::OutboundMessage;
@@ -50,6 +51,8 @@ struct Outgoing {
     /// Time at which unacknowledged parts are sent again.
     again_at: Instant,
     retries: u32,
+    /// Time at which a follower that was unreachable is asked what it has.
+    asks_at: Option<Instant>,
 }
 
 /// Snapshot that is being received.
@@ -77,12 +80,8 @@ impl Received {
         self.parts.push(Piece(Bytes::copy_from_slice(part)));
     }
 
-    fn join(self) -> Bytes {
-        let mut whole = BytesMut::with_capacity(usize::try_from(self.length).unwrap_or_default());
-        for Piece(part) in self.parts {
-            whole.extend_from_slice(&part);
-        }
-        whole.freeze()
+    fn into_parts(self) -> Vec<Bytes> {
+        self.parts.into_iter().map(|Piece(part)| part).collect()
     }
 }
 
@@ -114,7 +113,10 @@ impl Transfers {
 
     /// Returns the time at which parts are sent again.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        self.outgoing.values().map(|outgoing| outgoing.again_at).min()
+        self.outgoing
+            .values()
+            .flat_map(|outgoing| outgoing.asks_at.into_iter().chain([outgoing.again_at]))
+            .min()
     }
 }
 
@@ -159,12 +161,15 @@ impl<S: StateMachine> Node<S> {
             at: snapshot.at,
             membership: snapshot.membership.clone(),
             length: u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX),
-            checksum: xxh3_64(&snapshot.state),
+            checksum: self.jobs.checksum(&snapshot.state),
         };
         let state = snapshot.state.clone();
         let again_at = self.now + self.transfer_patience();
-        let outgoing = Outgoing { parcel, state, acknowledged: 0, sent: 0, again_at, retries: 0 };
-        self.transfers.outgoing.insert(to, outgoing);
+        let outgoing =
+            Outgoing { parcel, state, acknowledged: 0, sent: 0, again_at, retries: 0, asks_at: None };
+        if let Some(earlier) = self.transfers.outgoing.insert(to, outgoing) {
+            self.discard_outgoing(earlier);
+        }
         self.stats.snapshots_sent += 1;
         self.send_parts(to);
     }
@@ -217,6 +222,10 @@ impl<S: StateMachine> Node<S> {
         if is_done {
             return self.end_transfer(from, true);
         }
+        if until == 0 && outgoing.acknowledged > 0 {
+            // The follower has restarted. If this answer is only late, its next one moves the transfer forward again.
+            (outgoing.acknowledged, outgoing.sent) = (0, 0);
+        }
         if until > outgoing.acknowledged || until == outgoing.parcel.length {
             outgoing.acknowledged = until;
             outgoing.sent = outgoing.sent.max(until);
@@ -226,14 +235,45 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn end_transfer(&mut self, to: NodeId, arrived: bool) {
-        if self.transfers.outgoing.remove(&to).is_some() {
+        if let Some(outgoing) = self.transfers.outgoing.remove(&to) {
+            self.discard_outgoing(outgoing);
             self.handle_raft(raft::Input::SnapshotSent { to, arrived });
+        }
+    }
+
+    fn discard_outgoing(&mut self, outgoing: Outgoing) {
+        if self.snapshots.latest.as_ref().is_none_or(|latest| latest.at != outgoing.parcel.at) {
+            self.discard(outgoing.parcel.length, outgoing.state);
+        }
+    }
+
+    fn discard_incoming(&mut self) {
+        if let Some(incoming) = self.transfers.incoming.take() {
+            self.discard(incoming.state.length, incoming.state);
+        }
+    }
+
+    /// Returns the number of bytes that this node holds of a snapshot that it has not received completely.
+    #[must_use]
+    pub fn snapshot_bytes_received(&self) -> u64 {
+        self.transfers.incoming.as_ref().map_or(0, |incoming| incoming.state.length)
+    }
+
+    /// Asks a follower what it has, as soon as it would know its leader again after a restart.
+    pub(in crate::node) fn note_lost_parts(&mut self, to: NodeId) {
+        if let Some(outgoing) = self.transfers.outgoing.get_mut(&to) {
+            outgoing.asks_at = Some(self.now + self.config.timing.heartbeat_interval * 2);
         }
     }
 
     /// Sends parts again that were not acknowledged in time, or gives the transfer up after too many retries.
     pub(in crate::node) fn expire_transfers(&mut self) {
         let (now, again_at) = (self.now, self.now + self.transfer_patience());
+        let is_due = |(node, outgoing): (&NodeId, &mut Outgoing)| {
+            outgoing.asks_at.take_if(|at| *at <= now).map(|_| *node)
+        };
+        let asked: Vec<NodeId> = self.transfers.outgoing.iter_mut().filter_map(is_due).collect();
+        asked.into_iter().for_each(|node| self.ask_whether_done(node));
         let late: Vec<NodeId> = (self.transfers.outgoing.iter())
             .filter(|(_, outgoing)| outgoing.again_at <= now)
             .map(|(node, _)| *node)
@@ -255,7 +295,7 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Sends an empty part after the last one, to ask a silent follower that has all parts for an acknowledgement.
+    /// Sends an empty part after the last one, to ask a silent follower for an acknowledgement.
     fn ask_whether_done(&mut self, to: NodeId) {
         let Some(outgoing) = self.transfers.outgoing.get(&to) else { return };
         let (parcel, offset) = (outgoing.parcel.clone(), outgoing.parcel.length);
@@ -264,7 +304,9 @@ impl<S: StateMachine> Node<S> {
 
     /// Ends all transfers when this node is not the leader any more. The next leader can continue them.
     pub(in crate::node) fn give_up_transfers(&mut self) {
-        self.transfers.outgoing.clear();
+        core::mem::take(&mut self.transfers.outgoing)
+            .into_values()
+            .for_each(|outgoing| self.discard_outgoing(outgoing));
         self.transfers.admitted.clear();
     }
 
@@ -277,7 +319,14 @@ impl<S: StateMachine> Node<S> {
             Err(Refusal::SnapshotBehind) => return self.acknowledge(from, &parcel, 0, true),
             Err(refusal) => return self.refuse(from, refusal),
         }
-        let is_saved = |work: &SnapshotTask| matches!(work, SnapshotTask::Receiving(_, _, snapshot) if snapshot.at == parcel.at);
+        let is_saved = |work: &SnapshotTask| match work {
+            SnapshotTask::Joining(_, SnapshotMeta { at, .. })
+            | SnapshotTask::Receiving(_, _, Snapshot { at, .. }) => *at == parcel.at,
+            SnapshotTask::Building(..)
+            | SnapshotTask::Saving(_)
+            | SnapshotTask::Freeing
+            | SnapshotTask::Recording => false,
+        };
         if self.snapshots.task.as_ref().is_some_and(is_saved) {
             return self.acknowledge(from, &parcel, parcel.length, false);
         }
@@ -287,6 +336,7 @@ impl<S: StateMachine> Node<S> {
             parcel: parcel.clone(),
             state: Received::default(),
         });
+        self.discard_incoming();
         // A new leader may continue the transfer of the previous one: equal states have equal bytes.
         (incoming.from, incoming.parcel.term) = (from, parcel.term);
         let have = incoming.state.length;
@@ -313,24 +363,45 @@ impl<S: StateMachine> Node<S> {
         raft::admit_first_snapshot(self.config.id, *term, *at, membership)
     }
 
-    /// Verifies and saves a snapshot that is received completely, unless another one is in progress.
+    /// Verifies and saves a snapshot that is received completely, unless another one is in progress. Drops the parts of one that
+    /// is not needed any more.
     pub(in crate::node) fn finish_incoming_snapshot(&mut self) {
-        let is_whole = |incoming: &mut Incoming| incoming.state.length == incoming.parcel.length;
+        let Some(Incoming { from, parcel, state }) = &self.transfers.incoming else { return };
+        if state.length < parcel.length {
+            if self.indexes().is_some_and(|indexes| parcel.at.index <= indexes.commit) {
+                self.discard_incoming();
+            }
+            return;
+        }
         if self.snapshots.task.is_some() {
             return;
         }
-        let Some(Incoming { from, parcel, state }) = self.transfers.incoming.take_if(is_whole) else {
-            return;
-        };
-        match self.admit_parcel(from, &parcel) {
-            Ok(()) => {}
-            Err(Refusal::SnapshotBehind) => return self.acknowledge(from, &parcel, parcel.length, true),
-            Err(_) => return,
+        let (from, parcel) = (*from, parcel.clone());
+        if let Err(refusal) = self.admit_parcel(from, &parcel) {
+            if refusal == Refusal::SnapshotBehind {
+                self.acknowledge(from, &parcel, parcel.length, true);
+            }
+            return self.discard_incoming();
         }
-        let state = state.join();
-        if xxh3_64(&state) != parcel.checksum {
-            return self.refuse(from, Refusal::MalformedSnapshot);
+        let parts =
+            self.transfers.incoming.take().map(|incoming| incoming.state.into_parts()).unwrap_or_default();
+        if self.is_large(parcel.length) {
+            self.jobs.begin_to_join(
+                parts,
+                parcel.checksum,
+                self.state_machine.decoder(),
+                self.state_machine.rules(),
+            );
+            return self.hand_out(SnapshotTask::Joining(from, parcel));
         }
+        let state = jobs::join(parts, parcel.checksum);
+        self.snapshot_joined(from, parcel, state);
+    }
+
+    /// Saves a received snapshot. There is no state if its checksum was wrong.
+    pub(super) fn snapshot_joined(&mut self, from: NodeId, parcel: SnapshotMeta, state: Option<Bytes>) {
+        let Some(state) = state else { return self.refuse(from, Refusal::MalformedSnapshot) };
+        self.jobs.expect_checksum(parcel.checksum);
         let snapshot = Snapshot { at: parcel.at, membership: parcel.membership, state };
         self.snapshot_received(from, parcel.term, snapshot);
     }

@@ -243,7 +243,8 @@ impl NodeBuilder {
         let _inside = span.enter();
         let NodeBuilder { config, credentials, limits, recorder, .. } = self;
         let Parts { seams, gossip, storage, durable, clock } = parts;
-        let (handle, receiver) = inbox();
+        let (mut handle, receiver) = inbox();
+        let inputs = handle.separate_inputs();
         let (peers, gossips) = (config.peers.clone(), config.gossip.is_some());
         // The node gets a separate seed. Recordings contain it, so no other secret may be derivable from it.
         let seed = seams.entropy.child("node", 0);
@@ -264,7 +265,8 @@ impl NodeBuilder {
             ThreadDisk::start(storage).map_err(|error| system("cannot start the storage thread", error))?;
         let renewal = transport.renewal();
         let (watcher, watched) = watched();
-        let driver = Driver::new(node, clock, transport, disk, (recorder, (watcher, observer)), receiver);
+        let driver = Driver::new(node, clock, transport, disk, (recorder, (watcher, observer)), receiver)
+            .with_inputs(inputs);
         let run = async move { driver.run_until(tether.ends()).await };
         let task = tokio::spawn(run.in_current_span());
         Ok(RunningNode { handle, watched, task, renewal, recorder: trigger })

@@ -36,7 +36,7 @@ const CONTROL_SEEDS: u64 = 100;
 const ABLATION_SEEDS: u64 = 100;
 /// Number of seeds of `replicas` that count as one. They are short, and their violations can be rare.
 const REPLICAS_SEEDS: u64 = 200;
-/// The same for `stores` and `groups`.
+/// The same for `stores`, `groups` and `load`.
 const STORE_SEEDS: u64 = 20;
 /// Longest time of one hunt. A mutant that hangs is stopped then.
 const HUNT_MAX: Duration = Duration::from_secs(15 * 60);
@@ -56,7 +56,7 @@ impl Stage {
     fn seeds_in_one(self) -> u64 {
         match self {
             Stage::Replicas => REPLICAS_SEEDS,
-            Stage::Store | Stage::Group => STORE_SEEDS,
+            Stage::Store | Stage::Group | Stage::Load => STORE_SEEDS,
             Stage::Pure
             | Stage::Turmoil
             | Stage::Swim
@@ -74,6 +74,7 @@ impl Stage {
             | Stage::Replicas
             | Stage::Store
             | Stage::Group
+            | Stage::Load
             | Stage::SmallMembers
             | Stage::SmallReplicas
             | Stage::Test => CONTROL_SEEDS,
@@ -282,6 +283,7 @@ impl Workshop {
             Stage::Swim => hunt.args(["swim", "--hunt", &seeds]),
             Stage::Replicas => hunt.args(["replicas", "--hunt", "--seeds", &seeds]),
             Stage::Group => hunt.args(["groups", "--hunt", "--seeds", &seeds]),
+            Stage::Load => hunt.args(["load", "--hunt", "--seeds", &seeds]),
             Stage::Store => hunt.args(["stores", "--hunt", "--seeds", &seeds]),
             Stage::SmallMembers => hunt.args(["explore", "--hunt", "--world", "members"]),
             Stage::SmallReplicas => hunt.args(["explore", "--hunt", "--world", "replicas"]),

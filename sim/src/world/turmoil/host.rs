@@ -203,7 +203,8 @@ where
     let now = hardware.clock.now();
     let recording =
         Recording { config: config.clone(), seed, durable: durable.clone(), started: now, steps: Vec::new() };
-    let (handle, receiver) = inbox();
+    let (mut handle, receiver) = inbox();
+    let inputs = handle.separate_inputs();
     let machine = start_node(&shared, node, config, seed, durable, now)?;
     let credentials = shared.renewals.credentials(&identity)?;
     let mut transport =
@@ -225,7 +226,8 @@ where
     let recording = shared.recordings.is_some().then_some(recording);
     lock(&shared.trace).draw(|picture| picture.started(sim_nanos(), node));
     let probe = Probe { node, shared, outputs: 0, recording };
-    let driver = Driver::new(machine, hardware.clock.clone(), transport, disk, probe, receiver);
+    let driver =
+        Driver::new(machine, hardware.clock.clone(), transport, disk, probe, receiver).with_inputs(inputs);
     let ended = tokio::select! {
         biased;
         ended = driver.run() => ended,

@@ -1,0 +1,119 @@
+//! Work that grows with the state, as jobs for [`Output::BuildSnapshot`](crate::node::Output::BuildSnapshot): encoding, joining,
+//! checksums, decoding and freeing.
+//!
+//! A job returns bytes, which are an input of the node. What it computes beside them only saves time: if it is missing, as in a
+//! replay, the node computes the same itself.
+
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use bytes::{Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::effort;
+use crate::ledger::ClusterState;
+use crate::state_machine::{Decoded, Decoder, Frozen, Rules};
+
+/// Bytes that are hashed, and bytes that are decoded, in one unit of effort.
+const HASHED_PER_UNIT: usize = 500;
+const DECODED_PER_UNIT: usize = 20;
+
+/// The state of the cluster, and that of the state machine.
+pub(super) type Restored = (ClusterState, Decoded);
+
+/// The job that waits for the driver, and the by-products of earlier ones. No image contains them.
+#[derive(Default)]
+pub(in crate::node) struct Jobs {
+    pub(in crate::node) waiting: Option<Frozen>,
+    /// Checksums of the snapshot in progress, and of the latest one.
+    next_checksum: Arc<OnceLock<u64>>,
+    checksum: Option<u64>,
+    restored: Arc<Mutex<Option<Restored>>>,
+    /// Values that the next job drops.
+    garbage: Vec<Box<dyn Send>>,
+}
+
+impl Jobs {
+    pub(super) fn begin(&mut self, work: impl FnOnce() -> Bytes + Send + 'static) {
+        let garbage = core::mem::take(&mut self.garbage);
+        self.waiting = Some(Frozen::new(move || {
+            drop(garbage);
+            work()
+        }));
+    }
+
+    pub(super) fn begin_to_build(&mut self, encode: impl FnOnce() -> Bytes + Send + 'static) {
+        self.next_checksum = Arc::default();
+        let checksum = Arc::clone(&self.next_checksum);
+        self.begin(move || {
+            let state = encode();
+            checksum.get_or_init(|| xxh3_64(&state));
+            state
+        });
+    }
+
+    /// Begins a job that joins and decodes a state. It returns no bytes if the checksum is wrong.
+    pub(super) fn begin_to_join(
+        &mut self,
+        parts: Vec<Bytes>,
+        checksum: u64,
+        decoder: Option<Decoder>,
+        rules: Rules,
+    ) {
+        self.restored = Arc::default();
+        let restored = Arc::clone(&self.restored);
+        self.begin(move || {
+            let Some(state) = join(parts, checksum) else { return Bytes::new() };
+            let decoded = decoder.and_then(|decoder| decode(&state, decoder, &rules));
+            *restored.lock().unwrap_or_else(PoisonError::into_inner) = decoded;
+            state
+        });
+    }
+
+    pub(super) fn take_restored(&mut self) -> Option<Restored> {
+        self.restored.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    pub(super) fn discard(&mut self, value: impl Send + 'static) {
+        self.garbage.push(Box::new(value));
+    }
+
+    /// Notes the checksum of a snapshot that was received.
+    pub(super) fn expect_checksum(&mut self, checksum: u64) {
+        self.next_checksum = Arc::new(checksum.into());
+    }
+
+    /// Notes that the snapshot in progress is the latest one now.
+    pub(super) fn note_latest(&mut self) {
+        self.checksum = core::mem::take(&mut self.next_checksum).get().copied();
+    }
+
+    /// Returns the checksum of the latest snapshot, which has this state.
+    pub(super) fn checksum(&mut self, state: &[u8]) -> u64 {
+        *self.checksum.get_or_insert_with(|| {
+            effort::spend(u64::try_from(state.len() / HASHED_PER_UNIT).unwrap_or(u64::MAX));
+            xxh3_64(state)
+        })
+    }
+}
+
+/// Joins the parts of a state, if it has this checksum. Each part is freed as soon as it is copied.
+pub(super) fn join(parts: Vec<Bytes>, checksum: u64) -> Option<Bytes> {
+    let mut whole = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
+    parts.into_iter().for_each(|part| whole.extend_from_slice(&part));
+    (xxh3_64(&whole) == checksum).then(|| whole.freeze())
+}
+
+/// Decodes a snapshot. If that fails, the node tries it again, and reports the reason.
+fn decode(snapshot: &[u8], decoder: Decoder, rules: &Rules) -> Option<Restored> {
+    if ClusterState::rules_in(snapshot).ok()?.is_some_and(|in_force| rules.check(&in_force).is_err()) {
+        return None;
+    }
+    let (ledger, state) = ClusterState::restore(snapshot).ok()?;
+    let decoded = decoder.decode(ledger.version(), state).ok()?;
+    Some((ledger, decoded))
+}
+
+/// Counts the effort to decode a state in a step of the node.
+pub(super) fn note_decoding(state: &[u8]) {
+    effort::spend(u64::try_from(state.len() / DECODED_PER_UNIT).unwrap_or(u64::MAX));
+}

@@ -1,0 +1,80 @@
+//! Announcing a commit to the followers, if no append carries it.
+//!
+//! Under load, each append has the commit index, and nothing else is sent. When the whole log is committed, no append may follow.
+//! So the leader sends heartbeats: at once if it was idle before these entries, and otherwise if none follow within [`LINGER`].
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use raft::StateRole;
+use raft::eraftpb::{self, MessageType};
+use serde::{Deserialize, Serialize};
+
+use super::Raft;
+use crate::time::Instant;
+
+/// Time without new entries after which a leader counts as idle.
+const LINGER: Duration = Duration::from_millis(1);
+
+/// Progress of the announcement.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Announcement {
+    #[default]
+    NotLeading,
+    /// Some entries are not committed yet.
+    Replicating { was_idle: bool },
+    /// The whole log is committed, since this time. With the followers that know it, once it is announced.
+    Committed { since: Instant, informed: Option<BTreeSet<u64>> },
+}
+
+impl Announcement {
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        if let Announcement::Committed { since, informed: None } = self {
+            Some(*since + LINGER)
+        } else {
+            None
+        }
+    }
+}
+
+impl Raft {
+    /// Announces a commit now that would be announced soon, because a read at a follower waits for it.
+    pub(crate) fn hasten_announcement(&mut self) {
+        if let Announcement::Committed { informed, .. } = &mut self.announcement {
+            informed.get_or_insert_default();
+            self.announce();
+        }
+    }
+
+    /// Sends the commit index to each follower that has the whole log, once, if the time for that has come.
+    pub(super) fn announce(&mut self) {
+        let (now, raft) = (self.now, &mut self.raw.raft);
+        let commit = raft.raft_log.committed;
+        self.announcement =
+            match (core::mem::take(&mut self.announcement), commit == raft.raft_log.last_index()) {
+                _ if raft.state != StateRole::Leader => Announcement::NotLeading,
+                (Announcement::NotLeading, _) => Announcement::Replicating { was_idle: true },
+                (Announcement::Committed { since, .. }, false) => {
+                    Announcement::Replicating { was_idle: since + LINGER <= now }
+                }
+                (Announcement::Replicating { was_idle }, true) => {
+                    Announcement::Committed { since: now, informed: was_idle.then(BTreeSet::new) }
+                }
+                (Announcement::Committed { since, informed: None }, true) if since + LINGER <= now => {
+                    Announcement::Committed { since, informed: Some(BTreeSet::new()) }
+                }
+                (same @ (Announcement::Replicating { .. } | Announcement::Committed { .. }), _) => same,
+            };
+        let Announcement::Committed { informed: Some(informed), .. } = &mut self.announcement else { return };
+        let complete =
+            raft.prs().iter().filter(|(node, progress)| **node != raft.id && progress.matched == commit);
+        let uninformed: Vec<u64> =
+            complete.map(|(node, _)| *node).filter(|node| informed.insert(*node)).collect();
+        for to in uninformed {
+            let mut message = eraftpb::Message::default();
+            message.set_msg_type(MessageType::MsgHeartbeat);
+            (message.from, message.to, message.term, message.commit) = (raft.id, to, raft.term, commit);
+            raft.msgs.push(message);
+        }
+    }
+}
