@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::directory::AddressConflict;
+use crate::enrollment::Order;
 use crate::id::{LogIndex, NodeId};
 use crate::rules::{Rules, RulesInForce};
 use crate::wire::codec;
@@ -15,13 +16,15 @@ use crate::wire::codec;
 /// First bytes of a question, and of its answer.
 const MARK: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
 
-/// A question about the state machine of a node.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+/// A question to a node itself.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum About {
     /// What it supports, and how far it is.
     Machine,
     /// The same, and build a snapshot if there is something new.
     Snapshot,
+    /// A request about join tokens.
+    Enroll(Order),
 }
 
 impl About {
@@ -32,7 +35,7 @@ impl About {
 
     /// Decodes a query, if it is such a question.
     pub(crate) fn read(query: &[u8]) -> Option<About> {
-        unmark(query)
+        codec::decode_borrowed(query.strip_prefix(MARK)?).ok()
     }
 }
 

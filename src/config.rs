@@ -1,4 +1,4 @@
-//! The YAML file of a node.
+//! The YAML file of a node. Beside `cluster`, it may have sections of your own, which are ignored here.
 //!
 //! ```yaml
 //! cluster:
@@ -66,10 +66,16 @@
 //! An error names the path of the key, its line and a valid value. A node does not start with an invalid file.
 
 mod effective;
+mod file;
+mod folder;
+mod http;
 mod limits;
 mod partitioning;
 mod paths;
+mod prepare;
 mod recorder;
+mod template;
+mod top_level;
 
 use core::fmt;
 use core::time::Duration;
@@ -87,8 +93,12 @@ use crate::quic::ConnectionLimits;
 use crate::raft::Timing;
 use crate::swim;
 
+pub use self::file::{NodeFile, NodeFileError, RENEWAL_INTERVAL};
+pub use self::folder::{FolderError, FolderState, NodeFolder};
 pub use self::partitioning::PartitioningSettings;
+pub use self::prepare::prepare;
 pub use self::recorder::RecorderSettings;
+pub use self::template::NodeOptions;
 
 /// The settings of a valid file. Some that a node needs may be missing: see [`Settings::runnable`].
 #[derive(Clone, Debug, PartialEq)]
@@ -181,12 +191,6 @@ impl fmt::Display for ConfigError {
             None => write!(f, "{}: {}", self.key, self.problem),
         }
     }
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct File {
-    cluster: Cluster,
 }
 
 /// Deserializes a section. If all its keys are omitted, it has its defaults.
@@ -361,7 +365,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
 }
 
 /// Parses the YAML. Converts an error of the parser into one that names the key and the line.
-fn read(text: &str) -> Result<File, ConfigError> {
+fn read(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
     let mut path = None;
     let file = serde_saphyr::with_deserializer_from_str(text, |deserializer| {
         serde_path_to_error::deserialize(deserializer).map_err(|error| {

@@ -12,6 +12,7 @@
 //! | [`partitions`] | how topics are replicated, and when a record is safe |
 //! | [`simulating`] | how to find a bug with the simulator, and how to see its cause |
 //! | [`found`] | which bugs the simulator has found in this crate |
+//! | [`joining`] | how machines join with a token, also under systemd and Kubernetes |
 //! | [`operating`] | how to run a cluster, and how to react to its alarms |
 //! | [`damage`] | what a bad disk costs, and how to read what is left |
 //! | [`performance`] | how fast it is, and how to measure that yourself |
@@ -71,6 +72,9 @@ pub mod simulating {
 }
 pub mod found {
     #![doc = include_str!("guide/found.md")]
+}
+pub mod joining {
+    #![doc = include_str!("guide/joining.md")]
 }
 pub mod operating {
     #![doc = include_str!("guide/operating.md")]

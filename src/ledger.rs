@@ -9,12 +9,13 @@
 //! ```
 //!
 //! Once the log says which [rules](crate::state_machine::Rules) are in force, they come first after the length, whose highest
-//! bit is then set.
+//! bit is then set. Join tokens follow after the metadata, once there are any.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::directory::Directory;
+use crate::enrollment::Enrollment;
 use crate::id::{LogIndex, NodeId, PeerName};
 use crate::partition::metadata::{Command, Metadata, Refusal, Shared};
 use crate::raft::{Change, Position};
@@ -41,6 +42,7 @@ pub struct ClusterState {
     metadata: Metadata,
     /// Rules of the state machine, once the log names them.
     rules: Option<RulesInForce>,
+    enrollment: Enrollment,
 }
 
 impl ClusterState {
@@ -72,6 +74,10 @@ impl ClusterState {
     #[must_use]
     pub fn rules(&self) -> Option<&RulesInForce> {
         self.rules.as_ref()
+    }
+
+    pub(crate) fn enrollment(&self) -> &Enrollment {
+        &self.enrollment
     }
 
     /// Returns the version of the rules that is in force.
@@ -122,6 +128,7 @@ impl ClusterState {
                 // Two leaders may have appended the same step.
                 Call::Note(Note::InForce(next)) if !is_next(rules.as_ref(), next) => return Bytes::new(),
                 Call::Note(Note::InForce(next)) => *rules = Some(next.clone()),
+                Call::Note(Note::Enroll(change)) => self.enrollment.apply(time.elapsed(), change),
                 Call::Execute(..) | Call::Ended(_) | Call::Note(_) => {}
             }
             let mut context = context_at(at.index, level, version_of(rules.as_ref()), time);
@@ -161,6 +168,7 @@ impl ClusterState {
         address: &PeerName,
         machine: &mut impl StateMachine,
     ) {
+        self.enrollment.clear();
         self.directory.keep_only(survivor);
         self.metadata.keep_only(at, survivor, address);
         let (level, version) = (self.metadata.feature_level(), self.version());
@@ -178,7 +186,9 @@ impl ClusterState {
     #[must_use]
     pub fn snapshot(&self, state: &[u8]) -> Bytes {
         let rules = self.rules.as_ref();
-        write(rules, &self.sessions, &self.directory, &self.metadata, |bytes| bytes.extend_from_slice(state))
+        write(rules, &self.sessions, &self.directory, &self.metadata, &self.enrollment, |bytes| {
+            bytes.extend_from_slice(state)
+        })
     }
 
     /// Works as [`ClusterState::snapshot`] for the current state, but encodes it when the returned function is called.
@@ -186,10 +196,12 @@ impl ClusterState {
     pub(crate) fn snapshot_later(&self) -> impl FnOnce(Frozen) -> Bytes + Send + 'static + use<> {
         let (sessions, directory, rules) =
             (self.sessions.clone(), self.directory.clone(), self.rules.clone());
-        let metadata = self.metadata.share();
+        let (metadata, enrollment) = (self.metadata.share(), self.enrollment.clone());
         move |state| {
             let metadata = metadata.into_writable();
-            write(rules.as_ref(), &sessions, &directory, &metadata, |bytes| state.append_to(bytes))
+            write(rules.as_ref(), &sessions, &directory, &metadata, &enrollment, |bytes| {
+                state.append_to(bytes)
+            })
         }
     }
 
@@ -200,9 +212,14 @@ impl ClusterState {
     /// [`RestoreError`] if the bytes are anything else.
     pub fn restore(snapshot: &[u8]) -> Result<(ClusterState, &[u8]), RestoreError> {
         let (rules, ledger, state) = parts_of(snapshot)?;
-        let (table, directory, metadata) =
-            codec::decode_state(ledger).map_err(|error| RestoreError(error.to_string()))?;
-        Ok((ClusterState { sessions: Sessions::of_table(table), directory, metadata, rules }, state))
+        let wrong = |error: codec::CodecError| RestoreError(error.to_string());
+        let ((table, directory, metadata), used) = codec::decode_borrowed_prefix(ledger).map_err(wrong)?;
+        let rest = Some(&ledger[used..]).filter(|rest| !rest.is_empty());
+        let enrollment = rest.map(codec::decode_state).transpose().map_err(wrong)?.unwrap_or_default();
+        Ok((
+            ClusterState { sessions: Sessions::of_table(table), directory, metadata, rules, enrollment },
+            state,
+        ))
     }
 
     /// Returns the rules that were in force when a snapshot was made, without decoding the rest.
@@ -255,6 +272,7 @@ fn write(
     sessions: &Sessions,
     directory: &Directory,
     metadata: &impl Serialize,
+    enrollment: &Enrollment,
     append_state: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
     let mut bytes = vec![0; LENGTH_BYTES];
@@ -262,6 +280,9 @@ fn write(
         codec::encode_into(rules, &mut bytes);
     }
     codec::encode_into(&(sessions.table(), directory, metadata), &mut bytes);
+    if *enrollment != Enrollment::default() {
+        codec::encode_into(enrollment, &mut bytes);
+    }
     let length = u64::try_from(bytes.len() - LENGTH_BYTES).unwrap_or(u64::MAX);
     let length = if rules.is_some() { length | HAS_RULES } else { length };
     bytes[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());

@@ -67,6 +67,7 @@ pub mod client;
 pub mod description;
 pub mod directory;
 pub mod effort;
+mod enrollment;
 pub mod flight;
 pub mod formation;
 pub mod guide;
@@ -89,7 +90,7 @@ pub mod time;
 pub mod typed;
 pub mod wire;
 
-#[cfg(feature = "cli")]
+#[cfg(feature = "config")]
 pub mod config;
 #[cfg(feature = "driver-core")]
 pub mod driver;

@@ -18,10 +18,12 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn answers_about(&mut self, id: RequestId, from: Caller, request: &Request) -> bool {
         let Request::QueryStale { query } = request else { return false };
         let Some(about) = About::read(query) else { return false };
-        let reply = if about == About::Snapshot && from == Caller::Client {
+        let reply = if about != About::Machine && from == Caller::Client {
             self.reject(Rejection::Forbidden)
         } else if self.raft.is_none() {
             self.reject(Rejection::NotFormed)
+        } else if let About::Enroll(order) = about {
+            self.handle_order(from, order)
         } else {
             if about == About::Snapshot {
                 self.order_snapshot();

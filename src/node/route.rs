@@ -484,6 +484,7 @@ impl<S: StateMachine> Node<S> {
                 self.compare_hashes(node, versions, mark, hashes)
             }
             Note::Introduction { .. } => {}
+            Note::Enroll(_) => self.plan_review(),
         }
     }
 

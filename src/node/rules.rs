@@ -113,7 +113,7 @@ pub(super) fn introduction_in(reply: &Reply) -> Option<(Rules, bool)> {
     let Reply::Entries(entries) = reply else { return None };
     match Note::read(entries.first()?.command()?)? {
         Note::Introduction { rules, asks } => Some((rules, asks)),
-        Note::InForce(_) | Note::Mark { .. } | Note::Compare { .. } => None,
+        Note::InForce(_) | Note::Mark { .. } | Note::Compare { .. } | Note::Enroll(_) => None,
     }
 }
 

@@ -18,6 +18,7 @@
 mod client;
 mod connection;
 mod gossip;
+mod join;
 mod node;
 mod server;
 mod tls;
@@ -33,6 +34,7 @@ pub use self::client::partition_manager::{
 pub use self::client::producer::{ProduceFailure, Producer, ProducerSettings, Written};
 pub use self::client::recipes::{Held, LockPlace};
 pub use self::client::session::ClientSession;
+pub use self::client::tokens::TokenError;
 pub use self::client::typed::TypedClient;
 pub use self::client::watch::Watch;
 pub use self::client::{Client, ClientConfig, Recorded};
@@ -41,15 +43,21 @@ pub use self::connection::endpoint::{EndpointError, Environment, system_entropy}
 pub use self::connection::names::{BoxFuture, Resolver, SystemResolver};
 pub use self::connection::renewal::{CertificateReloader, CredentialFiles, RenewalError};
 pub use self::gossip::swim_node::{DATAGRAM_MAX, SwimConfig, SwimNode, SwimNodeError};
+pub use self::join::newcomer::{JoinConfig, JoinError};
+pub use self::join::{SharedSettings, Welcome};
 pub use self::node::launch::{LaunchError, NodeBuilder, Parts, RunningNode, resolve};
 pub use self::node::raft_node::{RaftConfig, RaftNode, RaftNodeError};
 pub use self::node::transport::{QuicTransport, TransportError};
 pub use self::server::limits::ConnectionLimits;
+#[cfg(feature = "config")]
+pub(crate) use self::tls::authority::generate_key;
 pub use self::tls::authority::{Authority, development_authority};
 pub use self::tls::credentials::{Credentials, CredentialsError};
 pub use self::tls::identity::{Identity, IdentityError};
+pub use self::tls::token::{JoinToken, MalformedToken};
 pub use crate::client::{Answered, ClientError, Committed, PartitionError, RECIPE_PREFIX};
 pub use crate::client::{Consumed, StartAt};
+pub use crate::enrollment::{JoinRefusal, TokenStatus};
 
 /// Crates whose types appear here: those of [`Environment`], and the error in [`CredentialsError::Issue`]. Use them from here,
 /// so that their versions match. Most programs need none of them: [`Environment`] has constructors.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterTime, Record};
+use crate::enrollment;
 use crate::id::{LogIndex, NodeId};
 use crate::state_machine::{Hashes, Rules, RulesInForce};
 use crate::wire::codec;
@@ -36,6 +37,8 @@ pub(crate) enum Note {
         /// Whether the other node is asked to introduce itself, too.
         asks: bool,
     },
+    /// A change of the join tokens or their admissions.
+    Enroll(Box<enrollment::Change>),
 }
 
 impl Note {

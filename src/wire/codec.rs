@@ -133,9 +133,16 @@ pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), Co
 ///
 /// [`CodecError`] if the bytes are not exactly one such value.
 pub fn decode_state<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
-    let (value, used) = bincode::serde::borrow_decode_from_slice(bytes, STATE_FORMAT)
-        .map_err(|error| CodecError::Malformed(error.to_string()))?;
+    let (value, used) = decode_borrowed_prefix(bytes)?;
     if used == bytes.len() { Ok(value) } else { Err(CodecError::Trailing(bytes.len() - used)) }
+}
+
+/// Like [`decode_state`], for a value at the start of `bytes`. Also returns its encoded length.
+pub(crate) fn decode_borrowed_prefix<'a, T: Deserialize<'a>>(
+    bytes: &'a [u8],
+) -> Result<(T, usize), CodecError> {
+    bincode::serde::borrow_decode_from_slice(bytes, STATE_FORMAT)
+        .map_err(|error| CodecError::Malformed(error.to_string()))
 }
 
 /// Decodes a value that uses all of `bytes` and borrows from them.

@@ -178,6 +178,51 @@ pub struct Host {
 }
 
 impl Host {
+    /// Returns a command that runs in the folder `data`, as its working directory.
+    fn in_data(&self, arguments: &[&str]) -> Command {
+        fs::create_dir_all(self.volume()).expect("a writable folder");
+        let mut command = self.machine.command("env");
+        command.arg("-C").arg(self.volume()).arg(env!("CARGO_BIN_EXE_rivven-cluster")).args(arguments);
+        command
+    }
+
+    pub fn volume(&self) -> PathBuf {
+        self.folder.join(&self.data)
+    }
+
+    /// Runs the program there, with the words of `line`. Returns its output, or its error.
+    pub fn exec(&self, line: &str) -> Result<String, String> {
+        let done = self.in_data(&Vec::from_iter(line.split_whitespace())).output().expect("it runs");
+        let [output, error] =
+            [done.stdout, done.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        if done.status.success() { Ok(output) } else { Err(error) }
+    }
+
+    /// Starts the node there, with these arguments.
+    pub fn launch(&mut self, arguments: &[&str]) {
+        let path = self.folder.join(format!("out-{}", self.number));
+        let output = || File::options().create(true).append(true).open(&path).expect("a writable folder");
+        self.node = Some(self.in_data(arguments).stdout(output()).stderr(output()).spawn().expect("it runs"));
+    }
+
+    /// Returns the answer to a request over HTTP on this machine, if its status is 200.
+    pub fn http(&self, port: u16, path: &str) -> Option<String> {
+        let mut stream =
+            inside(&self.machine, || std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port))).ok()?;
+        std::io::Write::write_all(&mut stream, format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).ok()?;
+        std::io::read_to_string(stream).ok().filter(|answer| answer.split(' ').nth(1) == Some("200"))
+    }
+
+    /// Waits until this node knows exactly these voters, and no learner.
+    pub fn has_voters(&self, voters: &[u64]) {
+        until(&format!("the voters are {voters:?}"), || {
+            let status: serde_json::Value = serde_json::from_str(&self.exec("status --json").ok()?).ok()?;
+            (status["raft"]["voters"] == serde_json::json!(voters)
+                && status["raft"]["learners"] == serde_json::json!([]))
+            .then_some(())
+        });
+    }
+
     /// Writes the file of the node, whose name is `nodeN`, with these peers.
     pub fn configure(&self, peers: &[&str]) {
         let Host { number, data, .. } = self;

@@ -9,6 +9,8 @@
     reason = "these tests start processes, bind ports and write files"
 )]
 
+mod joining;
+mod kubelet;
 mod lab;
 mod names;
 

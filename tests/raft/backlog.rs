@@ -118,6 +118,7 @@ fn a_follower_that_owes_an_answer_is_sent_its_entries_again_only_if_they_were_lo
     leader.receive(3, 2, accepted(known));
     assert_eq!(entries(&leader.take_sent()), 100, "what went before the question did not arrive");
     leader.receive(3, 2, accepted(last));
+    assert!(matches!(leader.take_sent()[..], [Message { body: Body::Heartbeat { .. }, .. }]), "the commit");
     leader.receive(3, 2, alive(b""));
     assert_eq!(leader.take_sent(), [], "it has all");
 }

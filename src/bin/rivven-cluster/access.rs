@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rivven_cluster::config::RENEWAL_INTERVAL;
 use rivven_cluster::id::NodeId;
 use rivven_cluster::quic::{Client, ClientConfig, Environment, PartitionManager, PartitionSettings};
 
 use crate::Failure;
-use crate::file::{files, files_of, read, settings};
-use crate::run::RENEWAL_INTERVAL;
+use crate::file::{files_of, settings};
 
 /// Maximum time to wait for the cluster.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(clap::Args)]
 pub struct Access {
     /// The YAML file of any node: it names the cluster's addresses and authority.
-    #[arg(long)]
+    #[arg(long, default_value = crate::file::DEFAULT)]
     pub config: PathBuf,
     /// An operator's certificate and key, without file extension: `certs/operator` for `certs/operator.pem` and
     /// `certs/operator.key`. No other key is needed then. By default the node's own certificate, which may list everything,
@@ -32,9 +32,9 @@ impl Access {
         let (settings, runnable) = settings(&self.config)?;
         let files = match &self.operator {
             Some(holder) => files_of(holder, &runnable.tls),
-            None => files(&runnable.tls),
+            None => runnable.tls.files(),
         };
-        let credentials = read(&self.config, &settings, &files)?;
+        let credentials = settings.credentials(&self.config, &files)?;
         let addresses = [runnable.advertise_address].into_iter().chain(settings.peers).collect();
         let environment = Environment::for_client()?;
         let config = ClientConfig { addresses, timeout: TIMEOUT };

@@ -4,6 +4,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use rivven_cluster::config::prepare;
 use rivven_cluster::driver::{Owner, SegmentStorage, StorageError, SystemFolder};
 use rivven_cluster::id::PeerName;
 use rivven_cluster::quic::{Resolver as _, SystemResolver};
@@ -11,7 +12,6 @@ use tokio::time::timeout;
 
 use crate::Failure;
 use crate::file::load;
-use crate::run::prepare;
 
 /// Maximum time to resolve a name. By default, a system waits five seconds for each name server that is down.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -23,7 +23,7 @@ const SLOW: Duration = Duration::from_secs(2);
 #[derive(clap::Args)]
 pub struct Options {
     /// The YAML file of the node.
-    #[arg(long)]
+    #[arg(long, default_value = crate::file::DEFAULT)]
     config: PathBuf,
 }
 

@@ -25,7 +25,7 @@ mod cluster;
 mod demo;
 mod events;
 mod file;
-mod http;
+mod join;
 mod kv;
 mod lines;
 mod lock;
@@ -44,6 +44,7 @@ mod signals;
 mod snapshot;
 mod status;
 mod supervisor;
+mod token;
 mod topic;
 mod values;
 
@@ -72,6 +73,12 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Set up the first node of a new cluster, and print the command for the others.
+    Init(join::InitOptions),
+    /// Set up a further node with a token, or replace one that has lost its disk.
+    Join(join::JoinOptions),
+    /// Create, list and revoke the tokens with which machines join.
+    Token(token::Options),
     /// Create a certificate authority, and certificates for nodes, clients and operators.
     Certs(certs::Options),
     /// Check a configuration file, the names and certificates in it, and print all settings.
@@ -237,6 +244,9 @@ async fn carry_out(command: Command) -> Result<ExitCode, Failure> {
         Command::Inspect(options) => offline::inspect(&options),
         Command::Salvage(options) => records::salvage(&options),
         Command::Group(options) => records::group(&options).await,
+        Command::Init(options) => join::init(&options),
+        Command::Join(options) => join::join(&options).await,
+        Command::Token(options) => token::token(&options).await,
         Command::Verify(options) => offline::verify(&options),
         Command::Backup(options) => offline::backup(&options),
         Command::Restore(options) => offline::restore(&options),

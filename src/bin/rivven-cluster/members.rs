@@ -85,7 +85,7 @@ pub struct TransferOptions {
 #[derive(clap::Args)]
 pub struct LeaveOptions {
     /// The YAML file of the node.
-    #[arg(long)]
+    #[arg(long, default_value = crate::file::DEFAULT)]
     config: PathBuf,
 }
 

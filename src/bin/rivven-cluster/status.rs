@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
 use crate::Failure;
-use crate::file::{files, files_of, read, settings};
+use crate::file::{files_of, settings};
 use crate::output::print_json;
 
 /// Pause between two attempts.
@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[derive(clap::Args)]
 pub struct Options {
     /// The YAML file of the node.
-    #[arg(long)]
+    #[arg(long, default_value = crate::file::DEFAULT)]
     config: PathBuf,
     /// Print JSON.
     #[arg(long)]
@@ -42,9 +42,9 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let (settings, runnable) = settings(&options.config)?;
     let files = match &options.operator {
         Some(holder) => files_of(holder, &runnable.tls),
-        None => files(&runnable.tls),
+        None => runnable.tls.files(),
     };
-    let credentials = read(&options.config, &settings, &files)?;
+    let credentials = settings.credentials(&options.config, &files)?;
     let address = runnable.advertise_address;
     let patience = Duration::from_secs(options.timeout);
     let config = ClientConfig { addresses: vec![address.clone()], timeout: patience };

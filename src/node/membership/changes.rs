@@ -22,6 +22,8 @@
 //! fails in between would leave a learner that the next leader promotes again. Later announcements of a member change
 //! only its address.
 
+mod enrolling;
+
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -122,10 +124,10 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Schedules the next review, which is needed only while there are learners.
-    fn plan_review(&mut self) {
+    pub(in crate::node) fn plan_review(&mut self) {
         let is_needed = |raft: &Raft| {
             let has_learners = !raft.membership().learners().is_empty();
-            self.leads() && has_learners
+            self.leads() && (has_learners || self.is_enrolling())
         };
         let interval = self.config.timing.election_timeout.start;
         let wanted = self.raft.as_ref().is_some_and(is_needed).then(|| self.now + interval);
@@ -140,10 +142,11 @@ impl<S: StateMachine> Node<S> {
             self.member_tracker.reviews_at = None;
             self.note_rounds();
             self.invite_newcomers();
-            let change = self.promotion().or_else(|| self.replacement());
+            let change = self.promotion().or_else(|| self.replacement()).or_else(|| self.retirement());
             if let Some(change) = change {
                 self.handle_raft(raft::Input::Change { id: None, change });
             }
+            self.tend_enrollment();
             self.plan_review();
         }
     }

@@ -255,7 +255,9 @@ pub(super) fn explain(error: &ConnectionError, cluster: &ClusterName) -> String 
     let (whose, ours) = if is_closed_by_peer { ("our", "its") } else { ("its", "ours") };
     match Reason::of(error) {
         Reason::OtherAuthority => {
-            format!("{whose} certificate was issued by another authority than {ours} ({text})")
+            format!(
+                "{whose} certificate was issued by another authority than {ours} ({text}); nodes in different processes need certificates of one authority, from `init` and `join` or from `certs`"
+            )
         }
         Reason::OtherName => {
             format!("{whose} certificate is not that of a node of cluster {:?} ({text})", cluster.as_str())

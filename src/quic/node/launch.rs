@@ -20,6 +20,7 @@ use crate::driver::{
 use crate::flight::Key;
 use crate::id::{NodeId, PeerName};
 use crate::node::{Caller, Config, Durable, Node, StartError};
+use crate::quic::server::newcomers::Newcomers;
 use crate::quic::{
     CertificateReloader, ConnectionLimits, Credentials, Environment, Identity, QuicTransport, TransportError,
 };
@@ -128,6 +129,8 @@ pub(super) struct Tether {
     pub(super) owner: Option<oneshot::Receiver<Infallible>>,
     /// Temporary folder with the node's data. It is removed when the node has stopped.
     pub(super) _folder: Option<tempfile::TempDir>,
+    /// Where the owner serves newcomers, if it does.
+    pub(super) newcomers: Option<Newcomers>,
 }
 
 impl Tether {
@@ -255,8 +258,15 @@ impl NodeBuilder {
                 Recorder::new(settings, handle.clone(), key)
             })
             .unzip();
-        let mut transport =
-            QuicTransport::start(&seams, &credentials, peers, &handle, limits, trigger.clone())?;
+        let mut transport = QuicTransport::start_with_newcomers(
+            &seams,
+            &credentials,
+            peers,
+            &handle,
+            limits,
+            trigger.clone(),
+            tether.newcomers.take(),
+        )?;
         if gossips {
             let seams = gossip.ok_or(LaunchError::NoGossipSocket)?;
             transport = transport.with_gossip(&seams, &credentials)?;

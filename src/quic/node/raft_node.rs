@@ -11,13 +11,15 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::sleep;
 
 use super::launch::{Tether, system};
-use crate::driver::{DriverError, Handle, Meter, Watched, recorder};
+use crate::driver::{DriverError, Handle, Meter, Observer, Watched, recorder};
 use crate::id::{ClusterName, NameError, NodeId, PeerName};
 use crate::kv::KeyValue;
 use crate::node::{Caller, Config, Limits, Partitioning, Reply, Request, Status};
+use crate::quic::join::{SharedSettings, reception};
 use crate::quic::tls::authority::development_authority;
 use crate::quic::{
     CertificateReloader, Client, ClientConfig, Credentials, CredentialsError, EndpointError, Environment,
@@ -30,6 +32,8 @@ use crate::state_machine::StateMachine;
 const BASE_PORT: u16 = 9093;
 /// Time after which the client of a node gives up on a request.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval at which a node is asked whether it is ready.
+const READY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Configuration of a [`RaftNode`].
 ///
@@ -131,6 +135,9 @@ pub enum RaftNodeError {
     /// The node's task was cancelled, so there is no other reason.
     #[error("the node's task was cancelled")]
     Cancelled,
+    /// The node has stopped. [`RaftNode::stopped`] returns the reason.
+    #[error("the node has stopped")]
+    Stopped,
 }
 
 /// A running node with a key-value map, and a client to its whole cluster.
@@ -165,6 +172,10 @@ pub enum RaftNodeError {
 pub struct RaftNode {
     running: RunningNode,
     client: Client,
+    /// Tasks that end with the node.
+    tasks: JoinSet<()>,
+    /// Result of the node's task, once it was awaited.
+    ended: Option<Option<Result<(), DriverError>>>,
     /// Stops the node when it is dropped.
     _owner: oneshot::Sender<Infallible>,
 }
@@ -201,21 +212,75 @@ impl RaftNode {
         let address = node.address.clone();
         let bind =
             spawn_blocking(move || resolve(&address)).await.map_err(|_| RaftNodeError::Cancelled)??;
-        let environment = Environment::system(SocketAddr::new(bind.ip(), 0));
-        let environment = environment.map_err(|error| system("cannot open a client's socket", error))?;
-        let own_address = node.address.clone();
-        let addresses = [&own_address].into_iter().chain(&node.peers).cloned().collect();
-        let client_config = ClientConfig { addresses, timeout: CLIENT_TIMEOUT };
-        let client = Client::open(&environment, &credentials, client_config)?;
-        let recorder = config.recorder.clone();
-        let launch = NodeBuilder { recorder, ..NodeBuilder::new(node, bind, data_dir, credentials) };
+        let builder =
+            NodeBuilder { recorder: config.recorder, ..NodeBuilder::new(node, bind, data_dir, credentials) };
+        RaftNode::launch(builder, temporary, None, state_machine, ()).await
+    }
+
+    /// Starts a node with its client. With `shared` settings, it serves newcomers.
+    pub(crate) async fn launch<S, O>(
+        builder: NodeBuilder,
+        temporary: Option<tempfile::TempDir>,
+        shared: Option<SharedSettings>,
+        state_machine: S,
+        observer: O,
+    ) -> Result<RaftNode, RaftNodeError>
+    where
+        S: StateMachine + Send + 'static,
+        O: Observer<S> + Send + 'static,
+    {
+        let environment = Environment::system(SocketAddr::new(builder.bind.ip(), 0));
+        let environment =
+            environment.map_err(|error| system(&format!("cannot listen on {}", builder.bind), error))?;
+        let own_address = builder.config.address.clone();
+        let addresses = [&own_address].into_iter().chain(&builder.config.peers).cloned().collect();
+        let client = Client::open(
+            &environment,
+            &builder.credentials,
+            ClientConfig { addresses, timeout: CLIENT_TIMEOUT },
+        )?;
+        let (newcomers, reception) = shared.map(|settings| reception::open(client.clone(), settings)).unzip();
         let (owner, dropped) = oneshot::channel();
-        let tether = Tether { owner: Some(dropped), _folder: temporary };
-        let started = spawn_blocking(move || launch.start_tethered(tether, state_machine, Meter::default()));
+        let tether = Tether { owner: Some(dropped), _folder: temporary, newcomers };
+        // Reading the log blocks.
+        let started = spawn_blocking(move || {
+            builder.start_tethered(tether, state_machine, (observer, Meter::default()))
+        });
         let running = started.await.map_err(|_| RaftNodeError::Cancelled)??;
         client.attach(own_address, running.handle.clone());
         running.renewal.include(client.renewal());
-        Ok(RaftNode { running, client, _owner: owner })
+        Ok(RaftNode { running, client, tasks: reception.into_iter().collect(), ended: None, _owner: owner })
+    }
+
+    /// Runs a task until the node is dropped.
+    #[cfg(feature = "config")]
+    pub(crate) fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(task);
+    }
+
+    /// Waits until the node belongs to a cluster with a leader, and has executed its log. [`RaftNode::status`] shows what is missing.
+    ///
+    /// # Errors
+    ///
+    /// [`RaftNodeError::Stopped`] if the node stops first.
+    pub async fn wait_ready(&self) -> Result<(), RaftNodeError> {
+        while self.status().await.ok_or(RaftNodeError::Stopped)?.check_ready().is_err() {
+            sleep(READY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the node stops by itself, for example because it was removed or its disk failed. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// [`RaftNodeError::Driver`] with the reason.
+    pub async fn stopped(&mut self) -> Result<(), RaftNodeError> {
+        if self.ended.is_none() {
+            self.ended = Some((&mut self.running.task).await.ok());
+            self.tasks.abort_all();
+        }
+        Ok(self.ended.clone().flatten().ok_or(RaftNodeError::Cancelled)??)
     }
 
     /// Returns a client for the whole cluster. It finds the leader by itself, and reaches this node without the network.
@@ -289,10 +354,10 @@ impl RaftNode {
     /// # Errors
     ///
     /// [`RaftNodeError::Driver`] with the reason, if the node had already stopped by itself.
-    pub async fn shutdown(self) -> Result<(), RaftNodeError> {
+    pub async fn shutdown(mut self) -> Result<(), RaftNodeError> {
         self.client.close();
         self.running.handle.shutdown().await;
-        self.running.task.await.map_err(|_| RaftNodeError::Cancelled)?.map_err(RaftNodeError::Driver)
+        self.stopped().await
     }
 }
 

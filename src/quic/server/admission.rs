@@ -12,7 +12,7 @@ use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quinn::{Connection, ConnectionError, Incoming};
 use tokio::sync::Semaphore;
@@ -67,6 +67,15 @@ impl Admission {
 
     /// Carries out the handshake of an incoming connection; returns `None` if it fails.
     pub(in crate::quic) async fn complete_handshake(&self, incoming: Incoming) -> Option<Connection> {
+        self.complete_handshake_with(incoming, || None).await
+    }
+
+    /// The same, with another configuration than that of the endpoint, if `config` returns one.
+    pub(in crate::quic) async fn complete_handshake_with(
+        &self,
+        incoming: Incoming,
+        config: impl FnOnce() -> Option<Arc<quinn::ServerConfig>>,
+    ) -> Option<Connection> {
         let from = incoming.remote_address();
         // Without a validated address, the packets may come from another sender that forged it.
         let is_address_validated = incoming.remote_address_validated();
@@ -98,7 +107,11 @@ impl Admission {
             incoming.ignore();
             return None;
         };
-        match timeout(HANDSHAKE_TIMEOUT, incoming).await {
+        let connecting = match config() {
+            Some(config) => incoming.accept_with(config),
+            None => incoming.accept(),
+        };
+        match timeout(HANDSHAKE_TIMEOUT, async { connecting?.await }).await {
             Ok(Ok(connection)) => return Some(connection),
             Ok(Err(ConnectionError::TimedOut)) | Err(_) => {
                 if is_address_validated {

@@ -9,13 +9,15 @@ use std::sync::OnceLock;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PKCS_ED25519, SerialNumber,
+    KeyPair, KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SerialNumber,
 };
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::credentials::what_is_wrong;
+use super::token::authority_hash;
+use crate::enrollment::{AuthorityHash, PublicKey};
 use crate::quic::{Credentials, CredentialsError, Identity};
 use crate::rng::Seed;
 
@@ -196,6 +198,29 @@ impl Authority {
 
     fn issue_pem(&self, identity: &Identity) -> Result<Issued, CredentialsError> {
         let key = self.keys.generate(&identity.to_string())?;
+        let certificate = self.sign(identity, &key)?;
+        Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), key_der: key.serialize_der() })
+    }
+
+    /// Returns the hash by which tokens name this authority.
+    pub(crate) fn hash(&self) -> AuthorityHash {
+        authority_hash(&self.certificate).unwrap_or_default()
+    }
+
+    /// Issues a certificate, in DER, for a key that stays with its holder.
+    pub(in crate::quic) fn certify(
+        &self,
+        identity: &Identity,
+        key: PublicKey,
+    ) -> Result<Vec<u8>, CredentialsError> {
+        Ok(self.sign(identity, &Ed25519Key(key))?.der().to_vec())
+    }
+
+    fn sign(
+        &self,
+        identity: &Identity,
+        key: &impl PublicKeyData,
+    ) -> Result<rcgen::Certificate, CredentialsError> {
         let mut params = CertificateParams::new(identity.names())?;
         params.distinguished_name = common_name(&identity.to_string());
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -203,10 +228,27 @@ impl Authority {
         if matches!(identity.caller, crate::node::Caller::Node(_)) {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        params.serial_number = Some(serial_number(key.public_key_raw()));
-        let certificate = params.signed_by(&key, &self.issuer)?;
-        Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), key_der: key.serialize_der() })
+        params.serial_number = Some(serial_number(key.der_bytes()));
+        Ok(params.signed_by(key, &self.issuer)?)
     }
+}
+
+struct Ed25519Key(PublicKey);
+
+impl PublicKeyData for Ed25519Key {
+    fn der_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
+        &PKCS_ED25519
+    }
+}
+
+/// Makes the private key of a newcomer, in PEM.
+#[cfg(feature = "config")]
+pub(crate) fn generate_key() -> Result<String, CredentialsError> {
+    Ok(Keys::System.generate("newcomer")?.serialize_pem())
 }
 
 struct Issued {

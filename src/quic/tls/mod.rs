@@ -3,3 +3,4 @@
 pub(super) mod authority;
 pub(super) mod credentials;
 pub(super) mod identity;
+pub(super) mod token;

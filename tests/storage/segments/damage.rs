@@ -89,7 +89,7 @@ fn the_checkpoint_keeps_its_format() {
     fs::remove_file(folder.path().join("checkpoint")).unwrap();
     drop(resume(folder.path()).unwrap());
     let hash = xxhash_rust::xxh3::xxh3_64(&fs::read(folder.path().join("checkpoint")).unwrap());
-    assert_eq!(hash, 0x0, "raise the format of the checkpoint");
+    assert_eq!(hash, 17_696_888_465_779_762_266, "raise the format of the checkpoint");
 }
 
 #[test]

@@ -158,6 +158,34 @@ where
 /// Prefix of the error of a process that refused to start.
 const REFUSED: &str = "refused: ";
 
+/// Returns the configuration with which a node starts at this time.
+fn config_of<A: Application>(shared: &Shared<A>, id: rivven_cluster::id::NodeId) -> Config {
+    let node = id.get();
+    let names = *lock(&shared.wires.names);
+    let peers = shared.shape.peers(node).into_iter().map(|peer| names.listed(node, peer).name());
+    let peers: BTreeSet<PeerName> = peers.collect();
+    let features = shared.shape.features(node, sim_nanos() / 1_000_000);
+    lock(&shared.checkers).understands(node, features);
+    Config {
+        id,
+        address: names.own(node).name(),
+        peers,
+        timing: shared.shape.timing(),
+        // Reconnecting takes longer here than in the pure world.
+        limits: Limits {
+            founding_delay: LISTENING_TIME,
+            feature_level_max: features,
+            // All hosts have the same name service, without caches of their own.
+            address_cache_time: LISTENING_TIME,
+            ..shared.shape.limits()
+        },
+        flow: shared.shape.flow(),
+        votes: shared.shape.votes(node),
+        gossip: shared.shape.gossip(node, SocketAddr::new(turmoil::lookup(host_name(node)), GOSSIP_PORT)),
+        partitioning: shared.shape.partitioning(node, features),
+    }
+}
+
 /// Runs one process until it ends.
 async fn run_process<A>(shared: Shared<A>, node: u64, hardware: Hardware) -> Outcome
 where
@@ -176,29 +204,8 @@ where
 
     let seed = shared.seed.child("node", node * 10_000 + started);
     let seams = seams(shared.wires.clone(), Host(node), PORT, seed, hardware.turnstile.clone())?;
-    let names = *lock(&shared.wires.names);
-    let peers = shared.shape.peers(node).into_iter().map(|peer| names.listed(node, peer).name());
-    let peers: BTreeSet<PeerName> = peers.collect();
-    let features = shared.shape.features(node, sim_nanos() / 1_000_000);
-    lock(&shared.checkers).understands(node, features);
-    let config = Config {
-        id: node_id(node)?,
-        address: names.own(node).name(),
-        peers: peers.clone(),
-        timing: shared.shape.timing(),
-        // Reconnecting takes longer here than in the pure world.
-        limits: Limits {
-            founding_delay: LISTENING_TIME,
-            feature_level_max: features,
-            // All hosts have the same name service, without caches of their own.
-            address_cache_time: LISTENING_TIME,
-            ..shared.shape.limits()
-        },
-        flow: shared.shape.flow(),
-        votes: shared.shape.votes(node),
-        gossip: shared.shape.gossip(node, SocketAddr::new(turmoil::lookup(host_name(node)), GOSSIP_PORT)),
-        partitioning: shared.shape.partitioning(node, features),
-    };
+    let config = config_of(&shared, node_id(node)?);
+    let peers = config.peers.clone();
     let gossips = config.gossip.is_some();
     let now = hardware.clock.now();
     let recording =

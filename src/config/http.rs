@@ -9,10 +9,13 @@
 //! It has a thread of its own, so that its callers never delay the node. A connection serves one request.
 
 use std::convert::Infallible;
+use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crate::driver::{Handle, meter};
+use crate::node::{self, Caller, Reply, Status};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
@@ -20,12 +23,8 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use rivven_cluster::driver::{Handle, meter};
-use rivven_cluster::node::{self, Caller, Reply, Status};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
-
-use crate::Failure;
 
 /// Maximum number of open connections. Further ones wait.
 const CONNECTIONS_MAX: usize = 32;
@@ -37,37 +36,41 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The open port, before the node runs.
-pub struct Port {
+pub(super) struct Port {
     listener: TcpListener,
     metrics: PrometheusHandle,
 }
 
 impl Port {
     /// Listens, and collects the metrics of this process from now on.
-    pub fn open(address: SocketAddr) -> Result<Port, Failure> {
-        let failed =
-            |error: &dyn std::fmt::Display| Failure(format!("cannot serve metrics on {address}: {error}"));
-        let listener = TcpListener::bind(address).map_err(|error| failed(&error))?;
-        listener.set_nonblocking(true).map_err(|error| failed(&error))?;
-        let metrics = PrometheusBuilder::new().install_recorder().map_err(|error| failed(&error))?;
+    pub(super) fn open(address: SocketAddr) -> io::Result<Port> {
+        static METRICS: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
+        let listener = TcpListener::bind(address)?;
+        listener.set_nonblocking(true)?;
+        let metrics = METRICS.get_or_init(|| PrometheusBuilder::new().install_recorder().ok()).clone();
+        let metrics = metrics.ok_or_else(|| {
+            io::Error::other("the program has an exporter of its own: remove `metrics_address`")
+        })?;
         meter::describe();
-        metrics::counter!("rivven_lines_dropped_total").increment(0);
         Ok(Port { listener, metrics })
     }
 
-    /// Answers requests about this node, on another thread.
-    pub fn serve(self, node: Handle) -> Result<(), Failure> {
+    /// Answers requests about this node, on another thread, until the result is dropped.
+    pub(super) fn serve(self, node: Handle) -> io::Result<oneshot::Sender<()>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let thread = std::thread::Builder::new().name("rivven http".to_owned());
-        thread.spawn(move || {
-            if let Err(error) = runtime.block_on(self.accept(node)) {
+        let (alive, dropped) = oneshot::channel();
+        runtime.spawn(async move {
+            if let Err(error) = self.accept(node).await {
                 tracing::error!("the metrics are not served any more: {error}");
             }
-        })?;
-        Ok(())
+        });
+        std::thread::Builder::new()
+            .name("rivven http".to_owned())
+            .spawn(move || runtime.block_on(dropped))?;
+        Ok(alive)
     }
 
-    async fn accept(self, node: Handle) -> std::io::Result<()> {
+    async fn accept(self, node: Handle) -> io::Result<()> {
         let listener = tokio::net::TcpListener::from_std(self.listener)?;
         let free = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {

@@ -1,0 +1,181 @@
+//! `init`, `join` and `run --join`: make the folder of a node.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rivven_cluster::config::{self, FolderState, NodeFile, NodeFolder, NodeOptions};
+use rivven_cluster::id::{ClusterName, PeerName};
+use rivven_cluster::quic::{JoinConfig, JoinToken};
+use tokio::time::sleep;
+
+use crate::{Failure, access, file, values};
+
+/// Pause between two attempts of `run --join`.
+const PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(clap::Args)]
+struct Target {
+    /// The folder for the file, the certificates and the data of the node.
+    #[arg(long, default_value = "rivven", value_parser = values::created())]
+    folder: PathBuf,
+    /// Serve metrics, /health and /ready at this IP address and port.
+    #[arg(long, value_name = "ADDRESS")]
+    metrics: Option<SocketAddr>,
+}
+
+impl Target {
+    fn open(&self) -> Result<(NodeFolder, NodeOptions), Failure> {
+        Ok((NodeFolder::open(&self.folder)?, NodeOptions { metrics_address: self.metrics }))
+    }
+}
+
+#[derive(clap::Args)]
+pub struct InitOptions {
+    /// Name of the new cluster.
+    #[arg(long)]
+    cluster: ClusterName,
+    /// Address at which other machines reach this one, as host:port. Gossip uses that UDP port plus 1000.
+    #[arg(long, value_parser = reachable)]
+    address: PeerName,
+    #[command(flatten)]
+    target: Target,
+}
+
+#[derive(clap::Args)]
+pub struct JoinOptions {
+    /// Addresses of members, as host:port.
+    #[arg(required = true, value_delimiter = ',')]
+    members: Vec<PeerName>,
+    /// The token, from `init` or `token create`. Other users of this machine can see it here.
+    #[arg(long, required_unless_present = "token_file", conflicts_with = "token_file")]
+    token: Option<String>,
+    /// A file with the token.
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Address at which the members reach this machine. By default its IP address, with the port of the first member.
+    #[arg(long, value_parser = reachable)]
+    address: Option<PeerName>,
+    /// The node whose disk is lost, if it had another address.
+    #[arg(long, value_name = "NODE")]
+    replace: Option<u64>,
+    /// Give up after this time.
+    #[arg(long, default_value = "1m", value_parser = values::duration, value_name = "TIME")]
+    timeout: Duration,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Options of `run` for a machine that no person sets up.
+#[derive(clap::Args)]
+pub struct Unattended {
+    /// If the folder of the file has no node that can start, first join through these members, or wait for `init`.
+    #[arg(long, value_name = "MEMBERS", value_delimiter = ',', requires_all = ["token_file", "address"])]
+    join: Vec<PeerName>,
+    /// With --join: the file with the token. It may appear or change later.
+    #[arg(long, value_name = "FILE", requires = "join")]
+    token_file: Option<PathBuf>,
+    /// With --join: the address at which the members reach this machine.
+    #[arg(long, requires = "join", value_parser = reachable)]
+    address: Option<PeerName>,
+    /// With --join: the address for metrics, /health and /ready in a new file.
+    #[arg(long, value_name = "ADDRESS", requires = "join")]
+    metrics: Option<SocketAddr>,
+}
+
+fn reachable(text: &str) -> Result<PeerName, String> {
+    let address = text.parse::<PeerName>().map_err(|error| error.to_string())?;
+    let is_wildcard = address.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
+    if is_wildcard {
+        Err("others cannot dial a wildcard: use the name or the IP address of this machine".to_owned())
+    } else {
+        Ok(address)
+    }
+}
+
+pub fn init(options: &InitOptions) -> Result<(), Failure> {
+    let (InitOptions { cluster, address, target }, (folder, node)) = (options, options.target.open()?);
+    let token = folder.found(cluster, address, &node)?;
+    println!("this is node 1 of cluster {cluster}. Start it:\n\n  {}\n", run_command(&folder));
+    println!(
+        "On up to 10 other machines, within an hour:\n\n  rivven-cluster join {address} --token {token}\n  rivven-cluster run\n"
+    );
+    println!(
+        "Keep a copy of {} elsewhere: no machine can join without it.",
+        target.folder.join("authority").display()
+    );
+    Ok(())
+}
+
+pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
+    let token = match &options.token_file {
+        Some(path) => read_token(path)?,
+        None => options.token.as_deref().unwrap_or_default().parse()?,
+    };
+    let (folder, node) = options.target.open()?;
+    let earlier = || Some(NodeFile::read(&folder.file()).ok()?.runnable.advertise_address);
+    let address =
+        options.address.clone().or_else(earlier).or_else(|| options.members.iter().find_map(own_address));
+    let address = address.ok_or_else(|| {
+        Failure("no route leads to the members: check their names, or use --address".to_owned())
+    })?;
+    let mut config = JoinConfig::new(token, options.members.clone(), address);
+    (config.replaces, config.timeout) = (options.replace.map(access::id).transpose()?, options.timeout);
+    let id = folder.join(&config, &node).await?;
+    println!(
+        "this is node {id}, at {}. Start it:\n\n  {}",
+        earlier().unwrap_or(config.address),
+        run_command(&folder)
+    );
+    Ok(())
+}
+
+impl Unattended {
+    /// Returns when the file belongs to a node that can start. Without `--join`, it returns at once.
+    pub async fn join(&self, path: &Path) -> Result<(), Failure> {
+        let (Some(token_file), Some(address)) = (&self.token_file, &self.address) else { return Ok(()) };
+        if !path.ends_with("node.yaml") {
+            return Err(Failure(format!(
+                "{}: with --join, the file must be named node.yaml",
+                path.display()
+            )));
+        }
+        let (folder, mut reported) = (NodeFolder::open(path.parent().unwrap_or(path))?, String::new());
+        while !matches!(folder.state()?, FolderState::Ready(_)) {
+            let attempt = async {
+                let config = JoinConfig::new(read_token(token_file)?, self.join.clone(), address.clone());
+                Ok(folder.join(&config, &NodeOptions { metrics_address: self.metrics }).await?)
+            };
+            if let Err(Failure(obstacle)) = attempt.await {
+                if obstacle != reported {
+                    tracing::warn!("waiting for `init`, or for a token that the cluster accepts: {obstacle}");
+                    reported = obstacle;
+                }
+                sleep(PAUSE).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn read_token(path: &Path) -> Result<JoinToken, Failure> {
+    let read = || Ok(config::decode(&std::fs::read(path)?)?.parse()?);
+    read().map_err(|Failure(problem)| Failure(format!("{}: {problem}", path.display())))
+}
+
+/// Returns the IP address from which this machine reaches a member, with the port of that member. It sends nothing.
+fn own_address(member: &PeerName) -> Option<PeerName> {
+    let member = member.as_str().to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)?;
+    let any: IpAddr =
+        if member.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(member).ok()?;
+    SocketAddr::new(socket.local_addr().ok()?.ip(), member.port()).to_string().parse().ok()
+}
+
+fn run_command(folder: &NodeFolder) -> String {
+    if folder.file() == Path::new(file::DEFAULT) {
+        return "rivven-cluster run".to_owned();
+    }
+    format!("rivven-cluster run --config '{}'", folder.file().display().to_string().replace('\'', "'\\''"))
+}

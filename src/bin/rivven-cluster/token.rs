@@ -1,0 +1,113 @@
+//! `token`: creates, lists and revokes join tokens, and signs for newcomers.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rivven_cluster::quic::{Authority, Client, TokenStatus};
+use tokio::time::sleep;
+
+use crate::access::{Access, ids};
+use crate::output::print_json;
+use crate::{Failure, values};
+
+/// Maximum lifetime of a token, in seconds.
+const YEAR: u64 = 366 * 24 * 3600;
+const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Without --operator, these commands use `operator.pem` beside the file, if it is there.
+#[derive(clap::Args)]
+pub struct Options {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(clap::Subcommand)]
+enum Action {
+    /// Create a token and print it. Its holder can become a full member.
+    Create {
+        #[command(flatten)]
+        access: Access,
+        /// Number of machines that can join with it.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+        uses: u32,
+        /// Time until it expires, up to `366d`.
+        #[arg(long, default_value = "1h", value_parser = values::seconds::<u64, 1, YEAR>, value_name = "TIME")]
+        ttl: u64,
+    },
+    /// List the tokens, without their secrets.
+    List {
+        #[command(flatten)]
+        access: Access,
+        /// Print JSON.
+        #[arg(long)]
+        json: bool,
+    },
+    /// Revoke a token. Machines that have joined with it stay.
+    Revoke {
+        #[command(flatten)]
+        access: Access,
+        /// The ID of the token, from `token list`.
+        id: String,
+    },
+    /// Sign the certificates of the newcomers that wait, if no node has the key of the authority.
+    Sign {
+        #[command(flatten)]
+        access: Access,
+        /// The folder with ca.pem and ca.key.
+        #[arg(long, value_name = "FOLDER")]
+        authority: PathBuf,
+        /// Go on until the command is stopped.
+        #[arg(long)]
+        follow: bool,
+    },
+}
+
+pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
+    let (Action::Create { access, .. }
+    | Action::List { access, .. }
+    | Action::Revoke { access, .. }
+    | Action::Sign { access, .. }) = action;
+    let beside =
+        Some(access.config.with_file_name("operator")).filter(|holder| holder.with_extension("pem").exists());
+    let client =
+        Access { config: access.config.clone(), operator: access.operator.clone().or(beside) }.client()?;
+    match action {
+        Action::Create { uses, ttl, .. } => {
+            println!("{}", client.create_token(*uses, Duration::from_secs(*ttl)).await?)
+        }
+        Action::List { json: true, .. } => print_json(&client.tokens().await?)?,
+        Action::List { json: false, .. } => {
+            let all = client.tokens().await?;
+            println!("id        seconds left  uses left  nodes");
+            for TokenStatus { id, seconds_left, uses_left, admitted, .. } in all {
+                println!("{id}  {seconds_left:>12}  {uses_left:>9}  {}", ids(&admitted));
+            }
+        }
+        Action::Revoke { id, .. } => {
+            // A whole token must not appear in a request or a message.
+            let id =
+                id.parse().map_or_else(|_| id.clone(), |token: rivven_cluster::quic::JoinToken| token.id());
+            client.revoke_token(&id).await?;
+            println!("revoked token {id}");
+        }
+        Action::Sign { authority, follow, .. } => sign(&client, authority, *follow).await?,
+    }
+    client.close();
+    Ok(())
+}
+
+async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Failure> {
+    let authority = Authority::read(authority)?;
+    loop {
+        match client.sign_waiting(&authority).await {
+            Ok(nodes) if nodes.is_empty() && !follows => println!("no newcomer waits for this authority"),
+            Ok(nodes) => nodes.iter().for_each(|node| println!("signed the certificate of node {node}")),
+            Err(error) if follows => eprintln!("cannot sign at the moment, will retry: {error}"),
+            Err(error) => return Err(error.into()),
+        }
+        if !follows {
+            return Ok(());
+        }
+        sleep(SIGNING_INTERVAL).await;
+    }
+}

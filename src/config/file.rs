@@ -1,0 +1,266 @@
+//! A node that is started from its YAML file, with everything around it: metrics, renewed certificates, and newcomers.
+#![expect(clippy::disallowed_methods, reason = "this reads the files of a node")]
+
+use core::fmt::Display;
+use core::time::Duration;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::http::Port;
+use super::prepare::prepare;
+use super::{Runnable, Settings, TlsPaths, decode, template};
+use crate::about;
+use crate::driver::{Handle, Observer};
+use crate::enrollment::Answer;
+use crate::node::{Caller, Reply, Request};
+use crate::quic::{
+    Authority, Client, CredentialFiles, Credentials, CredentialsError, RaftNode, RaftNodeError,
+};
+use crate::state_machine::StateMachine;
+
+/// Interval at which the files of certificates are read again.
+pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which a node with the authority's key looks for newcomers.
+const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which a founder tries to record its first token.
+const FIRST_TOKEN_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Names beside the file: the folder of the authority, the request that records the first token, and the mark of `init` and `join`.
+pub(super) const AUTHORITY: &str = "authority";
+pub(super) const FIRST_TOKEN: &str = "first-token.pub";
+pub(super) const MARK: &str = "enrolled";
+
+/// The YAML file of a node, read and checked.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeFile {
+    /// Its path.
+    pub path: PathBuf,
+    /// All settings.
+    pub settings: Settings,
+    /// The settings that have no default.
+    pub runnable: Runnable,
+    /// Whether a node without peers founds a cluster although it does not reach itself at its own address.
+    pub founds: bool,
+    /// Folder with `ca.pem` and `ca.key`. While it exists, the node signs for newcomers. By default `authority` beside the file.
+    pub authority: PathBuf,
+}
+
+/// Reason why a node does not start from its file. No stored data is lost.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum NodeFileError {
+    /// The file cannot be read, or says something wrong.
+    #[error("{}: {problem}", path.display())]
+    File {
+        /// Its path.
+        path: PathBuf,
+        /// What is wrong, with the line and the key.
+        problem: String,
+    },
+    /// The folder was made by `init` or `join`, and has lost its data.
+    #[error("{} is empty, so this node has lost its data: mount its disk, or `join` again with a token", .0.display())]
+    DataLost(PathBuf),
+    /// The certificates cannot be read.
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    /// The port for metrics cannot be opened.
+    #[error("cannot serve metrics on {0}: {1}")]
+    Metrics(SocketAddr, io::Error),
+    /// The node does not start.
+    #[error(transparent)]
+    Node(#[from] RaftNodeError),
+}
+
+impl NodeFileError {
+    /// Returns whether starting again fails in the same way until something is corrected.
+    #[must_use]
+    pub fn needs_correction(&self) -> bool {
+        match self {
+            NodeFileError::File { .. } | NodeFileError::DataLost(_) => true,
+            NodeFileError::Node(RaftNodeError::Launch(error)) => error.needs_correction(),
+            NodeFileError::Credentials(_) | NodeFileError::Metrics(..) | NodeFileError::Node(_) => false,
+        }
+    }
+}
+
+impl RaftNode {
+    /// Starts the node of a [YAML file](crate::config) with this state machine, as `rivven-cluster run` does.
+    ///
+    /// The node logs through `tracing`, so install a subscriber. Signals are left to the program.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeFileError`]; nothing runs.
+    pub async fn from_file<S: StateMachine + Send + 'static>(
+        path: impl Into<PathBuf>,
+        state_machine: S,
+    ) -> Result<RaftNode, NodeFileError> {
+        let path = path.into();
+        blocking(move || NodeFile::read(&path)).await?.start(state_machine, ()).await
+    }
+}
+
+impl NodeFile {
+    /// Reads a file. Paths in it are relative to its folder.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeFileError::File`].
+    pub fn read(path: &Path) -> Result<NodeFile, NodeFileError> {
+        let wrong =
+            |error: &dyn Display| NodeFileError::File { path: path.to_owned(), problem: error.to_string() };
+        let text = decode(&fs::read(path).map_err(|error| wrong(&error))?).map_err(|error| wrong(&error))?;
+        let settings =
+            Settings::parse(&text, path.parent().unwrap_or(Path::new("."))).map_err(|error| wrong(&error))?;
+        let runnable = settings.runnable().map_err(|error| wrong(&error))?;
+        Ok(NodeFile {
+            path: path.to_owned(),
+            settings,
+            runnable,
+            founds: false,
+            authority: path.with_file_name(AUTHORITY),
+        })
+    }
+
+    /// Returns whether `init` or `join` has made a data folder that is gone or empty now.
+    #[must_use]
+    pub fn has_lost_its_data(&self) -> bool {
+        let is_empty = match fs::read_dir(&self.runnable.data_dir) {
+            Ok(mut entries) => {
+                entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
+            }
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        };
+        let is_the_made_one = self.runnable.data_dir == self.path.with_file_name("data");
+        is_empty && is_the_made_one && self.path.with_file_name(MARK).exists()
+    }
+
+    /// Starts the node like [`RaftNode::from_file`], and attaches an observer to it.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeFileError`]; nothing runs.
+    pub async fn start<S, O>(self, state_machine: S, observer: O) -> Result<RaftNode, NodeFileError>
+    where
+        S: StateMachine + Send + 'static,
+        O: Observer<S> + Send + 'static,
+    {
+        let file = self.clone();
+        let (credentials, first_token) = blocking(move || file.read_others()).await?;
+        let NodeFile { path, settings, runnable, founds, authority } = self;
+        let open = |address| {
+            Ok::<_, NodeFileError>((
+                address,
+                Port::open(address).map_err(|error| NodeFileError::Metrics(address, error))?,
+            ))
+        };
+        let (port, files, shared) = (
+            settings.metrics_address.map(open).transpose()?,
+            runnable.tls.files(),
+            template::shared(&settings),
+        );
+        let builder = prepare(settings, runnable, credentials.clone(), founds || first_token.is_some());
+        let mut node = RaftNode::launch(builder, None, Some(shared), state_machine, observer).await?;
+        if let Some((address, port)) = port {
+            let mut served =
+                port.serve(node.handle().clone()).map_err(|error| NodeFileError::Metrics(address, error))?;
+            node.spawn(async move { served.closed().await });
+        }
+        let renewal = node.renewal().clone();
+        node.spawn(async move { _ = renewal.follow(files, credentials, RENEWAL_INTERVAL).await });
+        node.spawn(sign(node.client().clone(), authority));
+        if let Some(request) = first_token {
+            node.spawn(record_first_token(node.handle().clone(), request, path.with_file_name(FIRST_TOKEN)));
+        }
+        Ok(node)
+    }
+
+    /// Reads the certificates, and the request for the first token of a new cluster.
+    fn read_others(&self) -> Result<(Credentials, Option<Request>), NodeFileError> {
+        if self.has_lost_its_data() {
+            return Err(NodeFileError::DataLost(self.runnable.data_dir.clone()));
+        }
+        let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
+        if let Err(error) = credentials.verify() {
+            // The node starts all the same: it uses new files as soon as they are there.
+            tracing::error!("no peer accepts the certificate of this node: {error}");
+        }
+        let query = fs::read(self.path.with_file_name(FIRST_TOKEN)).ok();
+        Ok((credentials, query.map(|query| Request::QueryStale { query: query.into() })))
+    }
+}
+
+impl Settings {
+    /// Reads certificates, and checks that they are for the cluster that the file at `path` names.
+    ///
+    /// # Errors
+    ///
+    /// [`NodeFileError`] if they cannot be read, or are for another cluster.
+    pub fn credentials(&self, path: &Path, files: &CredentialFiles) -> Result<Credentials, NodeFileError> {
+        let credentials = files.read()?;
+        let (certified, file) = (&credentials.identity().cluster, files.certificate.display());
+        let Some(name) = self.name.as_ref().filter(|name| *name != certified) else { return Ok(credentials) };
+        let problem = format!(
+            "cluster.name is {name}, but {file} is for cluster {certified}: use the certificate of this cluster"
+        );
+        Err(NodeFileError::File { path: path.to_owned(), problem })
+    }
+}
+
+impl TlsPaths {
+    /// Returns the files from which credentials are read.
+    #[must_use]
+    pub fn files(&self) -> CredentialFiles {
+        CredentialFiles { authority: self.ca.clone(), certificate: self.cert.clone(), key: self.key.clone() }
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, NodeFileError> + Send + 'static,
+) -> Result<T, NodeFileError> {
+    spawn_blocking(work).await.map_err(|_| RaftNodeError::Cancelled)?
+}
+
+/// Signs for newcomers whenever the folder has an authority. It may come and go while the node runs.
+async fn sign(client: Client, folder: PathBuf) {
+    let mut is_reported = false;
+    loop {
+        let folder = folder.clone();
+        match blocking(move || {
+            Ok(Authority::exists(&folder).then(|| Authority::read(&folder)).transpose()?)
+        })
+        .await
+        {
+            Ok(Some(authority)) => {
+                // If this fails, the newcomer reports what it waits for.
+                for node in client.sign_waiting(&authority).await.unwrap_or_default() {
+                    tracing::info!("signed the certificate of node {node}");
+                }
+            }
+            Err(error) if !core::mem::replace(&mut is_reported, true) => {
+                tracing::error!("cannot sign for newcomers: {error}")
+            }
+            Ok(None) | Err(_) => sleep(RENEWAL_INTERVAL).await,
+        }
+        sleep(SIGNING_INTERVAL).await;
+    }
+}
+
+async fn record_first_token(node: Handle, request: Request, path: PathBuf) {
+    while let Some(reply) = node.request(Caller::Operator, request.clone()).await {
+        if matches!(reply, Reply::Answer { answer, .. } if about::unmark(&answer) == Some(Answer::Done)) {
+            if let Ok(Err(error)) = spawn_blocking(|| fs::remove_file(path)).await {
+                tracing::error!(
+                    "remove {FIRST_TOKEN}, or a later start may make the first token valid again: {error}"
+                );
+            }
+            return;
+        }
+        sleep(FIRST_TOKEN_INTERVAL).await;
+    }
+}

@@ -1,0 +1,261 @@
+//! The folder that `init` and `join` make, so that the key, the ID and the data of a node share one fate.
+//!
+//! Each file is synced before it gets its name, and the data folder is made last. So both can be repeated after an interruption.
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this writes the files of a node")]
+
+use core::time::Duration;
+use std::fs;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile, NodeFileError};
+use super::template::{self, NodeOptions};
+use super::{Settings, decode};
+use crate::about::About;
+use crate::driver::{Folder as _, Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
+use crate::enrollment::{Change, Order};
+use crate::formation::FormationState;
+use crate::id::{ClusterName, NodeId, PeerName};
+use crate::node::Caller;
+use crate::quic::{
+    Authority, CredentialsError, Environment, Identity, JoinConfig, JoinError, JoinToken, SharedSettings,
+    Welcome, generate_key,
+};
+
+const FILE: &str = "node.yaml";
+/// The key with which this machine asks to join, until it is complete.
+const NEXT_KEY: &str = "next.key";
+const FIRST_TOKEN_USES: u32 = 10;
+const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// The folder of a node, with its file, its certificates and its data.
+///
+/// Its methods read and write files on the calling thread. They are meant for the time before the node starts.
+#[derive(Clone, Debug)]
+pub struct NodeFolder(PathBuf);
+
+/// What a [`NodeFolder`] contains.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum FolderState {
+    /// No node yet.
+    Empty,
+    /// This node, which can start.
+    Ready(NodeId),
+    /// The file of this node, but not its data.
+    DataLost(NodeId),
+    /// This node, which was removed from its cluster.
+    Removed(NodeId),
+}
+
+/// Reason why a folder was not completed. Repeat the call when the cause is gone.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum FolderError {
+    /// The folder belongs to something else. Nothing was changed.
+    #[error("{} {}", .0.display(), .1)]
+    Occupied(PathBuf, String),
+    /// A file cannot be written.
+    #[error("cannot write to {}: {}", .0.display(), .1)]
+    Io(PathBuf, io::Error),
+    /// Another process changes the folder.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// Its YAML file cannot be read.
+    #[error(transparent)]
+    File(#[from] NodeFileError),
+    /// A key or a certificate cannot be made or read.
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    /// The cluster has not admitted this machine.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+}
+
+impl NodeFolder {
+    /// Opens a folder, and creates it for this user alone if it does not exist.
+    ///
+    /// # Errors
+    ///
+    /// [`FolderError`] if it cannot be created, or has the files of a node that was set up by hand.
+    pub fn open(path: impl AsRef<Path>) -> Result<NodeFolder, FolderError> {
+        let path = Some(path.as_ref()).filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let folder = NodeFolder(path.to_owned());
+        if !path.join(MARK).exists() {
+            let names = [FILE, "data", "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
+            if let Some(name) = names.into_iter().find(|name| path.join(name).exists()) {
+                return Err(folder.occupied(format!("has other files, such as {name}: use an empty folder")));
+            }
+            let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
+            made.and_then(|()| fs::write(path.join(MARK), "")).map_err(|error| folder.failed(error))?;
+        }
+        Ok(folder)
+    }
+
+    /// Returns the path of the YAML file.
+    #[must_use]
+    pub fn file(&self) -> PathBuf {
+        self.0.join(FILE)
+    }
+
+    /// Finds out what the folder contains.
+    ///
+    /// # Errors
+    ///
+    /// [`FolderError`] if the YAML file or the certificates cannot be read.
+    pub fn state(&self) -> Result<FolderState, FolderError> {
+        if !self.file().exists() {
+            return Ok(FolderState::Empty);
+        }
+        let file = NodeFile::read(&self.file())?;
+        let node = file.settings.node_id;
+        if file.has_lost_its_data() {
+            return Ok(FolderState::DataLost(node));
+        }
+        let owner = Owner { cluster: self.cluster()?, node };
+        let store = SystemFolder::look(&file.runnable.data_dir)
+            .and_then(|data| SegmentStorage::resume(data, &owner, 0, |_| {}));
+        // A store that is new, in use or damaged is a matter for the node.
+        let is_removed = store
+            .and_then(|mut store| store.recover())
+            .is_ok_and(|found| found.standing == FormationState::Removed);
+        Ok(if is_removed { FolderState::Removed(node) } else { FolderState::Ready(node) })
+    }
+
+    /// Makes the first node of a new cluster, with an authority, and certificates for an operator and a client.
+    ///
+    /// Returns a token for 10 other machines, which is valid for an hour from the first start.
+    ///
+    /// # Errors
+    ///
+    /// [`FolderError`], also if a node has run in this folder.
+    pub fn found(
+        &self,
+        cluster: &ClusterName,
+        address: &PeerName,
+        options: &NodeOptions,
+    ) -> Result<JoinToken, FolderError> {
+        let lock = SystemFolder::claim(&self.0)?;
+        if self.file().exists() && (!self.0.join(FIRST_TOKEN).exists() || self.0.join("data/lock").exists()) {
+            return Err(self.occupied(
+                "has a node already: `token create` makes another token for its cluster".to_owned(),
+            ));
+        }
+        let (keys, node) = (self.0.join(AUTHORITY), NodeId::new(1).expect("not 0"));
+        if !Authority::exists(&keys) {
+            fs::create_dir_all(&keys).map_err(|error| self.failed(error))?;
+            Authority::generate(cluster.as_str())?.write(&keys)?;
+        }
+        let authority = Authority::read(&keys)?;
+        let mut written = vec![keys.join("ca.pem"), keys.join("ca.key"), keys.clone()];
+        for (name, caller) in
+            [("node", Caller::Node(node)), ("operator", Caller::Operator), ("client", Caller::Client)]
+        {
+            written.extend(<[PathBuf; 2]>::from(authority.issue_files(
+                &Identity { caller, cluster: cluster.clone() },
+                &self.0,
+                name,
+            )?));
+        }
+        let write = || {
+            written.iter().try_for_each(|path| fs::File::open(path)?.sync_all())?;
+            let token = JoinToken::generate(cluster.clone(), authority.hash())?;
+            let (key, authority) = (token.public_key(), token.authority);
+            let create =
+                Change::Create { key, authority, uses: FIRST_TOKEN_USES, lifetime: FIRST_TOKEN_LIFETIME };
+            self.write(FIRST_TOKEN, About::Enroll(Order::Change(create)).query())?;
+            self.write("ca.pem", fs::read(keys.join("ca.pem"))?)?;
+            let shared =
+                SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
+            self.complete(&lock, &template::write(node, address, &[], &shared, options)).map(|()| token)
+        };
+        write().map_err(|error| self.failed(error))
+    }
+
+    /// Makes a further node of a cluster, unless the folder has one that can start. Returns its ID.
+    ///
+    /// A node that has lost its data is replaced by a new one. The data of a removed node is renamed.
+    ///
+    /// # Errors
+    ///
+    /// [`FolderError`], also if the folder belongs to another cluster.
+    pub async fn join(&self, config: &JoinConfig, options: &NodeOptions) -> Result<NodeId, FolderError> {
+        let (state, mut config) = (self.state()?, config.clone());
+        if let Some(other) = self.cluster().ok().filter(|cluster| *cluster != config.token.cluster) {
+            return Err(self.occupied(format!("belongs to cluster {other}: use an empty folder")));
+        }
+        match state {
+            FolderState::Ready(node) => return Ok(node),
+            FolderState::DataLost(former) => config.replaces = config.replaces.or(Some(former)),
+            FolderState::Empty | FolderState::Removed(_) => {}
+        }
+        let lock = SystemFolder::claim(&self.0)?;
+        let key = fs::read_to_string(self.0.join(NEXT_KEY)).or_else(|_| generate_key())?;
+        self.write(NEXT_KEY, &key).map_err(|error| self.failed(error))?;
+        let welcome = config.enroll(&Environment::for_client().map_err(JoinError::Socket)?, &key).await?;
+        if let FolderState::Removed(former) = state {
+            let data = NodeFile::read(&self.file())?.runnable.data_dir;
+            fs::rename(&data, data.with_added_extension(format!("removed-{former}")))
+                .map_err(|error| self.failed(error))?;
+        }
+        let write = || {
+            let in_pem = |der: &Vec<u8>| pem::encode(&pem::Pem::new("CERTIFICATE", der.clone()));
+            self.write("ca.pem", welcome.authorities.iter().map(in_pem).collect::<String>())?;
+            self.write("node.pem", in_pem(&welcome.certificate))?;
+            self.write("node.key", &key)?;
+            self.complete(&lock, &self.text_for(&welcome, &config, options)?)?;
+            fs::remove_file(self.0.join(NEXT_KEY))
+        };
+        write().map(|()| welcome.node).map_err(|error| self.failed(error))
+    }
+
+    /// Returns the YAML file of a newcomer. An earlier one is updated if that is enough, and otherwise kept under another name.
+    fn text_for(&self, welcome: &Welcome, config: &JoinConfig, options: &NodeOptions) -> io::Result<String> {
+        let mut peers: Vec<PeerName> =
+            welcome.members.iter().filter(|peer| **peer != config.address).cloned().collect();
+        peers.sort();
+        peers.dedup();
+        let new = template::write(welcome.node, &config.address, &peers, &welcome.settings, options);
+        let Ok(earlier) = fs::read(self.file()) else { return Ok(new) };
+        let updated = template::update(&decode(&earlier).unwrap_or_default(), &new);
+        let essence = |text| {
+            Settings::parse(text, &self.0).ok().map(|it| (it.node_id, it.advertise_address, it.peers, it.tls))
+        };
+        if essence(&updated) == essence(&new) {
+            return Ok(updated);
+        }
+        tracing::warn!("{FILE} is written anew; your changes are in {FILE}.earlier");
+        self.write(&format!("{FILE}.earlier"), earlier).map(|()| new)
+    }
+
+    fn complete(&self, lock: &SystemFolder, text: &str) -> io::Result<()> {
+        self.write(FILE, text)?;
+        fs::create_dir_all(self.0.join("data"))?;
+        self.write(&format!("data/{MARK}"), "")?;
+        lock.sync().and_then(|()| lock.sync_name())
+    }
+
+    fn write(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
+        let path = self.0.join(name);
+        let (beside, mode) =
+            (path.with_added_extension("new"), if name.ends_with(".key") { 0o600 } else { 0o644 });
+        let mut file =
+            fs::File::options().write(true).create(true).truncate(true).mode(mode).open(&beside)?;
+        file.write_all(content.as_ref())?;
+        file.sync_all()?;
+        fs::rename(beside, &path)?;
+        fs::File::open(path.parent().unwrap_or(&self.0))?.sync_all()
+    }
+
+    fn cluster(&self) -> Result<ClusterName, FolderError> {
+        Ok(NodeFile::read(&self.file())?.runnable.tls.files().read()?.identity().cluster.clone())
+    }
+
+    fn occupied(&self, reason: String) -> FolderError {
+        FolderError::Occupied(self.0.clone(), reason)
+    }
+
+    fn failed(&self, error: io::Error) -> FolderError {
+        FolderError::Io(self.0.clone(), error)
+    }
+}

@@ -1,0 +1,96 @@
+//! From the settings of a file to the configuration of a node.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use super::{GossipSettings, Runnable, Settings};
+use crate::driver::recorder;
+use crate::id::PeerName;
+use crate::node::{Config, Gossip, Limits};
+use crate::quic::{Credentials, DATAGRAM_MAX, NodeBuilder};
+use crate::raft::Flow;
+
+/// Folder for flight recordings, inside the data folder.
+const FLIGHTS: &str = "flights";
+
+/// Returns everything from which the node of a file is started. With `founds`, a node without peers founds a cluster although
+/// it does not reach itself at its own address.
+#[must_use]
+pub fn prepare(
+    settings: Settings,
+    runnable: Runnable,
+    credentials: Credentials,
+    founds: bool,
+) -> NodeBuilder {
+    let bind = settings.bind_address;
+    let gossip =
+        settings.gossip.map(|given| gossip(given, &runnable.advertise_address, bind.ip(), &credentials));
+    let is_stable = founds || !runnable.advertise_address.has_name();
+    let address_cache_time = if is_stable { Duration::ZERO } else { Limits::NAME_CACHE_TIME };
+    let config = Config {
+        id: settings.node_id,
+        address: runnable.advertise_address,
+        peers: settings.peers,
+        timing: settings.timing,
+        limits: Limits { address_cache_time, ..settings.limits },
+        flow: Flow::default(),
+        votes: settings.votes,
+        gossip,
+        partitioning: settings.partitioning.map(|given| given.node),
+    };
+    let recorder = settings.recorder.map(|given| recorder::Settings {
+        bytes: given.bytes,
+        payloads: given.payloads,
+        ..recorder::Settings::in_folder(runnable.data_dir.join(FLIGHTS))
+    });
+    let (data_dir, limits) = (runnable.data_dir, settings.connections);
+    NodeBuilder { config, bind, data_dir, credentials, limits, recorder }
+}
+
+/// Returns the gossip configuration: the port of the file, on the host that other nodes dial.
+fn gossip(given: GossipSettings, address: &PeerName, bind: IpAddr, credentials: &Credentials) -> Gossip {
+    let GossipSettings { bind_port, known_peers, timing, zone } = given;
+    let name = address.as_str().rsplit_once(':').map(|(host, _)| format!("{host}:{bind_port}"));
+    let address = SocketAddr::new(gossip_ip(address.host(), bind), bind_port);
+    let own =
+        |peer: &PeerName| name.as_deref() == Some(peer.as_str()) || peer.as_str() == address.to_string();
+    let seeds = known_peers.into_iter().filter(|peer| !own(peer)).collect();
+    let cluster = credentials.identity().cluster.clone();
+    Gossip { cluster, address, seeds, zone, timing, datagram_max: DATAGRAM_MAX }
+}
+
+/// Returns the IP address at which other members reach a node, or a wildcard: the node then finds it out while it runs.
+///
+/// This does not resolve the machine's own name: the result may be an address that only this machine can reach, or the
+/// name may not resolve yet.
+fn gossip_ip(host: &str, bind: IpAddr) -> IpAddr {
+    let listens_there = |ip: &IpAddr| !ip.is_unspecified() && (bind.is_ipv6() || ip.is_ipv4());
+    match host.parse::<IpAddr>().ok().filter(listens_there) {
+        Some(ip) => ip,
+        None if bind.is_loopback() => bind,
+        None if bind.is_ipv6() => Ipv6Addr::UNSPECIFIED.into(),
+        None => Ipv4Addr::UNSPECIFIED.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_advertises_an_address_that_others_reach_or_finds_one_while_it_runs() {
+        for (host, bind, advertised) in [
+            ("10.0.0.5", "0.0.0.0", "10.0.0.5"),
+            ("203.0.113.7", "10.0.0.5", "203.0.113.7"),
+            ("node1", "0.0.0.0", "0.0.0.0"),
+            ("node1", "10.0.0.5", "0.0.0.0"),
+            ("node1", "::", "::"),
+            ("node1", "127.0.0.11", "127.0.0.11"),
+            ("2001:db8::1", "0.0.0.0", "0.0.0.0"),
+            ("2001:db8::1", "::", "2001:db8::1"),
+        ] {
+            let ip = gossip_ip(host, bind.parse().unwrap());
+            assert_eq!(ip.to_string(), advertised, "{host}, listening on {bind}");
+        }
+    }
+}

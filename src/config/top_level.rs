@@ -1,0 +1,72 @@
+//! The top level of the file: the section `cluster`, and sections of the user's own.
+
+use core::fmt;
+use core::marker::PhantomData;
+
+use serde::de::{Error, IgnoredAny, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+
+/// Keys that belong into `cluster`. At the top level they have lost their indentation, and must not be ignored.
+const INNER: [&str; 14] = [
+    "node_id",
+    "name",
+    "bind_address",
+    "advertise_address",
+    "data_dir",
+    "rack",
+    "tls",
+    "metrics_address",
+    "raft",
+    "peers",
+    "limits",
+    "gossip",
+    "partitioning",
+    "recorder",
+];
+
+pub(super) struct File<T> {
+    pub(super) cluster: T,
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for File<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<File<T>, D::Error> {
+        deserializer.deserialize_struct("File", &["cluster"], Sections(PhantomData))
+    }
+}
+
+struct Sections<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Sections<T> {
+    type Value = File<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the section `cluster`")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut sections: A) -> Result<File<T>, A::Error> {
+        let mut cluster = None;
+        while let Some(Key { is_cluster }) = sections.next_key()? {
+            if is_cluster {
+                cluster = Some(sections.next_value()?);
+            } else {
+                sections.next_value::<IgnoredAny>()?;
+            }
+        }
+        Ok(File { cluster: cluster.ok_or_else(|| Error::missing_field("cluster"))? })
+    }
+}
+
+struct Key {
+    is_cluster: bool,
+}
+
+impl<'de> Deserialize<'de> for Key {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Key, D::Error> {
+        let key = String::deserialize(deserializer)?;
+        // White space that YAML does not know, such as a no-break space, was meant as indentation.
+        if INNER.contains(&key.as_str()) || key.starts_with(char::is_whitespace) {
+            return Err(Error::unknown_field(&key, &["cluster"]));
+        }
+        Ok(Key { is_cluster: key == "cluster" })
+    }
+}

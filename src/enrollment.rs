@@ -1,0 +1,258 @@
+//! Enrollment: the replicated record of join tokens, and of the newcomers that they have admitted.
+//!
+//! The secret of a token is the seed of a key pair, and only its public key is here. So no log, snapshot or backup has a secret.
+//!
+//! ```text
+//!   Create ─► Admit: a use of the token, and a new node ID ─► Certify: by a holder of the authority's key ─► Close
+//! ```
+//!
+//! Every change can be repeated. A newcomer is known by its own public key, so it takes one use and gets one ID, however often it
+//! asks. Times are cluster times, so wall clocks do not matter.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{NodeId, PeerName};
+
+/// Maximum number of valid tokens, and of open admissions. Beyond it, further ones are refused.
+const OPEN_MAX: usize = 64;
+/// Time for which an admission stays open, and for which an expired token is remembered to name the reason.
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A public key of Ed25519.
+pub(crate) type PublicKey = [u8; 32];
+/// The first bytes of the SHA-256 of an authority's public key.
+pub(crate) type AuthorityHash = [u8; 20];
+
+/// All tokens and open admissions.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Enrollment {
+    tokens: BTreeMap<PublicKey, Token>,
+    pub(crate) admissions: BTreeMap<NodeId, Admission>,
+    /// Highest ID that was ever given.
+    pub(crate) last: Option<NodeId>,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+struct Token {
+    authority: AuthorityHash,
+    expires: Duration,
+    uses_left: u32,
+    admitted: Vec<NodeId>,
+    is_revoked: bool,
+}
+
+/// A machine that has proved that it has a token and a key of its own.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Newcomer {
+    pub(crate) token: PublicKey,
+    pub(crate) key: PublicKey,
+    pub(crate) address: PeerName,
+    /// Member whose disk it has lost.
+    pub(crate) replaces: Option<NodeId>,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Admission {
+    pub(crate) newcomer: Newcomer,
+    pub(crate) authority: AuthorityHash,
+    pub(crate) certificate: Option<Vec<u8>>,
+    expires: Duration,
+}
+
+/// A change, as an entry of the log.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Change {
+    Create {
+        key: PublicKey,
+        authority: AuthorityHash,
+        uses: u32,
+        lifetime: Duration,
+    },
+    /// Revokes the token with this ID.
+    Revoke(String),
+    Admit(NodeId, Newcomer),
+    Certify(NodeId, Vec<u8>),
+    Close(NodeId),
+    /// Records the time, so that no restart prolongs a token.
+    Tick,
+}
+
+/// A request to the leader. The caller repeats it while the answer is [`Answer::Pending`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Order {
+    Change(Change),
+    Admit(Newcomer),
+    Tokens,
+    /// Asks any node for the admissions without a certificate.
+    Uncertified,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Answer {
+    Pending,
+    Done,
+    Refused(JoinRefusal),
+    /// The ID and the certificate of a newcomer, with the addresses of the members.
+    Admitted(NodeId, Option<Vec<u8>>, Vec<PeerName>),
+    Tokens(Vec<TokenStatus>),
+    Uncertified(Vec<(NodeId, Admission)>),
+}
+
+/// What a cluster knows of a join token.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct TokenStatus {
+    /// Its ID, which is no secret.
+    pub id: String,
+    /// Seconds until it expires; 0 if it has expired or was revoked.
+    pub seconds_left: u64,
+    /// Number of machines that can still join with it.
+    pub uses_left: u32,
+    /// Nodes that it has admitted.
+    pub admitted: Vec<NodeId>,
+}
+
+/// Reason why a cluster refuses a newcomer or a change of its tokens. Nothing was changed.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum JoinRefusal {
+    /// The cluster has no token with this ID.
+    #[error("token {0} is unknown to the cluster: create one with `token create`")]
+    Unknown(String),
+    /// The token with this ID has expired.
+    #[error("token {0} has expired: create another one with `token create`")]
+    Expired(String),
+    /// The token with this ID was revoked.
+    #[error("token {0} was revoked: create another one with `token create`")]
+    Revoked(String),
+    /// The token with this ID has no uses left.
+    #[error("token {0} is used up: create another one with `token create`")]
+    UsedUp(String),
+    /// The signatures of the newcomer are not for this connection.
+    #[error("the proof of the token is not for this connection: check what stands between the two machines")]
+    Forged,
+    /// The member that the newcomer would replace is running.
+    #[error("node {0}, which this machine would replace, still answers: stop it, or use another address")]
+    StillAnswers(NodeId),
+    /// The cluster has as many members, valid tokens or open admissions as it can have.
+    #[error(
+        "the cluster has 64 members, valid tokens or waiting newcomers: remove a member, or revoke a token"
+    )]
+    Full,
+    /// The feature level is too low.
+    #[error("tokens need feature level 4: upgrade all nodes, and run `node features --raise`")]
+    FeatureLevel,
+}
+
+/// Returns the ID of the token with this key.
+pub(crate) fn token_id(key: &PublicKey) -> String {
+    key[..4].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+impl Token {
+    fn is_valid(&self, now: Duration) -> bool {
+        !self.is_revoked && self.uses_left > 0 && now < self.expires
+    }
+}
+
+impl Enrollment {
+    /// Returns whether a change would have an effect.
+    pub(crate) fn is_needed(&self, now: Duration, change: &Change) -> Result<bool, JoinRefusal> {
+        match change {
+            Change::Create { key, .. } if self.tokens.contains_key(key) => Ok(false),
+            Change::Create { .. } if self.expiries(now).count() >= OPEN_MAX => Err(JoinRefusal::Full),
+            Change::Create { .. } | Change::Tick => Ok(true),
+            Change::Revoke(id) => {
+                let named = self.tokens.iter().filter(|(key, _)| token_id(key) == *id);
+                named
+                    .map(|(_, token)| !token.is_revoked)
+                    .max()
+                    .ok_or_else(|| JoinRefusal::Unknown(id.clone()))
+            }
+            Change::Admit(node, newcomer)
+                if Some(*node) <= self.last || self.admission_of(newcomer).is_some() =>
+            {
+                Ok(false)
+            }
+            Change::Admit(_, newcomer) => self.check_token(now, &newcomer.token).map(|()| true),
+            Change::Certify(node, _) => {
+                Ok(self.admissions.get(node).is_some_and(|open| open.certificate.is_none()))
+            }
+            Change::Close(node) => Ok(self.admissions.contains_key(node)),
+        }
+    }
+
+    /// Checks that a token admits another newcomer.
+    pub(crate) fn check_token(&self, now: Duration, key: &PublicKey) -> Result<(), JoinRefusal> {
+        match self.tokens.get(key) {
+            None => Err(JoinRefusal::Unknown(token_id(key))),
+            Some(token) if token.is_revoked => Err(JoinRefusal::Revoked(token_id(key))),
+            Some(token) if token.expires <= now => Err(JoinRefusal::Expired(token_id(key))),
+            Some(token) if token.uses_left == 0 => Err(JoinRefusal::UsedUp(token_id(key))),
+            Some(_) if self.admissions.len() >= OPEN_MAX => Err(JoinRefusal::Full),
+            Some(_) => Ok(()),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, now: Duration, change: &Change) {
+        self.tokens.retain(|_, token| now < token.expires.saturating_add(DAY));
+        self.admissions.retain(|_, open| now < open.expires);
+        if self.is_needed(now, change) != Ok(true) {
+            return;
+        }
+        match change.clone() {
+            Change::Create { key, authority, uses, lifetime } => {
+                let (expires, admitted) = (now.saturating_add(lifetime), Vec::new());
+                self.tokens
+                    .insert(key, Token { authority, expires, uses_left: uses, admitted, is_revoked: false });
+            }
+            Change::Revoke(id) => {
+                for (key, token) in self.tokens.iter_mut().filter(|(key, _)| token_id(key) == id) {
+                    (token.is_revoked, token.expires) = (true, now);
+                    self.admissions
+                        .retain(|_, open| open.newcomer.token != *key || open.certificate.is_some());
+                }
+            }
+            Change::Admit(node, newcomer) => {
+                let Some(token) = self.tokens.get_mut(&newcomer.token) else { return };
+                token.uses_left -= 1;
+                token.admitted.push(node);
+                let (authority, expires) = (token.authority, now.saturating_add(DAY));
+                self.admissions.insert(node, Admission { newcomer, authority, certificate: None, expires });
+                self.last = Some(node);
+            }
+            Change::Certify(node, certificate) => {
+                self.admissions.entry(node).and_modify(|open| open.certificate = Some(certificate));
+            }
+            Change::Close(node) => drop(self.admissions.remove(&node)),
+            Change::Tick => {}
+        }
+    }
+
+    /// Forgets all tokens and admissions, after a loss that may include their revocation.
+    pub(crate) fn clear(&mut self) {
+        *self = Enrollment { last: self.last, ..Enrollment::default() };
+    }
+
+    pub(crate) fn admission_of(&self, newcomer: &Newcomer) -> Option<(&NodeId, &Admission)> {
+        self.admissions.iter().find(|(_, open)| open.newcomer.key == newcomer.key)
+    }
+
+    /// Returns the times at which the tokens expire that are valid at `now`.
+    pub(crate) fn expiries(&self, now: Duration) -> impl Iterator<Item = Duration> {
+        self.tokens.values().filter(move |token| token.is_valid(now)).map(|token| token.expires)
+    }
+
+    pub(crate) fn status(&self, now: Duration) -> Vec<TokenStatus> {
+        let status = |(key, token): (_, &Token)| TokenStatus {
+            id: token_id(key),
+            seconds_left: token.expires.saturating_sub(now).as_secs(),
+            uses_left: token.uses_left,
+            admitted: token.admitted.clone(),
+        };
+        self.tokens.iter().map(status).collect()
+    }
+}

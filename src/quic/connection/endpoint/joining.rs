@@ -1,0 +1,188 @@
+//! The connection of a newcomer, which has no certificate yet and knows the authority only by its hash.
+//!
+//! It uses the ordinary port. Its first connection ID begins with a mark, by which the node chooses another TLS configuration
+//! before the handshake. So the ordinary one still demands a certificate, and this one leads to nothing but the request to join.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock, PoisonError};
+
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quinn::{ConnectionId, Incoming, VarInt};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
+
+use super::{
+    Endpoint, Environment, TlsSettings, Use, check_chain, in_tls, reset_key_of, secrets, transport_config,
+};
+use crate::enrollment::AuthorityHash;
+use crate::quic::tls::credentials::{Credentials, CredentialsError};
+use crate::quic::tls::identity::server_name;
+use crate::quic::tls::token::{JoinToken, authority_hash};
+
+const PROTOCOL: &[u8] = b"rivven-join/1";
+const MARK: &[u8; 8] = b"newcomer";
+/// Maximum length of a request to join, in bytes.
+pub(in crate::quic) const REQUEST_BYTES_MAX: u16 = 2048;
+
+pub(in crate::quic) fn is_newcomer(incoming: &Incoming) -> bool {
+    incoming.orig_dst_cid().starts_with(MARK)
+}
+
+impl Endpoint {
+    fn source(&self) -> (TlsSettings, Credentials) {
+        self.source.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(in crate::quic) fn credentials(&self) -> Credentials {
+        self.source().1
+    }
+
+    /// Returns the hash of the authority that has signed the certificate of this endpoint.
+    pub(in crate::quic) fn own_authority(&self) -> Option<AuthorityHash> {
+        let (TlsSettings { crypto, wall, .. }, mut credentials) = self.source();
+        let own = core::mem::take(&mut credentials.authorities).into_iter().find(|authority| {
+            credentials.authorities = vec![authority.clone()];
+            check_chain(&crypto, &*wall, &credentials).is_ok()
+        });
+        authority_hash(&own?)
+    }
+
+    /// Returns the configuration for a newcomer. It sends the authorities with the certificate of the node.
+    pub(in crate::quic) fn config_for_newcomer(&self) -> Option<Arc<quinn::ServerConfig>> {
+        let (TlsSettings { crypto, wall, entropy, .. }, Credentials { chain, authorities, key, .. }) =
+            self.source();
+        let tls = rustls::ServerConfig::builder_with_details(crypto, wall)
+            .with_protocol_versions(&[&rustls::version::TLS13]);
+        let mut tls =
+            tls.ok()?.with_no_client_auth().with_single_cert([chain, authorities].concat(), key).ok()?;
+        (tls.alpn_protocols, tls.send_tls13_tickets) = (vec![PROTOCOL.to_vec()], 0);
+        let mut config = quinn::ServerConfig::new(
+            Arc::new(QuicServerConfig::try_from(tls).ok()?),
+            Arc::new(secrets(entropy).1),
+        );
+        let mut transport = transport_config(&Use::Node);
+        transport.receive_window(VarInt::from(REQUEST_BYTES_MAX));
+        config.transport_config(Arc::new(transport)).migration(false);
+        Some(Arc::new(config))
+    }
+}
+
+/// The endpoint of a newcomer.
+#[derive(Clone)]
+pub(in crate::quic) struct Applicant {
+    pub(in crate::quic) quinn: quinn::Endpoint,
+    environment: Environment,
+    token: JoinToken,
+}
+
+/// Reason why a newcomer has no connection.
+pub(in crate::quic) enum NotConnected {
+    /// The peer is not a node under the authority of the token.
+    Untrusted(rustls::Error),
+    Failed(String),
+}
+
+impl Applicant {
+    pub(in crate::quic) fn open(environment: Environment, token: JoinToken) -> std::io::Result<Applicant> {
+        let config = quinn::EndpointConfig::new(Arc::new(reset_key_of(&secrets(environment.entropy).0)));
+        let (socket, runtime) = (Arc::clone(&environment.socket), Arc::clone(&environment.runtime));
+        Ok(Applicant {
+            quinn: quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?,
+            environment,
+            token,
+        })
+    }
+
+    /// Connects to a member. `attempt` must differ between calls.
+    pub(in crate::quic) async fn connect(
+        &self,
+        address: SocketAddr,
+        attempt: u64,
+    ) -> Result<quinn::Connection, NotConnected> {
+        let failed = |error: &dyn core::fmt::Display| NotConnected::Failed(error.to_string());
+        let algorithms = self.environment.crypto.signature_verification_algorithms;
+        let verifier =
+            Arc::new(ByHash { authority: self.token.authority, algorithms, rejection: OnceLock::new() });
+        let config = self.config(Arc::clone(&verifier), attempt).map_err(|error| failed(&error))?;
+        let connecting = self.quinn.connect_with(config, address, &server_name(&self.token.cluster));
+        let connected = connecting.map_err(|error| failed(&error))?.await;
+        connected.map_err(|error| {
+            verifier.rejection.get().cloned().map_or_else(|| failed(&error), NotConnected::Untrusted)
+        })
+    }
+
+    fn config(&self, verifier: Arc<ByHash>, attempt: u64) -> Result<quinn::ClientConfig, CredentialsError> {
+        let Environment { crypto, wall, entropy, .. } = self.environment.clone();
+        let tls = rustls::ClientConfig::builder_with_details(crypto, wall)
+            .with_protocol_versions(&[&rustls::version::TLS13]);
+        let mut tls =
+            tls.map_err(in_tls)?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
+        tls.alpn_protocols = vec![PROTOCOL.to_vec()];
+        let tls =
+            QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
+        let id = ConnectionId::new(
+            [*MARK, entropy.stream("newcomer", attempt).draw().to_le_bytes()].as_flattened(),
+        );
+        let mut config = quinn::ClientConfig::new(Arc::new(tls));
+        config
+            .transport_config(Arc::new(transport_config(&Use::Client)))
+            .initial_dst_cid_provider(Arc::new(move || id));
+        Ok(config)
+    }
+}
+
+/// Verifies a node as usual, with the authority among its certificates that has this hash.
+#[derive(Debug)]
+struct ByHash {
+    authority: AuthorityHash,
+    algorithms: WebPkiSupportedAlgorithms,
+    rejection: OnceLock<rustls::Error>,
+}
+
+impl ServerCertVerifier for ByHash {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let verify = || {
+            let named = others.iter().find(|other| authority_hash(other) == Some(self.authority));
+            let (mut roots, own) = (RootCertStore::empty(), ParsedCertificate::try_from(own)?);
+            roots.add(named.ok_or(CertificateError::UnknownIssuer)?.clone())?;
+            verify_server_cert_signed_by_trust_anchor(&own, &roots, others, now, self.algorithms.all)?;
+            verify_server_name(&own, name)
+        };
+        verify()
+            .map(|()| ServerCertVerified::assertion())
+            .map_err(|error| self.rejection.get_or_init(|| error).clone())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,111 @@
+//! The member's side of the exchange.
+
+use core::time::Duration;
+
+use quinn::Connection;
+use ring::signature::{ED25519, UnparsedPublicKey};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::{Application, Outcome, SharedSettings, Welcome, challenge};
+use crate::enrollment::{Answer, JoinRefusal, Order};
+use crate::quic::client::Client;
+use crate::quic::client::tokens::TokenError;
+use crate::quic::connection::endpoint::joining::REQUEST_BYTES_MAX;
+use crate::quic::server::newcomers::Newcomers;
+use crate::wire::codec;
+
+/// Maximum number of newcomers that are served at a time, and of those that wait. Further ones try again.
+const NEWCOMERS_MAX: usize = 16;
+/// Time limits for the answer of the leader, and for the whole exchange.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(6);
+/// Values of the label of `rivven_joins_total`.
+const RESULTS: [&str; 9] =
+    ["welcome", "waiting", "handshake", "unknown", "expired", "revoked", "used_up", "forged", "refused"];
+
+/// Returns a queue for newcomers, and the task that serves them through the client of a member.
+pub(in crate::quic) fn open(
+    client: Client,
+    settings: SharedSettings,
+) -> (Newcomers, impl Future<Output = ()>) {
+    RESULTS
+        .into_iter()
+        .for_each(|result| metrics::counter!("rivven_joins_total", "result" => result).increment(0));
+    let (newcomers, mut queue) = mpsc::channel(NEWCOMERS_MAX);
+    (newcomers, async move {
+        let mut served = JoinSet::new();
+        while let Some((connection, had_token)) = queue.recv().await {
+            served.spawn(timeout(TIMEOUT, serve(connection, had_token, client.clone(), settings.clone())));
+            if served.len() >= NEWCOMERS_MAX {
+                served.join_next().await;
+            }
+        }
+    })
+}
+
+async fn serve(
+    connection: Connection,
+    had_token: oneshot::Sender<()>,
+    client: Client,
+    settings: SharedSettings,
+) -> Option<()> {
+    let (mut answer, mut request) = connection.accept_bi().await.ok()?;
+    let request = request.read_to_end(REQUEST_BYTES_MAX.into()).await.ok()?;
+    let application: Application = codec::decode_borrowed(&request).ok()?;
+    let outcome = judge(&connection, application, &client, settings).await;
+    metrics::counter!("rivven_joins_total", "result" => result_of(&outcome)).increment(1);
+    if let Outcome::Refused(refusal) = &outcome {
+        tracing::info!(from = %connection.remote_address(), "refused a newcomer: {refusal}");
+    } else {
+        let _ = had_token.send(());
+    }
+    answer.write_all(&codec::encode(&outcome)).await.ok()?;
+    answer.finish().ok()?;
+    connection.closed().await;
+    Some(())
+}
+
+async fn judge(
+    connection: &Connection,
+    Application { newcomer, signatures }: Application,
+    client: &Client,
+    settings: SharedSettings,
+) -> Outcome {
+    let is_proved = challenge(connection, &newcomer).is_some_and(|signed| {
+        let mut proofs = [newcomer.token, newcomer.key].into_iter().zip(signatures);
+        proofs
+            .all(|(key, signature)| UnparsedPublicKey::new(&ED25519, key).verify(&signed, &signature).is_ok())
+    });
+    if !is_proved {
+        return Outcome::Refused(JoinRefusal::Forged);
+    }
+    match timeout(LEADER_TIMEOUT, client.enroll(Order::Admit(newcomer))).await {
+        Ok(Ok(Answer::Admitted(node, Some(certificate), members))) => {
+            let authorities =
+                client.credentials().authorities.iter().map(|authority| authority.to_vec()).collect();
+            Outcome::Welcome(Welcome { node, certificate, authorities, members, settings })
+        }
+        Ok(Ok(Answer::Admitted(node, None, _))) => Outcome::Wait(format!(
+            "this is node {node}, but it has no certificate yet: start a node that has ca.key, or run `token sign` where the key is"
+        )),
+        Ok(Err(TokenError::Refused(refusal))) => Outcome::Refused(refusal),
+        Ok(_) | Err(_) => Outcome::Wait("the cluster has no leader, so it admits no machine".to_owned()),
+    }
+}
+
+fn result_of(outcome: &Outcome) -> &'static str {
+    match outcome {
+        Outcome::Welcome(_) => "welcome",
+        Outcome::Wait(_) => "waiting",
+        Outcome::Refused(JoinRefusal::Unknown(_)) => "unknown",
+        Outcome::Refused(JoinRefusal::Expired(_)) => "expired",
+        Outcome::Refused(JoinRefusal::Revoked(_)) => "revoked",
+        Outcome::Refused(JoinRefusal::UsedUp(_)) => "used_up",
+        Outcome::Refused(JoinRefusal::Forged) => "forged",
+        Outcome::Refused(JoinRefusal::StillAnswers(_) | JoinRefusal::Full | JoinRefusal::FeatureLevel) => {
+            "refused"
+        }
+    }
+}

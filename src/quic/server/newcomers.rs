@@ -1,0 +1,31 @@
+//! Passes the connections of newcomers to the task that serves them, under the limits for all handshakes.
+
+use std::sync::Arc;
+
+use quinn::{Connection, Incoming};
+use tokio::sync::{mpsc, oneshot};
+
+use super::admission::Admission;
+use crate::quic::connection::endpoint::Endpoint;
+
+/// Queue of connections, each with a channel that receives a message if the newcomer had a valid token.
+pub(crate) type Newcomers = mpsc::Sender<(Connection, oneshot::Sender<()>)>;
+
+pub(super) async fn welcome(
+    incoming: Incoming,
+    endpoint: Endpoint,
+    admission: Arc<Admission>,
+    newcomers: Newcomers,
+) {
+    let from = incoming.remote_address().ip();
+    let Some(connection) =
+        admission.complete_handshake_with(incoming, || endpoint.config_for_newcomer()).await
+    else {
+        return metrics::counter!("rivven_joins_total", "result" => "handshake").increment(1);
+    };
+    let (verdict, had_token) = oneshot::channel();
+    // A newcomer that finds no room tries again.
+    if newcomers.try_send((connection, verdict)).is_ok() && had_token.await.is_err() {
+        admission.record_failures(from, 1);
+    }
+}

@@ -1,0 +1,107 @@
+//! The text of a join token, and the keys in it.
+//!
+//! ```text
+//!   rivven1-<cluster>-<hash of the authority's public key, 160 bits>-<secret, 160 bits><checksum, 16 bits>
+//! ```
+
+use core::fmt;
+use core::str::FromStr;
+
+use ring::digest::{SHA256, digest};
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+use rustls::pki_types::CertificateDer;
+
+use crate::enrollment::{AuthorityHash, PublicKey, token_id};
+use crate::id::ClusterName;
+
+const PREFIX: &str = "rivven1-";
+
+/// A token with which a machine becomes a full member. `Display` shows the secret, and `Debug` does not.
+#[derive(Clone, Eq, PartialEq)]
+pub struct JoinToken {
+    pub(crate) cluster: ClusterName,
+    pub(crate) authority: AuthorityHash,
+    secret: [u8; 20],
+}
+
+/// Error for a text that is not a join token.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
+#[error("the token is incomplete, was changed, or is of a later version: copy it again")]
+pub struct MalformedToken;
+
+impl JoinToken {
+    pub(crate) fn generate(cluster: ClusterName, authority: AuthorityHash) -> std::io::Result<JoinToken> {
+        let mut secret = [0; 20];
+        getrandom::fill(&mut secret)?;
+        Ok(JoinToken { cluster, authority, secret })
+    }
+
+    /// Returns the ID under which the cluster lists it, which is no secret.
+    #[must_use]
+    pub fn id(&self) -> String {
+        token_id(&self.public_key())
+    }
+
+    pub(crate) fn public_key(&self) -> PublicKey {
+        self.key_pair().public_key().as_ref().try_into().expect("a key of Ed25519 has 32 bytes")
+    }
+
+    pub(in crate::quic) fn key_pair(&self) -> Ed25519KeyPair {
+        Ed25519KeyPair::from_seed_unchecked(digest(&SHA256, &self.secret).as_ref())
+            .expect("a seed of 32 bytes")
+    }
+}
+
+impl fmt::Display for JoinToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text =
+            format!("{PREFIX}{}-{}-{}", self.cluster, hex::encode(self.authority), hex::encode(self.secret));
+        write!(f, "{text}{}", hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..2]))
+    }
+}
+
+impl fmt::Debug for JoinToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JoinToken").field("id", &self.id()).finish_non_exhaustive()
+    }
+}
+
+impl FromStr for JoinToken {
+    type Err = MalformedToken;
+
+    /// Ignores white space, which terminals and editors add.
+    fn from_str(text: &str) -> Result<JoinToken, MalformedToken> {
+        let text: String = text.split_whitespace().collect();
+        let parse = || {
+            let mut parts = text.strip_prefix(PREFIX)?.rsplitn(3, '-');
+            let mut next = || hex::decode(parts.next()?).ok()?.first_chunk().copied();
+            let (secret, authority) = (next()?, next()?);
+            Some(JoinToken { cluster: parts.next()?.parse().ok()?, authority, secret })
+        };
+        parse().filter(|token| token.to_string() == text).ok_or(MalformedToken)
+    }
+}
+
+/// Returns the hash by which tokens name an authority. It stays the same if the certificate is renewed with the same key.
+pub(in crate::quic) fn authority_hash(certificate: &CertificateDer<'_>) -> Option<AuthorityHash> {
+    let anchor = webpki::anchor_from_trusted_cert(certificate).ok()?;
+    digest(&SHA256, &anchor.subject_public_key_info).as_ref().first_chunk().copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_survives_white_space_but_no_other_change() {
+        let token = JoinToken { cluster: "eu-prod".parse().unwrap(), authority: [1; 20], secret: [0xab; 20] };
+        let text = token.to_string();
+        assert_eq!(format!(" {}\r\n{}\n", &text[..50], &text[50..]).parse(), Ok(token.clone()));
+        for place in 0..text.len() {
+            let other = if &text[place..=place] == "2" { "3" } else { "2" };
+            assert!(format!("{}{other}{}", &text[..place], &text[place + 1..]).parse::<JoinToken>().is_err());
+            assert!(text[..place].parse::<JoinToken>().is_err());
+        }
+        assert!(!format!("{token:?}").contains("abab"));
+    }
+}
