@@ -76,8 +76,9 @@ impl World {
                 Output::Reply { id, reply } => self.replies.push((id, reply)),
                 Output::Event(event) => println!("{:>10}  node {number}: {event:?}", self.now),
                 Output::BuildSnapshot => {
-                    let state = node.take_job().map(|job| job.write()).unwrap_or_default();
-                    self.under_way.push_back((number, Input::SnapshotBuilt(state)));
+                    if let Some(job) = node.take_job() {
+                        self.under_way.push_back((number, Input::SnapshotBuilt(job.write())));
+                    }
                 }
                 Output::SaveSnapshot(_) => self.under_way.push_back((number, Input::SnapshotSaved)),
             }

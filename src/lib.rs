@@ -51,9 +51,10 @@
 //! | `driver` | and a store on redb |
 //! | `quic-core` | `quic` and `client`, with `driver-core` |
 //! | `quic` | and a store on redb |
-//! | `cli` (default) | `config` and the program `rivven-cluster` |
+//! | `config` | `config` and `RaftNode::from_file`, with `quic-core` |
+//! | `cli` (default) | all of these, and the program `rivven-cluster` |
 //!
-//! Programs that embed a node use `default-features = false, features = ["quic-core"]`.
+//! Programs that embed a node use `default-features = false, features = ["config"]`, or `quic-core` if they read no file.
 //!
 //! The [guide] explains the design and how to run a cluster. The README follows.
 #![doc = include_str!("../README.md")]

@@ -2,8 +2,8 @@
 //!
 //! A machine never uses a socket, a clock, a disk or a random source. Its driver passes in events and the current time,
 //! and the machine returns the actions to perform. The driver is a tokio task over QUIC in production, a discrete-event
-//! loop in a simulation, or a fuzzer with a byte string. All of them call the same four functions. So a bug that one of
-//! them finds is a bug in all of them, and a recorded sequence of `(time, input)` can be replayed anywhere.
+//! loop in a simulation, or a fuzzer with a byte string. All of them call the same four functions:
+//! [the guide](crate::guide::idea) says why.
 //!
 //! ```text
 //!   input, now ──► handle ──┐

@@ -8,6 +8,7 @@
 //! * The cores contain no floats, no `as` casts, no clock, no randomness, no hash maps, no files, no sockets, no
 //!   threads and no tasks.
 //! * Each file begins with a description of its purpose.
+//! * The files and functions that the guide names exist.
 #![expect(clippy::disallowed_methods, reason = "it reads the sources")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -478,4 +479,36 @@ fn each_checker_names_its_source_on_its_first_line() {
             path.display()
         );
     }
+}
+
+/// The guide writes a file, a colon, and a list of functions, each in backticks.
+#[test]
+fn the_guide_names_functions_that_exist() {
+    let (mut complaints, mut checked) = (Vec::new(), 0);
+    for chapter in fs::read_dir(root().join("src/guide")).expect("the guide") {
+        let chapter = chapter.expect("a chapter").path();
+        let text = fs::read_to_string(&chapter).expect("readable");
+        let pieces: Vec<&str> = text.split('`').collect();
+        for (place, file) in pieces.iter().enumerate() {
+            let is_source = Path::new(file).extension().is_some_and(|extension| extension == "rs");
+            if !is_source || file.contains(char::is_whitespace) {
+                continue;
+            }
+            let read = |folder| fs::read_to_string(root().join(folder).join(file)).ok();
+            let Some(source) = ["src", "src/node", "."].into_iter().find_map(read) else {
+                complaints.push(format!("{}: there is no {file}", chapter.display()));
+                continue;
+            };
+            let separators = std::iter::once(":").chain(std::iter::repeat(","));
+            let listed = pieces[place + 1..].chunks_exact(2).zip(separators);
+            for (pair, _) in listed.take_while(|(pair, separator)| pair[0].trim() == *separator) {
+                checked += 1;
+                if !['(', '<'].iter().any(|next| source.contains(&format!("fn {}{next}", pair[1]))) {
+                    complaints.push(format!("{}: {file} has no function {}", chapter.display(), pair[1]));
+                }
+            }
+        }
+    }
+    assert!(checked > 50, "the lists were not found");
+    complain(&complaints);
 }

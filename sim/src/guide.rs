@@ -192,7 +192,7 @@
 //! `cargo bench -p rivven-sim --bench swim_peers -- 10 100 1000` compares our SWIM with foca 2. Both have the same kind
 //! of loop, latencies, period, timeout, number of indirect probes and gossip, and foca has a codec written by hand. To
 //! measure single rows, add their names after the sizes (`quiet`, `datagram`, …). The values are from one of two cores,
-//! so only their ratios matter. The last four rows are from an earlier run than the others:
+//! so only their ratios matter. Compare only values of one row:
 //!
 //! | | n | ours | foca |
 //! |---|---|---|---|
@@ -236,20 +236,17 @@
 //! [scenarios](crate::replicas::scenarios) are known failures of such systems, each as a plan with a name.
 //! `--scenario NAME` plays one, and `--scenario list` prints all names.
 //!
-//! It has found these bugs, which are corrected:
-//!
-//! - A replica reported the new start of a log before that start was on the disk.
-//! - An epoch without records hid that records of an earlier epoch had arrived.
-//! - After a log was trimmed, a replica still claimed to know where an earlier epoch ended.
-//! - A high watermark that is stored apart from its log can belong to another log after a crash.
-//! - When the minimum of a topic was lowered while the partition had no leader, the eligible replicas were forgotten.
-//!
 //! # The threads of a store
 //!
 //! In the pure world, a store carries out one operation after the other. In production, a thread writes batches, another
 //! one saves snapshots, and a third one creates files. So `rivven-sim stores` plays the segment log alone, [with all of its
 //! threads](crate::storage::threads). A seed decides at each call of the file system which thread goes on, and when the
 //! power fails.
+//!
+//! # Consumer groups, and load
+//!
+//! `rivven-sim groups` plays the members of [one consumer group](crate::groups). `rivven-sim load` plays
+//! [three nodes under load](crate::load), with rules about how long things may take.
 //!
 //! # Earlier releases
 //!
@@ -261,23 +258,7 @@
 //!
 //! A mutant is a known bug from `sim/mutants.toml`, which the simulator must find. `rivven-sim mutants --ablate` hunts
 //! each mutant again without each kind of fault in its shrunk plan. Other kinds are not needed, since the shrunk plan
-//! fails without them. This table was measured with 100 seeds each, and with the mutants from before there were any for
-//! sessions, reads, snapshots and members.
-//!
-//! | without | not found |
-//! |---|---|
-//! | corruption | checksum-over-the-header-only |
-//! | truncation | end-of-stream-taken-for-end-of-frame |
-//! | disk-wiped | pledge-before-all-are-heard |
-//! | disk-wiped, failed-sync | store-made-in-place |
-//! | pause | open-batch-keeps-a-replaced-tail |
-//! | forgery | all `guard-…` mutants but `guard-misaddressed` and `guard-commit-beyond-log` |
-//!
-//! These kinds were in shrunk plans too, but without them the same mutants are found by something else: bit-rot,
-//! bridge, delay, duplication, flapping, full-disk, isolation, misdirection, one-way, power-loss, reordering, restart,
-//! ring, slow-sync, torn-writes. Nine mutants are found without any fault. No mutant of that list needed the other
-//! kinds: loss, clog, mtu-black-hole, partition, misdelivery, reordered-writes, old-disk, clock-jump, clock-drift,
-//! read-errors.
+//! fails without them. It prints which mutants are not found without each kind.
 //!
 //! # The source folders
 //!

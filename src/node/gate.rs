@@ -1,16 +1,7 @@
 //! The gate: no message leaves the node before the writes that it depends on are durable.
 //!
-//! # The problem
-//!
-//! A vote, an acknowledgement and a boot number are promises. If one leaves the node before it is on disk, a crash
-//! makes the node break it: the node votes twice in a term, or a leader counts a copy that is lost. Drivers are
-//! written by many people, so the rule must not depend on them.
-//!
-//! # The idea
-//!
-//! Everything that must become durable is collected in one *open* batch. At most one batch is *in flight*. While the
-//! disk writes it, the node handles further inputs and fills the next batch, so commits are grouped without extra
-//! delay. A message that depends on a batch waits in a queue, which is released strictly in order.
+//! [The guide](crate::guide::gate) has the rule and its reasons. A message that depends on a batch waits in a queue, which
+//! is released strictly in order.
 //!
 //! ```text
 //!  Persist(n) ──► open batch ──flush──► in flight ──Written──► durable

@@ -88,7 +88,7 @@ mod tests {
         assert_eq!(judge(9000, Outcome::Unknown), Ok(()));
         assert!(judge(20_000, Outcome::Unknown).is_err());
         assert_eq!(judge(20_000, done()), Ok(()));
-        assert!(judge(40_000, Outcome::Failed { reason: "nobody leads".to_owned() }).is_err());
+        assert!(judge(40_000, Outcome::Failed { reason: "no leader".to_owned() }).is_err());
         assert_eq!(judge(40_000, done()), Ok(()));
     }
 }

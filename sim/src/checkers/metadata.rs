@@ -124,7 +124,7 @@ impl MetadataRules {
         }
         let gone: BTreeSet<u64> = gone.into_iter().collect();
         if let Some(node) = gone.iter().find(|node| state(**node) == Some(NodeState::Active)) {
-            return Some(format!("node {node} is active, and was put out"));
+            return Some(format!("node {node} is active, and was removed"));
         }
         if let Some(plan) = metadata.plan() {
             let change = plan.changes.iter().find(|change| {
@@ -180,7 +180,7 @@ fn kept(metadata: &Metadata, gone: &BTreeSet<u64>) -> Option<String> {
             metadata.partition(*id).is_some_and(|found| found.replicas.len().max(needed) <= takers)
         };
         if let Some(id) = metadata.partitions_of(node).find(could_move) {
-            return Some(format!("node {node} drains, or was put out, and still holds partition {id}"));
+            return Some(format!("node {node} drains, or was removed, and still holds partition {id}"));
         }
     }
     None
@@ -208,7 +208,7 @@ fn judge_partition(partition: &Partition, min_in_sync: u16, metadata: &Metadata)
         return Err("the leader is not in sync");
     }
     if leader.is_none() && in_sync.iter().chain(eligible).any(is_active) {
-        return Err("somebody who has everything is there, and nobody leads");
+        return Err("a complete replica is available, and the partition has no leader");
     }
     if in_sync.len() >= usize::from(min_in_sync).min(replicas.len()) && !eligible.is_empty() {
         return Err("enough are in sync, and others are eligible, too");
@@ -315,7 +315,7 @@ pub(super) mod tests {
         }
         assert_eq!(rules.unsettled(&BTreeSet::from([1, 2, 3]), []), None);
         assert!(rules.unsettled(&BTreeSet::from([1, 2, 4]), []).is_some(), "node 4 never came");
-        assert!(rules.unsettled(&BTreeSet::from([1, 2]), [3]).is_some(), "node 3 was put out");
+        assert!(rules.unsettled(&BTreeSet::from([1, 2]), [3]).is_some(), "node 3 was removed");
         rules.started(2);
         assert!(rules.unsettled(&BTreeSet::from([1, 2, 3]), []).is_some(), "node 2 has only begun");
     }

@@ -719,7 +719,7 @@ impl Checkers {
             return Ok(());
         }
         if let Some(id) = self.survivor.unled() {
-            return Err(format!("nobody leads {id}, of which the node that was left has a copy"));
+            return Err(format!("{id} has no leader, though the remaining node has a copy"));
         }
         let is_missing = self.metadata.unsettled(&others, self.removed());
         let records = &mut self.records;

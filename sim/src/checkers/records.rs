@@ -482,7 +482,7 @@ impl Records {
             Told::Record { offset, value, .. } => match self.committed_value(id, *offset) {
                 Some(committed) if committed == *value => Ok(()),
                 found => violation(format!(
-                    "somebody was told that {value:?} is at {offset} of {id}, where {found:?} is committed"
+                    "a client saw {value:?} at {offset} of {id}, where {found:?} is committed"
                 )),
             },
             Told::Read { from, batches, .. } => {

@@ -36,7 +36,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         (None, None) => return Err("say which seed, or which file".to_owned()),
     };
     if scenario.world != WorldKind::Pure {
-        return Err("luck can be drawn anew in the pure world only".to_owned());
+        return Err("random choices can be changed in the pure world only".to_owned());
     }
     let picture = Arc::new(Mutex::new(Picture::new(usize::MAX)));
     let ignored = arguments.ignore.iter().copied().collect();

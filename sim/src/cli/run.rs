@@ -151,7 +151,7 @@ fn print(scenario: &Scenario, report: &Report, replay: &str) {
         report.restarts
     );
     if report.forgiven {
-        println!("a disk went back on its word: from then on only panics were judged");
+        println!("a disk lost data that it had synced: from then on only panics counted");
     }
     match &report.violation {
         None => println!("no violation"),

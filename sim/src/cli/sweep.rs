@@ -178,7 +178,10 @@ pub fn print(summary: &Summary, world: WorldKind, took: Duration) {
         println!("  {:<60} {:>12}", mark.to_string(), summary.marks.of(*mark));
     }
     if summary.forgiven > 0 {
-        println!("in {} runs a disk went back on its word, which nothing survives", summary.forgiven);
+        println!(
+            "in {} runs a disk lost data that it had synced, which no protocol survives",
+            summary.forgiven
+        );
     }
     if summary.undecided > 0 {
         println!("in {} runs the search for a linearization was given up", summary.undecided);

@@ -423,7 +423,7 @@ impl fmt::Display for Fault {
                 write!(f, "nodes {left:?} reach the rest only through node {bridge}")
             }
             Fault::Ring => f.write_str("each node reaches only its two neighbours"),
-            Fault::Isolation { node } => write!(f, "node {node} reaches nobody"),
+            Fault::Isolation { node } => write!(f, "node {node} is isolated"),
             Fault::Flapping { first, second, period } => {
                 write!(f, "nodes {first} and {second} lose and find each other every {period} ms")
             }
@@ -440,7 +440,7 @@ impl fmt::Display for Fault {
             Fault::Restart { node } => write!(f, "node {node} is killed"),
             Fault::DiskWiped { node } => write!(f, "node {node} is killed and its disk emptied"),
             Fault::OldDisk { node, age } => write!(f, "node {node} gets its disk of {age} ms ago"),
-            Fault::Pause { node } => write!(f, "node {node} stands still"),
+            Fault::Pause { node } => write!(f, "node {node} is paused"),
             Fault::ClockJump { node, ahead } => write!(f, "the clock of node {node} jumps {ahead} ms ahead"),
             Fault::ClockDrift { node, ppm } => write!(f, "the clock of node {node} drifts by {ppm} ppm"),
             Fault::SlowSync { node, most } => write!(f, "syncs of node {node} take up to {most} ms"),

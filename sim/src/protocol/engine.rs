@@ -167,7 +167,7 @@ impl<P: Protocol> Run<'_, P> {
             at_once = if at == self.world.now { at_once + 1 } else { 0 };
             assert!(
                 at_once < EVENTS_AT_ONCE_MAX,
-                "time stands still; does a deadline stay after its timeout?"
+                "time does not advance; does a deadline stay after its timeout?"
             );
             self.world.now = at;
             self.happen(event)?;
@@ -190,7 +190,7 @@ impl<P: Protocol> Run<'_, P> {
             }
             Event::Fault { place, begins } => self.switch(place, begins),
             Event::PowerLoss { node, place } => {
-                if self.world.node(node).doomed == Some(place) {
+                if self.world.node(node).pending_crash == Some(place) {
                     self.stop(node, place);
                 }
                 Ok(())

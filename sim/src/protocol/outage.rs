@@ -37,7 +37,7 @@ impl<P: Protocol> Run<'_, P> {
         match &window.fault {
             Fault::Restart { .. } => return self.stop(number, place),
             Fault::PowerLoss { .. } | Fault::TornWrites { .. } | Fault::ReorderedWrites { .. } => {
-                node.doomed = Some(place);
+                node.pending_crash = Some(place);
                 let half = (window.ends - window.begins) * MILLISECOND / 2;
                 let event = Event::PowerLoss { node: number, place };
                 return self.queue.push(now + half.min(WRITE_PATIENCE), event);
@@ -71,7 +71,7 @@ impl<P: Protocol> Run<'_, P> {
             | Fault::PowerLoss { .. }
             | Fault::TornWrites { .. }
             | Fault::ReorderedWrites { .. } => {
-                node.doomed = node.doomed.filter(|doomed| *doomed != place);
+                node.pending_crash = node.pending_crash.filter(|pending_crash| *pending_crash != place);
                 node.down.remove(&place);
                 return self.start(number);
             }
@@ -93,7 +93,7 @@ impl<P: Protocol> Run<'_, P> {
 
     /// Triggers a pending loss of power after every second write on average, while the record may not be durable yet.
     pub(super) fn endanger(&mut self, number: u64) {
-        let Some(place) = self.world.node(number).doomed else { return };
+        let Some(place) = self.world.node(number).pending_crash else { return };
         let choices = self.choices.stream(Draw::PowerLoss, self.scenario.faults[place].id);
         if choices.chance(1, 2) {
             let delay = choices.below(self.setting.sync_micros.end) * MICROSECOND;
@@ -108,7 +108,7 @@ impl<P: Protocol> Run<'_, P> {
         let cut = if kind == FaultKind::Restart { Cut::Killed } else { window.fault.power_cut() };
         self.trace.record_text(self.world.now, format_args!("node {number} stops"));
         let node = self.world.node(number);
-        node.doomed = None;
+        node.pending_crash = None;
         node.down.insert(place);
         node.disk.cut(cut, self.choices.stream(Draw::PowerLoss, window.id));
         if node.running.take().is_some() {

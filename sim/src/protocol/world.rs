@@ -115,7 +115,7 @@ pub(super) struct Node<P: Protocol> {
     /// Faults that keep the node down. A fault is identified by its index in the plan, here and below.
     pub(super) down: BTreeSet<usize>,
     /// Loss of power that has begun, and waits for a write before it stops the node.
-    pub(super) doomed: Option<usize>,
+    pub(super) pending_crash: Option<usize>,
     /// Fault that slows down syncs.
     pub(super) slow: Option<usize>,
 }
@@ -129,7 +129,7 @@ impl<P: Protocol> Node<P> {
             last_sync: 0,
             clock: Skew::start(0),
             down: BTreeSet::new(),
-            doomed: None,
+            pending_crash: None,
             slow: None,
         }
     }

@@ -61,7 +61,7 @@ impl World {
 
     fn check_candidate(&self, node: NodeId) {
         let disk = &self.hosts[host_of(node)].synced;
-        assert!(disk.start <= self.trimmed, "node {node} lacks what nobody has dropped");
+        assert!(disk.start <= self.trimmed, "node {node} lacks records that were not trimmed");
         for (offset, record) in self.committed.range(disk.start..) {
             let record_here = disk.at(*offset);
             assert!(

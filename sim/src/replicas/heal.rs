@@ -106,8 +106,8 @@ impl World {
         let record = self.record();
         let Some(leader) = record.leader else {
             let nobody_may = record.in_sync.is_empty() && record.eligible.is_empty();
-            assert!(nobody_may, "nobody leads, and somebody may: {record:?}");
-            assert!(self.gave_up_copies, "nobody is left: {record:?}");
+            assert!(nobody_may, "no leader, though a replica is eligible: {record:?}");
+            assert!(self.gave_up_copies, "no eligible replica is left: {record:?}");
             return;
         };
         let absent = self.absent.map(|host| self.hosts[host].node);
@@ -139,7 +139,7 @@ impl World {
             self.marks.add(Mark::Cut, stats.cut);
             self.marks.add(Mark::Restarted, stats.restarted);
             self.marks.add(Mark::Admitted, stats.admitted);
-            self.marks.add(Mark::PutOut, stats.put_out);
+            self.marks.add(Mark::DroppedFromIsr, stats.put_out);
             self.marks.add(Mark::Voided, stats.voided);
             self.marks.add(Mark::StaleAnswer, stats.answers_stale);
         }

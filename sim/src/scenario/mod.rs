@@ -184,7 +184,7 @@ impl Scenario {
         }
         if shape.newcomers >= shape.nodes {
             return senseless(format!(
-                "{} newcomers of {} nodes: somebody has to found the cluster",
+                "{} newcomers of {} nodes: at least one node must be a founder",
                 shape.newcomers, shape.nodes
             ));
         }

@@ -11,7 +11,8 @@
 use core::fmt::Debug;
 use core::hash::Hasher;
 use std::collections::BTreeSet;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use crate::runtime::panics::caught;
 
 /// A world with few possible events.
 pub trait SmallWorld: Clone {
@@ -150,11 +151,7 @@ pub fn explore<W: SmallWorld>(world: &W, states_max: u64) -> Explored<W::Event> 
 
 /// Carries out an event. Returns the message of the rule that it breaks, if any.
 fn try_to<W: SmallWorld>(world: &mut W, event: &W::Event) -> Option<String> {
-    let panic = catch_unwind(AssertUnwindSafe(|| world.happen(event))).err()?;
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    Some(
-        text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a text").to_owned(),
-    )
+    caught(|| world.happen(event)).err()
 }
 
 /// Removes events one by one, as long as a rule is still broken.

@@ -161,7 +161,7 @@ impl Answer {
     pub fn to_text(&self, picture: &Picture) -> String {
         let draws = self.draws;
         let mut text = format!(
-            "if the luck is drawn anew from a time on, {draws} times each, so many runs break the same rule:\n"
+            "with other random choices from a time on, {draws} times each, this many runs break the same rule:\n"
         );
         for share in &self.shares {
             let bar = "█".repeat(usize::try_from(share.failed * WIDTH / draws.max(1)).unwrap_or_default());

@@ -15,13 +15,13 @@
 //! declared dead because of that.
 
 use core::time::Duration;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
 
 use super::gates::is_whole;
 use super::world::{Setting, World, id_of, is_death, slot_of};
+use crate::runtime::panics::caught;
 
 /// Duration of the faults.
 const TORMENT: Duration = Duration::from_secs(60);
@@ -61,12 +61,7 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
 
 /// Returns the violation that a run found, or the message of its panic.
 fn contain(play: impl FnOnce() -> Option<String>) -> Option<String> {
-    catch_unwind(AssertUnwindSafe(play)).unwrap_or_else(|panic| Some(panic_text(&*panic)))
-}
-
-fn panic_text(panic: &(dyn core::any::Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("a panic without a text").to_owned()
+    caught(play).unwrap_or_else(Some)
 }
 
 fn torment(mut draws: Stream, seed: u64, trace: &mut u64) -> Option<String> {

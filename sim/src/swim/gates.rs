@@ -229,7 +229,7 @@ pub fn merge(members: usize, cut: u64, seed: u64) -> Vec<Gate> {
     world.run_for(Duration::from_secs(5));
     let deaths = world.told.len();
     let name = format!(
-        "whole after {cut} s in halves ({held_dead} held dead), {} datagrams",
+        "whole after {cut} s in halves ({held_dead} declared dead), {} datagrams",
         world.datagrams - sent
     );
     vec![

@@ -357,7 +357,7 @@ fn start(member: usize, boot: u32, now: Instant) -> Swim {
 }
 
 fn slot_at(address: SocketAddr) -> usize {
-    (0..MEMBERS).find(|member| address_of(*member) == address).expect("nobody is anywhere else")
+    (0..MEMBERS).find(|member| address_of(*member) == address).expect("the address of a member")
 }
 
 /// Returns the ID of a request at its receiver, which also contains the requester.

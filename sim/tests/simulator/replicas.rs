@@ -1,4 +1,4 @@
-//! One partition, tormented from seeds: nothing breaks, each seed is the same twice, and everything happens.
+//! One partition, with faults from seeds: nothing breaks, each seed is the same twice, and everything happens.
 
 use std::panic::catch_unwind;
 

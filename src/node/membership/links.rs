@@ -6,7 +6,7 @@
 //! - the configured peers;
 //! - the members of the cluster, at the addresses in the directory;
 //! - members that SWIM reports at another address, there as well;
-//! - temporary peers (*guests* in the code): other nodes that have sent a message with their address, such as a new
+//! - temporary peers: other nodes that have sent a message with their address, such as a new
 //!   node, or a removed one that does not know about its removal yet;
 //! - itself, before it founds a cluster alone (see [`formation`](crate::formation)).
 //!

@@ -15,10 +15,7 @@
 //!
 //! # Two holders at the same time
 //!
-//! Within the log there is never more than one holder of a lock. In real time two programs can both believe that they hold
-//! it: one of them stood still until its lease had ended, and does not know that yet. The same happens if its clock is more
-//! than a tenth slower than that of the cluster's leader. This is true of every lock with a lease, in any system.
-//!
+//! In real time, [two programs can believe](crate::guide::coordination#two-holders-at-the-same-time) that they hold a lock.
 //! So each holder has a *fencing token*, [`Held::token`], which is greater than those of all earlier holders. Send it with
 //! each request to the resource that the lock protects. The resource remembers the greatest token that it has seen, and
 //! rejects lower ones. Of shared locks it remembers only the tokens of those that were alone: several readers may come in

@@ -41,7 +41,7 @@ pub(super) fn expansion_in_flight(stage: &mut Stage) {
     stage.fence(1);
     stage.elect(3);
     stage.flow_without(&[1]);
-    assert_eq!(stage.values(3).len(), 1, "whoever leads has what was committed, and need not have more");
+    assert_eq!(stage.values(3).len(), 1, "a leader has what was committed, and need not have more");
     assert_eq!(stage.stats(2).cut, 1);
 }
 
@@ -263,7 +263,7 @@ pub(super) fn first_write(stage: &mut Stage) {
     stage.hear(2);
     let written = stage.write(2);
     stage.jump(LAG - Duration::from_millis(50));
-    assert!(stage.intercept(Stage::is_proposal).is_empty(), "nobody is put out");
+    assert!(stage.intercept(Stage::is_proposal).is_empty(), "no replica is dropped from the ISR");
     stage.flow();
     assert_eq!((stage.fate(written), stage.stats(2).put_out), (Fate::Written, 0));
 }

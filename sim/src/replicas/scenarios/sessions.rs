@@ -222,7 +222,7 @@ pub(super) fn shut_down_in_turn(stage: &mut Stage) {
     for node in [1, 2, 3] {
         stage.shut_down(node);
         stage.flow();
-        let leader = stage.leader().expect("somebody leads");
+        let leader = stage.leader().expect("a leader");
         assert!(leader != node && stage.in_sync().len() == 2);
         let value = stage.write(leader);
         stage.flow();

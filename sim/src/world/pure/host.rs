@@ -43,7 +43,7 @@ pub(super) struct Host<M> {
     /// Time of the last check of the node.
     pub(super) judged_at: u64,
     /// Index in the plan of the fault that cuts the power at the next write.
-    pub(super) doomed: Option<usize>,
+    pub(super) pending_crash: Option<usize>,
     /// Whether the last process may have left data in the page cache that is on no disk. The power then often fails
     /// soon after the next start.
     pub(super) is_exposed: bool,
@@ -76,7 +76,7 @@ impl<M: StateMachine> Host<M> {
             looked_at: 0,
             has_news: false,
             judged_at: 0,
-            doomed: None,
+            pending_crash: None,
             is_exposed: false,
             faults_at_write: DiskFaults::default(),
             has_failed: false,
@@ -106,7 +106,7 @@ impl<M: StateMachine> Host<M> {
             looked_at: self.looked_at,
             has_news: self.has_news,
             judged_at: self.judged_at,
-            doomed: self.doomed,
+            pending_crash: self.pending_crash,
             is_exposed: self.is_exposed,
             faults_at_write: self.faults_at_write,
             has_failed: self.has_failed,

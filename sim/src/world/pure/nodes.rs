@@ -172,7 +172,7 @@ impl<A: Application> World<A> {
             self.choices.stream(Draw::PowerLoss, key).clone()
         };
         let host = self.host(node);
-        host.doomed = None;
+        host.pending_crash = None;
         let before = host.disk.disk_faults();
         let ended = host.disk.cut(cut, &mut fate);
         self.note_misdirection(node, before);
@@ -421,7 +421,7 @@ impl<A: Application> World<A> {
         let host = &mut self.hosts[place];
         let (id, process) = (batch.id, host.started);
         // A power loss that waits for this write is to strike in the middle of it.
-        let is_late = is_late && host.doomed.is_none();
+        let is_late = is_late && host.pending_crash.is_none();
         let before = host.disk.disk_faults();
         host.faults_at_write = before;
         match &mut host.process {
@@ -434,7 +434,7 @@ impl<A: Application> World<A> {
             let kind = self.scenario.faults[*fault].fault.kind();
             kind != FaultKind::Restart || self.hosts[place].disk.is_renaming()
         };
-        if let Some(fault) = self.hosts[place].doomed.filter(is_due) {
+        if let Some(fault) = self.hosts[place].pending_crash.filter(is_due) {
             // The power fails while the write is in progress, where it does the most harm.
             let at = self.now + self.choices.choose(Draw::PowerLoss, node, micros * MICROSECOND + 1);
             self.queue.push(at, Event::Cut { place: fault });

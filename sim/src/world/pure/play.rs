@@ -43,12 +43,12 @@ impl<A: Application> World<A> {
         let now = self.now;
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                self.host(*node).doomed = Some(place);
+                self.host(*node).pending_crash = Some(place);
                 self.queue.push(now + PATIENCE, Event::Cut { place });
             }
             // Half of the restarts happen while the disk renames files, if it does so soon.
             Fault::Restart { node } if window.id.is_multiple_of(2) => {
-                self.host(*node).doomed = Some(place);
+                self.host(*node).pending_crash = Some(place);
                 self.queue.push(now + PATIENCE, Event::Cut { place });
             }
             Fault::Restart { node } => self.take_down(*node, window),
@@ -126,7 +126,7 @@ impl<A: Application> World<A> {
             | Fault::OldDisk { node, .. }
             | Fault::BitRot { node } => {
                 let host = self.host(*node);
-                (host.doomed, host.is_off) = (None, false);
+                (host.pending_crash, host.is_off) = (None, false);
                 self.start(*node);
             }
             Fault::Pause { node } => {
@@ -179,7 +179,7 @@ impl<A: Application> World<A> {
     pub(super) fn cut_power(&mut self, place: usize) {
         let window = self.scenario.faults[place].clone();
         let Some(node) = window.fault.struck() else { return };
-        if self.host(node).doomed != Some(place) {
+        if self.host(node).pending_crash != Some(place) {
             return;
         }
         if window.fault.kind() == FaultKind::Restart {

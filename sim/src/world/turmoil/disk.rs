@@ -12,7 +12,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::Frozen;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::plan::Strikes;
+use super::plan::NodeFaults;
 use crate::checkers::Checkers;
 use crate::faults::FaultKind;
 use crate::runtime::lock::lock;
@@ -25,7 +25,7 @@ pub(super) struct SimDisk {
     pub(super) disk: Arc<Mutex<NodeDisk>>,
     pub(super) latency: Stream,
     pub(super) shape: Shape,
-    pub(super) strikes: Arc<Mutex<Strikes>>,
+    pub(super) node_faults: Arc<Mutex<NodeFaults>>,
     pub(super) checkers: Arc<Mutex<Checkers>>,
     /// Operations in progress, with the time at which each one completes.
     pub(super) under_way: Vec<(Instant, Work)>,
@@ -46,7 +46,7 @@ impl SimDisk {
         if self.latency.chance(1, self.shape.slow_write_in) {
             micros += self.latency.below(self.shape.slow_write * 1000);
         }
-        if let Some(most) = lock(&self.strikes).slow(self.node) {
+        if let Some(most) = lock(&self.node_faults).slow(self.node) {
             micros += self.latency.below(most * 1000);
         }
         Duration::from_micros(micros)
@@ -57,7 +57,7 @@ impl SimDisk {
         let was_aiming = disk.disk_faults().misdirects_by.is_some();
         let result = work(&mut disk);
         if was_aiming && disk.disk_faults().misdirects_by.is_none() {
-            lock(&self.strikes).strike(self.node, FaultKind::Misdirection);
+            lock(&self.node_faults).strike(self.node, FaultKind::Misdirection);
             lock(&self.checkers).suspect(self.node);
         }
         result

@@ -28,7 +28,7 @@ use super::net::{SimResolver, Wires};
 use super::operator::Operator;
 use super::pause::{PausableRuntime, Turnstile};
 use super::phases::End;
-use super::plan::Strikes;
+use super::plan::NodeFaults;
 use super::records::User;
 use super::renewal::Renewals;
 use super::worker::Worker;
@@ -76,7 +76,7 @@ pub(super) struct Shared<A> {
     pub(super) upgrades: Upgrades,
     pub(super) wires: Wires,
     pub(super) renewals: Renewals,
-    pub(super) strikes: Arc<Mutex<Strikes>>,
+    pub(super) node_faults: Arc<Mutex<NodeFaults>>,
     pub(super) checkers: Arc<Mutex<Checkers>>,
     pub(super) history: Arc<Mutex<History>>,
     pub(super) marks: Arc<Mutex<Coverage>>,
@@ -146,7 +146,7 @@ where
             return core::future::pending().await;
         }
         if disk_faults.is_unreadable {
-            lock(&shared.strikes).strike(node, FaultKind::ReadErrors);
+            lock(&shared.node_faults).strike(node, FaultKind::ReadErrors);
         }
         tracing::debug!(node, failure, "the process ended");
         let mut fate = shared.seed.stream("halt", node * 10_000 + *lock(&hardware.started));
@@ -159,8 +159,8 @@ where
 const REFUSED: &str = "refused: ";
 
 /// Returns the configuration with which a node starts at this time.
-fn config_of<A: Application>(shared: &Shared<A>, id: rivven_cluster::id::NodeId) -> Config {
-    let node = id.get();
+fn config_of<A: Application>(shared: &Shared<A>, id: NodeId) -> Config {
+    let node = id.value();
     let names = *lock(&shared.wires.names);
     let peers = shared.shape.peers(node).into_iter().map(|peer| names.listed(node, peer).name());
     let peers: BTreeSet<PeerName> = peers.collect();
@@ -226,10 +226,10 @@ where
     let late = seed.stream("new certificates", 0).below(RENEWED_LATE_MAX);
     let renewal = shared.renewals.follow(identity, transport.renewal(), late);
     let latency = seed.stream("disk latency", 0);
-    let (strikes, checkers) = (Arc::clone(&shared.strikes), Arc::clone(&shared.checkers));
+    let (node_faults, checkers) = (Arc::clone(&shared.node_faults), Arc::clone(&shared.checkers));
     let shape = shared.shape.clone();
     let disk = Arc::clone(&hardware.disk);
-    let disk = SimDisk { node, disk, latency, shape, strikes, checkers, under_way: Vec::new() };
+    let disk = SimDisk { node, disk, latency, shape, node_faults, checkers, under_way: Vec::new() };
     let recording = shared.recordings.is_some().then_some(recording);
     lock(&shared.trace).draw(|picture| picture.started(sim_nanos(), node));
     let probe = Probe { node, shared, outputs: 0, recording };
@@ -289,7 +289,7 @@ fn open_disk<A>(
     let was_aiming = disk.disk_faults().misdirects_by.is_some();
     let opened = disk.open(owner);
     if was_aiming && disk.disk_faults().misdirects_by.is_none() {
-        lock(&shared.strikes).strike(node, FaultKind::Misdirection);
+        lock(&shared.node_faults).strike(node, FaultKind::Misdirection);
         lock(&shared.checkers).suspect(node);
     }
     let durable = opened?;
@@ -331,9 +331,9 @@ where
     }
     for (number, window) in (0..).zip(shared.requests.clone()) {
         let client = open_client(&shared, Caller::Operator, shared.seed.child("operator", number))?;
-        let (strikes, checkers) = (Arc::clone(&shared.strikes), Arc::clone(&shared.checkers));
+        let (node_faults, checkers) = (Arc::clone(&shared.node_faults), Arc::clone(&shared.checkers));
         let (choices, until) = (shared.seed.stream("operator", number), shared.work_until.clone());
-        workers.spawn(Operator { client, window, strikes, checkers, choices, until }.work());
+        workers.spawn(Operator { client, window, node_faults, checkers, choices, until }.work());
     }
     add_coordinators(&shared, &mut workers);
     if shared.shape.beat_interval > 0 {
@@ -472,7 +472,7 @@ impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
         self.record(|| Step::Input(now, input.clone()));
         lock(&self.shared.checkers).input(self.node, input);
         if let Input::WriteFailed { reason, .. } | Input::SnapshotFailed { reason } = input {
-            let is_explained = lock(&self.shared.strikes).write_failed(self.node);
+            let is_explained = lock(&self.shared.node_faults).write_failed(self.node);
             let mut checkers = lock(&self.shared.checkers);
             if !is_explained && !checkers.suspects(self.node) {
                 let what = format!("node {} halts: a write failed on a sound disk: {reason}", self.node);
@@ -484,9 +484,9 @@ impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
     fn timeout(&mut self, now: Instant) {
         self.trace(&Record::Timeout { node: self.node, now: now.as_nanos() });
         self.record(|| Step::Timeout(now));
-        let mut strikes = lock(&self.shared.strikes);
-        if strikes.is_on(self.node, FaultKind::ClockDrift) {
-            strikes.strike(self.node, FaultKind::ClockDrift);
+        let mut node_faults = lock(&self.shared.node_faults);
+        if node_faults.is_on(self.node, FaultKind::ClockDrift) {
+            node_faults.strike(self.node, FaultKind::ClockDrift);
         }
     }
 

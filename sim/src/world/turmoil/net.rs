@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 use super::clock::sim_nanos;
 use super::host::host_name;
-use super::plan::Strikes;
+use super::plan::NodeFaults;
 use crate::faults::{FaultKind, Host, NetworkFaults};
 use crate::observe::trace::Trace;
 use crate::quic::socket::Datagrams;
@@ -24,7 +24,7 @@ use crate::world::names::{Address, Names};
 #[derive(Clone)]
 pub(super) struct Wires {
     pub(super) datagrams: Datagrams,
-    strikes: Arc<Mutex<Strikes>>,
+    node_faults: Arc<Mutex<NodeFaults>>,
     /// Host names that are valid at this time.
     pub(super) names: Arc<Mutex<Names>>,
     /// Time until which the name of a node leads only to its earlier address, in milliseconds.
@@ -34,12 +34,12 @@ pub(super) struct Wires {
 impl Wires {
     pub(super) fn new(
         network_faults: Arc<Mutex<NetworkFaults>>,
-        strikes: Arc<Mutex<Strikes>>,
+        node_faults: Arc<Mutex<NodeFaults>>,
         trace: Arc<Mutex<Trace>>,
     ) -> Wires {
-        let effects = Arc::clone(&lock(&strikes).effects);
+        let effects = Arc::clone(&lock(&node_faults).effects);
         let datagrams = Datagrams::new(network_faults, effects, trace);
-        Wires { datagrams, strikes, names: Arc::default(), outdated: Arc::default() }
+        Wires { datagrams, node_faults, names: Arc::default(), outdated: Arc::default() }
     }
 
     /// Makes the name service keep the earlier address of a node until this time, if the run has such a service.
@@ -70,7 +70,7 @@ impl Resolver for SimResolver {
             return Box::pin(async { Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) });
         }
         if named.is_second() {
-            lock(&self.0.strikes).strike_operation(FaultKind::TwoNames);
+            lock(&self.0.node_faults).strike_operation(FaultKind::TwoNames);
         }
         let mut addresses = vec![SocketAddr::new(turmoil::lookup(host_name(named.node)), name.port())];
         if names.are_stale {

@@ -12,7 +12,7 @@ use rivven_cluster::rng::Stream;
 
 use super::clock::sim_nanos;
 use super::phases::End;
-use super::plan::Strikes;
+use super::plan::NodeFaults;
 use crate::checkers::Checkers;
 use crate::faults::{Fault, Window};
 use crate::runtime::lock::lock;
@@ -25,7 +25,7 @@ const INTERVAL: Duration = Duration::from_millis(150);
 pub(super) struct Operator {
     pub(super) client: Client,
     pub(super) window: Window,
-    pub(super) strikes: Arc<Mutex<Strikes>>,
+    pub(super) node_faults: Arc<Mutex<NodeFaults>>,
     pub(super) checkers: Arc<Mutex<Checkers>>,
     pub(super) choices: Stream,
     /// End of the requests to remove several voters.
@@ -56,7 +56,7 @@ impl Operator {
     }
 
     fn count(&self) {
-        lock(&lock(&self.strikes).effects).count(self.window.id, self.window.fault.kind());
+        lock(&lock(&self.node_faults).effects).count(self.window.id, self.window.fault.kind());
     }
 
     /// Requests the next reassignment, or the end of one.

@@ -8,7 +8,7 @@ use crate::runtime::lock::lock;
 
 /// The faults that affect single nodes, and the effects of all faults.
 #[derive(Default)]
-pub(super) struct Strikes {
+pub(super) struct NodeFaults {
     /// Latest fault of each kind at each node, active or ended.
     last: BTreeMap<(u64, FaultKind), Window>,
     /// The active faults among them.
@@ -19,7 +19,7 @@ pub(super) struct Strikes {
     pub(super) effects: Arc<Mutex<Effects>>,
 }
 
-impl Strikes {
+impl NodeFaults {
     /// Records that a fault begins or ends.
     pub(super) fn set(&mut self, window: &Window, begins: bool) {
         if begins && window.fault.kind().is_operation() {

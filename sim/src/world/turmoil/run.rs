@@ -15,7 +15,7 @@ use super::net::Wires;
 use super::operations::Operation;
 use super::pause::Turnstile;
 use super::phases::End;
-use super::plan::Strikes;
+use super::plan::NodeFaults;
 use super::renewal::Renewals;
 use crate::checkers::{Checkers, Rule};
 use crate::faults::{Fault, FaultKind, Host, NetworkFaults, Window, lost_nodes};
@@ -72,7 +72,7 @@ pub(super) struct Run<A> {
     /// Steps of the plan that are still due, in reverse order.
     switches: Vec<Switch>,
     /// Nodes that are about to lose power, with the index of the fault and the time at which it began.
-    doomed: BTreeMap<u64, (usize, u64)>,
+    pending_crash: BTreeMap<u64, (usize, u64)>,
     /// Nodes that restart soon, with the time of the restart.
     returning: BTreeMap<u64, u64>,
     images: BTreeMap<usize, Image>,
@@ -92,7 +92,7 @@ where
         let (low, high) = shape.message_micros;
         let network_faults = NetworkFaults::new(seed.child("weather", 0), shape.nodes, low..high);
         let network_faults = Arc::new(Mutex::new(network_faults));
-        let strikes = Arc::new(Mutex::new(Strikes::default()));
+        let node_faults = Arc::new(Mutex::new(NodeFaults::default()));
         let trace = Trace::new(options.trace, options.picture).off_if(options.is_untraced);
         let trace = Arc::new(Mutex::new(trace));
         let mut checkers = Checkers::new(shape.founders(), options.ignored);
@@ -100,7 +100,7 @@ where
             checkers.expect_coordination(scenario.has_even_clocks());
         }
         let checkers = Arc::new(Mutex::new(checkers));
-        let wires = Wires::new(Arc::clone(&network_faults), Arc::clone(&strikes), Arc::clone(&trace));
+        let wires = Wires::new(Arc::clone(&network_faults), Arc::clone(&node_faults), Arc::clone(&trace));
         lock(&wires.names).are_slow = shape.slow_names;
         lock(&wires.names).are_stale = shape.stale_names;
         // All of them fall into the time with faults, so that connections break before and after each one.
@@ -127,7 +127,7 @@ where
             upgrades,
             wires,
             renewals,
-            strikes,
+            node_faults,
             checkers,
             history: Arc::new(Mutex::new(History::default())),
             marks: Arc::new(Mutex::new(Coverage::default())),
@@ -145,7 +145,7 @@ where
             network_faults,
             hardware,
             switches: switches(&scenario.faults),
-            doomed: BTreeMap::new(),
+            pending_crash: BTreeMap::new(),
             returning: BTreeMap::new(),
             images: BTreeMap::new(),
             operation: Operation::default(),
@@ -209,8 +209,8 @@ where
     /// Returns the nodes that never serve again under their ID: those that were removed or refused to start, and
     /// those whose disk was emptied or rolled back.
     fn lost(&self, checkers: &Checkers) -> BTreeSet<u64> {
-        let strikes = lock(&self.shared.strikes);
-        let struck = self.scenario.faults.iter().filter(|window| strikes.had_effect(window.id));
+        let node_faults = lock(&self.shared.node_faults);
+        let struck = self.scenario.faults.iter().filter(|window| node_faults.had_effect(window.id));
         let out = lock(&self.shared.out).clone().into_iter().chain(self.operation.gone.iter().copied());
         let lost = lost_nodes(struck).into_iter().chain(out).chain(checkers.removed()).collect();
         checkers.with_stranded(&self.scenario.shape, lost)
@@ -274,10 +274,10 @@ where
             let record = Record::Fault { id: window.id, fault: &window.fault, begins };
             lock(&self.shared.trace).record(self.now * 1_000_000, &record);
             lock(&self.network_faults).set(&window, begins);
-            lock(&self.shared.strikes).set(&window, begins);
+            lock(&self.shared.node_faults).set(&window, begins);
             if begins { self.begin(sim, place, &window) } else { self.end(sim, &window) }
         }
-        self.strike_the_doomed(sim);
+        self.carry_out_due_crashes(sim);
         self.go_on_with_operation(sim);
         self.help_to_form(sim);
         let due: Vec<u64> =
@@ -303,7 +303,7 @@ where
         let kind = window.fault.kind();
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                self.doomed.insert(*node, (place, self.now));
+                self.pending_crash.insert(*node, (place, self.now));
             }
             Fault::Restart { node } => {
                 self.crash(sim, *node, Cut::Killed);
@@ -370,7 +370,7 @@ where
     fn end(&mut self, sim: &mut Sim<'_>, window: &Window) {
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                let has_struck = self.doomed.remove(node).is_none();
+                let has_struck = self.pending_crash.remove(node).is_none();
                 if has_struck {
                     self.bounce(sim, *node);
                 }
@@ -390,7 +390,7 @@ where
             }
             Fault::Misdirection { node } => {
                 self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = None);
-                if lock(&self.shared.strikes).had_effect(window.id) {
+                if lock(&self.shared.node_faults).had_effect(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
                     self.crash(sim, *node, Cut::Killed);
                     self.return_soon(*node);
@@ -408,21 +408,21 @@ where
     }
 
     fn strike(&self, node: u64, kind: FaultKind) {
-        lock(&self.shared.strikes).strike(node, kind);
+        lock(&self.shared.node_faults).strike(node, kind);
     }
 
     /// Cuts the power of the nodes that are due. It waits for a write in progress, where a power loss does the most
     /// harm, but not for long.
-    fn strike_the_doomed(&mut self, sim: &mut Sim<'_>) {
+    fn carry_out_due_crashes(&mut self, sim: &mut Sim<'_>) {
         let is_due =
             |node: u64, since: u64| lock(&self.hardware(node).disk).is_busy() || self.now >= since + PATIENCE;
-        let doomed = self.doomed.iter();
-        let due: Vec<(u64, usize)> = doomed
+        let pending_crash = self.pending_crash.iter();
+        let due: Vec<(u64, usize)> = pending_crash
             .filter(|(node, (_, since))| is_due(**node, *since))
             .map(|(node, (place, _))| (*node, *place))
             .collect();
         for (node, place) in due {
-            self.doomed.remove(&node);
+            self.pending_crash.remove(&node);
             let fault = self.scenario.faults[place].fault.clone();
             if let Ended::Lost { shows: true } = self.crash(sim, node, fault.power_cut()) {
                 self.strike(node, fault.kind());
@@ -433,7 +433,7 @@ where
     /// Ends the process of a host. Returns what happened to the write in progress.
     pub(super) fn crash(&mut self, sim: &mut Sim<'_>, node: u64, cut: Cut) -> Ended {
         self.returning.remove(&node);
-        self.doomed.remove(&node);
+        self.pending_crash.remove(&node);
         let hardware = self.hardware(node).clone();
         let key = node * 10_000 + *lock(&hardware.started);
         let mut fate = self.shared.seed.stream("power loss", key);
@@ -458,7 +458,7 @@ where
         let (checkers, trace) = (lock(&self.shared.checkers), lock(&self.shared.trace));
         let (elections, restarts) = *lock(&self.shared.counts);
         *report = Report {
-            effects: lock(&lock(&self.shared.strikes).effects).clone(),
+            effects: lock(&lock(&self.shared.node_faults).effects).clone(),
             marks: lock(&self.shared.marks).clone(),
             history: lock(&self.shared.history).clone(),
             simulated: Duration::from_millis(self.now),
