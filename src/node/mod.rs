@@ -38,6 +38,8 @@
 //! - `rules`: name and versions of the state machine. `comparison` finds nodes that executed commands differently, and `about`
 //!   answers questions about both.
 //!
+//! `timers` lists the timers of all parts.
+//!
 //! Requests are collected and proposed together when the driver drains the node, so a burst of commands is a single
 //! append.
 
@@ -65,6 +67,7 @@ mod rules;
 mod snapshots;
 mod start_error;
 mod stats;
+mod timers;
 
 use core::fmt;
 use std::collections::VecDeque;
@@ -90,6 +93,7 @@ use self::rules::Programs;
 use self::snapshots::Snapshots;
 use self::snapshots::jobs::Jobs;
 use self::snapshots::transfer::Transfers;
+use self::timers::Timer;
 use crate::formation::{self, Formation};
 use crate::id::{BootId, LogIndex, NodeId, PeerName};
 use crate::ledger::ClusterState;
@@ -469,27 +473,7 @@ impl<S: StateMachine> Machine for Node<S> {
             return;
         }
         self.begin_turn();
-        self.formation.handle_timeout(now);
-        if let Some(raft) = &mut self.raft {
-            raft.handle_timeout(now);
-        }
-        self.expire_reads();
-        self.expire_forwards();
-        self.expire_transfers();
-        self.expire_temporary_peers();
-        self.announce_if_due();
-        self.review_members_if_due();
-        self.gossip_if_due();
-        self.beat_if_due();
-        self.review_if_due();
-        self.expire_metadata_watchers();
-        self.end_sessions_if_due();
-        self.raise_level_if_new();
-        self.raise_rules_if_due();
-        self.mark_if_due();
-        self.consider_snapshot();
-        self.replica_host.handle_timeout(now);
-        self.continue_leaving();
+        Timer::ALL.iter().for_each(|timer| (timer.handle_timeout)(self));
     }
 
     fn poll(&mut self) -> Option<Output> {
@@ -509,28 +493,7 @@ impl<S: StateMachine> Machine for Node<S> {
         if self.requests.replies.waiting() > 0 || self.replica_host.has_more() {
             return Some(self.now);
         }
-        let raft = self.raft.as_ref().and_then(Raft::deadline);
-        let waiting = [
-            self.requests.queued.deadline(),
-            self.requests.reads.deadline(),
-            self.requests.forwards.deadline(),
-            self.transfers.deadline(),
-            self.links.deadline(),
-            self.join_state.deadline(),
-            self.member_tracker.deadline(),
-            self.gossip_state.deadline(),
-            self.heartbeat_timer.deadline(),
-            self.replica_host.deadline(),
-            self.control.deadline(),
-            self.metadata_watchers.deadline(),
-            self.lease_deadline(),
-            self.leaving.deadline(self.now),
-            self.level_deadline(),
-            self.rules_deadline(),
-            self.comparison.deadline(),
-            self.snapshots.deadline(),
-        ];
-        [self.formation.deadline(), raft].into_iter().chain(waiting).flatten().min()
+        Timer::ALL.iter().filter_map(|timer| (timer.deadline)(self)).min()
     }
 }
 
