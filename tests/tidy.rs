@@ -495,7 +495,7 @@ fn the_guide_names_functions_that_exist() {
                 continue;
             }
             let read = |folder| fs::read_to_string(root().join(folder).join(file)).ok();
-            let Some(source) = ["src", "src/node", "."].into_iter().find_map(read) else {
+            let Some(source) = ["src", "src/node", "sim/examples", "."].into_iter().find_map(read) else {
                 complaints.push(format!("{}: there is no {file}", chapter.display()));
                 continue;
             };

@@ -94,15 +94,15 @@ fn the_stateful_set_scales_up_and_down_and_survives_the_loss_of_its_first_volume
     kubelet.start(1);
     kubelet.ready(1).has_voters(&[1, 2, 3]);
 
-    fs::remove_dir_all(kubelet.delete(0, "-KILL").volume()).expect("a volume");
-    kubelet.start(0);
-    kubelet.ready(0).has_voters(&[2, 3, 6]);
-    assert_eq!(kubelet.pod(0).exec("kv get colour").expect("it has the state").trim(), "blue");
-
     // The volume of a removed member: its process learns that and ends, and the next one joins again.
     kubelet.start(3);
     until("it learns of its removal", || kubelet.pod(3).output().contains("removed from").then_some(()));
     kubelet.delete(3, "-KILL");
     kubelet.start(3);
-    kubelet.ready(3).has_voters(&[2, 3, 6, 7]);
+    kubelet.ready(3).has_voters(&[1, 2, 3, 6]);
+
+    fs::remove_dir_all(kubelet.delete(0, "-KILL").volume()).expect("a volume");
+    kubelet.start(0);
+    kubelet.ready(0).has_voters(&[2, 3, 6, 7]);
+    assert_eq!(kubelet.pod(0).exec("kv get colour").expect("it has the state").trim(), "blue");
 }
