@@ -83,6 +83,7 @@ impl MachineStatus {
     }
 
     /// Decodes the answer of a node; `None` if it runs an earlier version.
+    #[cfg(any(test, feature = "quic-core"))]
     pub(crate) fn decode(answer: &[u8]) -> Option<MachineStatus> {
         unmark(answer)
     }

@@ -158,6 +158,7 @@ impl<T: Replicated> Typed<T> {
 }
 
 /// Decodes the answer to a typed command.
+#[cfg(any(test, feature = "quic-core"))]
 pub(crate) fn decode_done<A: DeserializeOwned>(answer: &[u8]) -> Result<Done<A>, CodecError> {
     codec::decode(answer)
 }
