@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::LogIndex;
 use crate::kv::{command_of_own, own_command, own_query, query_of_own};
 use crate::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
-use crate::wire::codec::{self, CodecError};
+use crate::wire::codec;
 
 /// First byte of a typed command. Commands without it come from a log that is older than the types.
 const TYPED: u8 = 0xfd;
@@ -159,7 +159,7 @@ impl<T: Replicated> Typed<T> {
 
 /// Decodes the answer to a typed command.
 #[cfg(any(test, feature = "quic-core"))]
-pub(crate) fn decode_done<A: DeserializeOwned>(answer: &[u8]) -> Result<Done<A>, CodecError> {
+pub(crate) fn decode_done<A: DeserializeOwned>(answer: &[u8]) -> Result<Done<A>, codec::CodecError> {
     codec::decode(answer)
 }
 
