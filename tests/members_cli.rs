@@ -98,7 +98,7 @@ fn members_come_hand_over_leave_and_the_last_one_recovers() {
     // A majority is lost permanently.
     nodes.kill(1);
     let in_use = rivven(&["recover", "--unsafe", "--yes", "--config", &nodes.config(2)]);
-    assert!(text(&in_use.stderr).contains("another process"), "{}", text(&in_use.stderr));
+    assert!(text(&in_use.stderr).contains("locked by process"), "{}", text(&in_use.stderr));
     nodes.kill(2);
     assert_eq!(
         rivven(&["recover", "--config", &nodes.config(2)]).status.code(),

@@ -434,9 +434,10 @@ mod tests {
     fn a_lifetime_has_a_unit_and_a_limit() {
         let seconds = |text| lifetime(text).ok().map(|lifetime| lifetime.as_secs());
         assert_eq!(["1s", "90", "5m", "24h"].map(seconds), [Some(1), Some(90), Some(300), Some(86_400)]);
+        assert_eq!(seconds("1d"), Some(86_400));
         assert_eq!(duration("0"), Ok(Duration::ZERO), "to wait for no time makes sense");
         assert_eq!(
-            ["", "s", "0s", "25h", "1d", "-1s", "1.5s", "99999999999999999999s"].map(seconds),
+            ["", "s", "0s", "25h", "2d", "-1s", "1.5s", "99999999999999999999s"].map(seconds),
             [None; 8]
         );
     }
