@@ -198,10 +198,12 @@ fn the_guide_has_all_bugs_of_this_file() {
     }
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/guide/found.md");
     let text = std::fs::read_to_string(page).expect("the page");
-    let (before, _) = text.split_once("| bug |").expect("the table is the last part of the page");
+    let (before, rest) = text.split_once("| bug |").expect("the page has the table");
+    let (_, after) = rest.split_once("\n\n").expect("text follows the table");
+    let wanted = format!("{before}{table}\n{after}");
     if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(page, format!("{before}{table}")).expect("the page");
+        std::fs::write(page, &wanted).expect("the page");
     }
     let text = std::fs::read_to_string(page).expect("the page");
-    assert!(text.ends_with(&table), "run this test with UPDATE=1, and look at the changes");
+    assert!(text == wanted, "run this test with UPDATE=1, and look at the changes");
 }
