@@ -26,8 +26,11 @@ fn the_demo_kills_leaders_and_loses_nothing() {
 #[test]
 fn wrong_usage_exits_with_2_and_failure_with_1() {
     assert_eq!(rivven(&["no-such-command"]).status.code(), Some(2));
-    assert_eq!(rivven(&["run"]).status.code(), Some(2));
+    assert_eq!(rivven(&["run", "--config"]).status.code(), Some(2));
     let missing = rivven(&["run", "--config", "/no/such/file.yaml"]);
+    assert_eq!(missing.status.code(), Some(78), "it is useless to start the node again");
+    assert!(text(&missing.stderr).contains("/no/such/file.yaml"));
+    let missing = rivven(&["status", "--config", "/no/such/file.yaml"]);
     assert_eq!(missing.status.code(), Some(1));
     assert!(text(&missing.stderr).contains("/no/such/file.yaml"));
 }
@@ -56,7 +59,7 @@ fn certificates_are_made_for_a_cluster_and_checked_against_its_name() {
     assert!(again.status.success() && folder.path().join("node-3.pem").exists());
     assert_eq!(std::fs::read(folder.path().join("ca.pem")).unwrap(), before, "the authority stays");
     let wrong = rivven(&["run", "--config", &write_config(folder.path(), "staging")]);
-    assert_eq!(wrong.status.code(), Some(1));
+    assert_eq!(wrong.status.code(), Some(78));
     let error = text(&wrong.stderr);
     assert!(error.contains("staging") && error.contains("prod"), "{error}");
 }
