@@ -472,9 +472,18 @@ async fn what_is_counted_is_in_the_table_and_what_is_in_the_table_of_a_node_is_c
     let counted: BTreeSet<&str> =
         text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()).collect();
     assert_eq!(counted.difference(&in_table).collect::<Vec<_>>(), Vec::<&&str>::new(), "not in the table");
-    // Events that have not happened have no counter yet, and there are neither partitions nor certificate files.
-    let rare =
-        ["invalid", "in_sync", "turned_away", "dropped", "renewed", "refused", "replica", "record_index"];
+    // Events that have not happened have no counter yet, there are no partitions, and this node was not started from files.
+    let rare = [
+        "joins",
+        "invalid",
+        "in_sync",
+        "turned_away",
+        "dropped",
+        "renewed",
+        "refused",
+        "replica",
+        "record_index",
+    ];
     let silent: Vec<_> = in_table.difference(&counted).collect();
     let silent: Vec<_> = silent.iter().filter(|name| !rare.iter().any(|rare| name.contains(rare))).collect();
     assert!(silent.is_empty(), "never counted: {silent:?}");
