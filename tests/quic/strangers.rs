@@ -333,6 +333,11 @@ async fn who_never_ends_its_handshakes_keeps_nobody_out() {
     let honest = cluster.stranger(Caller::Client);
     let connection = timeout(PATIENCE, honest.connect(cluster.address())).await.expect("in time");
     let connection = connection.expect("it showed that its address is its own");
+    assert_eq!(
+        cluster.turned_away("handshake"),
+        0,
+        "it did not have to wait for the end of another handshake"
+    );
     assert!(!asks(&connection, Request::Status).await.is_empty(), "it was let in");
     cluster.goes_on().await;
 }
@@ -361,7 +366,7 @@ async fn operators_have_places_of_their_own_when_clients_have_taken_all_of_their
 /// that clients must prove their addresses. They do so, and then receive no more packets.
 #[tokio::test]
 async fn who_proves_its_address_and_then_stalls_is_not_heard_for_a_while() {
-    let limits = ConnectionLimits { handshakes_max: 3, ..Default::default() };
+    let limits = ConnectionLimits { handshakes_max: 8, ..Default::default() };
     let cluster = Cluster::start(limits).await;
     cluster.is_crowded_by(6).await;
     for _ in 0..4 {

@@ -5,8 +5,8 @@
 //! tracked addresses is limited, so an attacker that connects a thousand times a second fills neither the log nor the
 //! memory.
 //!
-//! When many handshakes are in progress, a new peer first has to prove that it owns its address (RFC 9000 §8.1.2).
-//! This stops a sender with forged addresses, and costs an honest peer one round trip.
+//! When half of the allowed handshakes are in progress, a new peer first has to prove that it owns its address (RFC 9000
+//! §8.1.2). So a sender with forged addresses never occupies the other half. It costs an honest peer one round trip.
 
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -19,13 +19,14 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::failures::Failures;
+use crate::quic::connection::endpoint::IDLE_TIMEOUT;
 use crate::quic::connection::reason::Reason;
 
 /// Maximum duration of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time that a peer waits until its handshake may begin. It is longer than a handshake, so that those in
-/// progress have ended by then.
-const TURN_TIMEOUT: Duration = Duration::from_secs(6);
+/// Maximum time that a peer waits until its handshake may begin. quinn abandons a handshake that has waited for the idle
+/// timeout, which would count as a failure of the peer.
+const TURN_TIMEOUT: Duration = IDLE_TIMEOUT.saturating_sub(Duration::from_millis(500));
 /// Number of failures that an unfinished handshake counts as. It occupies a permit for the whole timeout, so it costs
 /// more than a failed one.
 const STALLED_COUNTS_AS: u32 = 10;
@@ -41,6 +42,8 @@ const OTHER_ADDRESSES: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 pub(in crate::quic) struct Admission {
     /// One permit for each handshake in progress.
     handshakes: Semaphore,
+    /// Number of permits that are kept for peers with a validated address.
+    reserved: usize,
     failures: Mutex<Failures>,
     /// Addresses and reasons that were logged.
     log_throttles: Mutex<BTreeMap<(IpAddr, Reason), LogThrottle>>,
@@ -60,6 +63,7 @@ impl Admission {
         }
         Admission {
             handshakes: Semaphore::new(handshakes_max),
+            reserved: handshakes_max / 2,
             failures: Mutex::default(),
             log_throttles: Mutex::default(),
         }
@@ -88,7 +92,7 @@ impl Admission {
             incoming.refuse();
             return None;
         }
-        if self.handshakes.available_permits() == 0 && incoming.may_retry() {
+        if self.handshakes.available_permits() <= self.reserved && incoming.may_retry() {
             self.record_rejection(
                 from,
                 Reason::TooManyHandshakes,

@@ -15,8 +15,8 @@ pub struct ConnectionLimits {
     /// handshakes. Clients at the same address never get more connections than they leave free: half, if there are no
     /// other clients.
     pub client_connections_max: usize,
-    /// Maximum number of handshakes in progress, at least 1. Beyond it, a new peer waits, and first has to prove that
-    /// it owns its address (RFC 9000 §8.1.2), which costs one round trip.
+    /// Maximum number of handshakes in progress, at least 1. Beyond it, a new peer waits. Beyond half of it, a peer first
+    /// has to prove that it owns its address (RFC 9000 §8.1.2), which costs one round trip.
     pub handshakes_max: usize,
     /// Maximum number of requests in progress per stream, at least 1. Beyond it, no more requests are read.
     pub requests_per_stream_max: usize,
