@@ -94,7 +94,6 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
     let started = file.start(KeyValue::default(), Printer { json: options.json }).await;
     let mut node = started.map_err(|error| Stop::new(&error, error.needs_correction()))?;
     metrics::counter!("rivven_lines_dropped_total").increment(0);
-    metrics::gauge!("rivven_connections").increment(0);
     if !options.json {
         say(&format!("node {id} listens on {bind}"));
     }
