@@ -11,7 +11,6 @@
     reason = "it measures with the clock and the system's word, and names the few inputs that are long"
 )]
 
-use std::collections::VecDeque;
 use std::fmt::{self, Debug, Write};
 use std::process::Command as Process;
 use std::time::{Duration, Instant as Clock};
@@ -22,7 +21,7 @@ use rivven_cluster::kv::{self, KeyValue};
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{
-    Caller, Config, Durable, Input, Limits, LinkState, Node, Output, Partitioning, Peer, Reply, Request,
+    Caller, Config, Durable, Input, Limits, Node, Output, Partitioning, Reply, Request,
 };
 use rivven_cluster::partition::metadata::command::Registration;
 use rivven_cluster::partition::metadata::{Command, Recovery, TopicSpec};
@@ -30,14 +29,16 @@ use rivven_cluster::partition::records::{self, Record};
 use rivven_cluster::partition::replica::io::Acks;
 use rivven_cluster::partition::replicas::io::{PartitionRequest, Produce};
 use rivven_cluster::partition::retention::Retention;
-use rivven_cluster::raft::{BIRTH, Entry, HardState, Role, Snapshot};
-use rivven_cluster::rng::Seed;
+use rivven_cluster::raft::{BIRTH, Entry, HardState, Snapshot};
 use rivven_cluster::session::{Applied, ClusterTime, Proposal};
 use rivven_cluster::state_machine::StateMachine as _;
-use rivven_cluster::time::{Instant, WallSeconds};
+use rivven_cluster::time::WallSeconds;
 
+use self::cluster::{Cluster, Observer};
 use self::support::{at, config, formed, node};
 
+#[path = "../tests/support/cluster.rs"]
+mod cluster;
 #[path = "../tests/support/mod.rs"]
 mod support;
 
@@ -90,155 +91,73 @@ fn main() {
     }
 }
 
-/// Nodes in one loop, and the longest step that one of them took.
-struct World {
-    nodes: Vec<Node<KeyValue>>,
-    now: Instant,
-    waiting: VecDeque<(usize, Input)>,
-    asked: u64,
-    replies: Vec<Reply>,
+/// Measures the steps of all nodes. Jobs run on another thread, so their time does not count.
+#[derive(Default)]
+struct Stopwatch {
+    /// Cause and start of the current step.
+    step: Option<(String, Clock)>,
     longest: (Duration, String),
 }
 
+impl Observer<KeyValue> for Stopwatch {
+    fn begins(&mut self, _: u64, input: Option<&Input>) {
+        let what = match input {
+            Some(Input::Message { message, .. }) => head(message),
+            Some(other) => head(other),
+            None => "time".to_owned(),
+        };
+        self.step = Some((what, Clock::now()));
+    }
+
+    fn ended(&mut self, _: u64, _: &Node<KeyValue>, _: &[Output]) {
+        let (what, began) = self.step.take().expect("a step has begun");
+        self.longest = core::mem::take(&mut self.longest).max((began.elapsed(), what));
+    }
+}
+
+type World = Cluster<KeyValue, Stopwatch>;
+
 impl World {
-    fn start(nodes: u64, durable: impl Fn(u64) -> Durable, adapt: impl Fn(&mut Config)) -> World {
-        let start = |me: u64| {
-            let mut config = config(me, nodes);
+    fn on_disks(nodes: u64, durable: impl Fn(u64) -> Durable, adapt: impl Fn(&mut Config)) -> World {
+        let mut world = World::new(nodes, Limits::default(), Stopwatch::default());
+        for me in 1..=nodes {
+            let (mut config, disk) = (config(me, nodes), world.disk(me));
             adapt(&mut config);
-            let (seed, origin) = (Seed::new(me), Instant::ORIGIN);
-            Node::start(config, seed, durable(me), KeyValue::default(), origin).expect("a sound disk")
-        };
-        let all = (1..=nodes).map(start).collect();
-        let longest = (Duration::ZERO, String::new());
-        let mut world = World {
-            nodes: all,
-            now: Instant::ORIGIN,
-            waiting: VecDeque::new(),
-            asked: 0,
-            replies: Vec::new(),
-            longest,
-        };
-        for (place, me) in (1..=nodes).enumerate() {
-            world.waiting.push_back((place, Input::WallClock(WallSeconds(1_700_000_000))));
-            for peer in (1..=nodes).filter(|peer| *peer != me) {
-                let name = format!("node{peer}:9093").parse().expect("a sound name");
-                let state = LinkState::Up { node: node(peer) };
-                world.waiting.push_back((place, Input::Link { name, state }));
-            }
+            (disk.durable, disk.forgets) = (durable(me), true);
+            world.start_with(config, KeyValue::default()).expect("a sound disk");
+            world.input(me, Input::WallClock(WallSeconds(1_700_000_000)));
         }
-        world.settle();
-        while world.leader().is_none() {
+        while !world.nodes.values().any(Node::has_committed_in_its_term) {
             world.pass(Duration::from_millis(10));
         }
         world.pass(Duration::from_secs(1));
         world
     }
 
-    fn leader(&self) -> Option<usize> {
-        let leads = |node: &Node<KeyValue>| {
-            node.has_committed_in_its_term() && node.standing().is_some_and(|at| at.role == Role::Leader)
-        };
-        self.nodes.iter().position(leads)
-    }
-
     /// Resets the longest step.
     fn begin(&mut self) {
-        self.longest = (Duration::ZERO, String::new());
-    }
-
-    /// Runs and measures one step of a node.
-    fn step(&mut self, place: usize, what: String, act: impl FnOnce(&mut Node<KeyValue>, Instant)) {
-        let began = Clock::now();
-        act(&mut self.nodes[place], self.now);
-        let outputs: Vec<Output> = core::iter::from_fn(|| self.nodes[place].poll()).collect();
-        let jobs: Vec<_> = core::iter::from_fn(|| self.nodes[place].take_background_job()).collect();
-        let took = began.elapsed();
-        if took > self.longest.0 {
-            self.longest = (took, what);
-        }
-        for output in outputs {
-            self.act(place, output);
-        }
-        // Background jobs run on another thread, so their time does not count.
-        self.waiting.extend(jobs.into_iter().map(|job| (place, job.run())));
-    }
-
-    fn act(&mut self, place: usize, output: Output) {
-        match output {
-            Output::Write(batch) => self.waiting.push_back((place, Input::Written(batch.id))),
-            Output::SaveSnapshot(_) => self.waiting.push_back((place, Input::SnapshotSaved)),
-            Output::BuildSnapshot => {
-                let state = self.nodes[place].take_job().expect("it is asked for once").write();
-                self.waiting.push_back((place, Input::SnapshotBuilt(state)));
-            }
-            Output::Read { id, .. } => {
-                self.waiting.push_back((place, Input::Read { id, batches: Vec::new() }))
-            }
-            Output::Send { to, message } => {
-                let to = match to {
-                    Peer::Node(to) => to.value(),
-                    Peer::Address(name) => {
-                        let is_there = |id: &u64| format!("node{id}:9093") == name.to_string();
-                        (1..=HOLDERS + 1).find(is_there).expect("a listed peer")
-                    }
-                };
-                let to = usize::try_from(to - 1).expect("a few nodes");
-                if to < self.nodes.len() {
-                    let from = NodeId::new(u64::try_from(place + 1).expect("a few nodes")).expect("not 0");
-                    self.waiting.push_back((to, Input::Message { from, message }));
-                }
-            }
-            Output::Reply { reply, .. } => self.replies.push(reply),
-            Output::Dial(_) | Output::HangUp(_) | Output::Gossip(_) | Output::Event(_) => {}
-        }
-    }
-
-    /// Delivers inputs and messages, and handles due timers, until there is nothing left to do.
-    fn settle(&mut self) {
-        loop {
-            while let Some((place, input)) = self.waiting.pop_front() {
-                let what = match &input {
-                    Input::Message { message, .. } => head(message),
-                    other => head(other),
-                };
-                self.step(place, what, |node, now| node.handle(now, input));
-            }
-            let is_due = |node: &Node<KeyValue>| node.deadline().is_some_and(|due| due <= self.now);
-            let Some(place) = self.nodes.iter().position(is_due) else { return };
-            self.step(place, "time".to_owned(), |node, now| node.handle_timeout(now));
-        }
-    }
-
-    /// Advances the clock, and handles the timers that are due.
-    fn pass(&mut self, time: Duration) {
-        let until = self.now + time;
-        while self.now < until {
-            let due = self.nodes.iter().filter_map(Node::deadline).min();
-            self.now = due.map_or(until, |due| due.max(self.now).min(until));
-            self.settle();
-        }
+        self.observer = Stopwatch::default();
     }
 
     /// Sends all requests to the leader at once.
-    fn ask(&mut self, requests: impl Iterator<Item = Request>) {
-        let leader = self.leader().expect("somebody leads");
+    fn ask_all(&mut self, requests: impl Iterator<Item = Request>) {
+        let leader = self.leader();
         for request in requests {
-            self.asked += 1;
-            let id = RequestId::new(self.asked);
-            self.waiting.push_back((leader, Input::Request { id, from: Caller::Operator, request }));
+            let request = self.request(Caller::Operator, request);
+            self.input(leader, request);
         }
-        self.settle();
+        self.pass(Duration::ZERO);
     }
 
     fn order(&mut self, command: Command) {
         self.replies.clear();
-        self.ask([Request::Propose(Proposal::Metadata(Box::new(command)))].into_iter());
-        let is_done = |reply: &Reply| matches!(reply, Reply::Ordered { answer, .. } if answer.is_ok());
+        self.ask_all([Request::Propose(Proposal::Metadata(Box::new(command)))].into_iter());
+        let is_done = |(_, reply): &(RequestId, Reply)| matches!(reply, Reply::Ordered { answer, .. } if answer.is_ok());
         assert!(self.replies.iter().any(is_done), "{:?}", self.replies);
     }
 
     fn tell(&self, row: &str, size: u64) {
-        let (took, what) = &self.longest;
+        let (took, what) = &self.observer.longest;
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let most = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
         let memory = most.map_or("unknown", str::trim);
@@ -248,11 +167,11 @@ impl World {
 
 /// `size` voters execute a thousand commands.
 fn members(size: u64) -> World {
-    let mut world = World::start(size.max(3), |_| formed(size.max(3)), |_| {});
+    let mut world = World::on_disks(size.max(3), |_| formed(size.max(3)), |_| {});
     world.begin();
     for _ in 0..16 {
         let command = || Request::Propose(Proposal::Command(Bytes::from(vec![7; 256])));
-        world.ask((0..64).map(|_| command()));
+        world.ask_all((0..64).map(|_| command()));
         world.pass(Duration::from_millis(50));
     }
     world
@@ -261,13 +180,15 @@ fn members(size: u64) -> World {
 /// `size` sessions are opened, stored in a snapshot, and expire at the same time.
 fn sessions(size: u64) -> World {
     let adapt = |config: &mut Config| config.limits.snapshot_entries = size;
-    let mut world = World::start(3, |_| formed(3), adapt);
+    let mut world = World::on_disks(3, |_| formed(3), adapt);
     world.begin();
     for _ in 0..size.div_ceil(1024) {
-        world.ask((0..1024).map(|_| Request::Propose(Proposal::Open { lifetime: Duration::from_secs(60) })));
+        world.ask_all(
+            (0..1024).map(|_| Request::Propose(Proposal::Open { lifetime: Duration::from_secs(60) })),
+        );
     }
     world.pass(Duration::from_secs(61));
-    world.ask([Request::Propose(Proposal::Command(Bytes::from_static(b"later")))].into_iter());
+    world.ask_all([Request::Propose(Proposal::Command(Bytes::from_static(b"later")))].into_iter());
     world
 }
 
@@ -290,8 +211,8 @@ fn state(mebibytes: u64) -> World {
         let snapshot = newborn.snapshot.map(|snapshot| Snapshot { at: last, state, ..snapshot });
         Durable { snapshot, hard_state: HardState { commit: last.index, ..newborn.hard_state }, ..newborn }
     };
-    let world = World::start(2, durable, |_| {});
-    assert_eq!(world.nodes[1].status().stats.snapshots_installed, 1);
+    let world = World::on_disks(2, durable, |_| {});
+    assert_eq!(world.nodes[&2].status().stats.snapshots_installed, 1);
     world
 }
 
@@ -310,8 +231,8 @@ fn readers(size: u64) -> World {
 /// Callers in the process of the leader fill each turn of its driver, and four turns pass before a follower answers.
 fn flood(size: u64, request: impl Fn(u64) -> Request) -> World {
     const TURN: usize = 1024;
-    let mut world = World::start(3, |_| formed(3), |_| {});
-    let leader = world.leader().expect("a node leads");
+    let mut world = World::on_disks(3, |_| formed(3), |_| {});
+    let leader = world.leader();
     world.begin();
     let mut inputs = (1..=size)
         .map(|id| Input::Request { id: RequestId::new(id), from: Caller::Client, request: request(id) })
@@ -319,14 +240,13 @@ fn flood(size: u64, request: impl Fn(u64) -> Request) -> World {
     while inputs.peek().is_some() {
         for _ in 0..4 {
             let turn: Vec<Input> = inputs.by_ref().take(TURN).collect();
-            world.step(leader, "a turn of requests".to_owned(), |node, now| {
-                turn.into_iter().for_each(|input| node.handle(now, input))
-            });
+            world.observer.step = Some(("a turn of requests".to_owned(), Clock::now()));
+            world.step(leader, |node, now| turn.into_iter().for_each(|input| node.handle(now, input)));
         }
         world.pass(Duration::from_millis(5));
     }
     let served =
-        world.replies.iter().filter(|reply| matches!(reply, Reply::Done { .. } | Reply::Answer { .. }));
+        world.replies.iter().filter(|(_, reply)| matches!(reply, Reply::Done { .. } | Reply::Answer { .. }));
     assert_eq!(served.count(), to_usize(size));
     world
 }
@@ -390,7 +310,7 @@ fn assignments(topic: u64) -> Vec<Vec<NodeId>> {
 /// The controller of `size` partitions creates one more topic, and considers one node after the other dead.
 fn partitions(size: u64) -> World {
     let adapt = |config: &mut Config| config.partitioning = Some(Partitioning::default());
-    let mut world = World::start(1, |_| with_partitions(size), adapt);
+    let mut world = World::on_disks(1, |_| with_partitions(size), adapt);
     world.begin();
     let spec = topic(size, 3);
     world.order(Command::CreateTopic { spec, assignments: assignments(size) });
@@ -401,10 +321,10 @@ fn partitions(size: u64) -> World {
 /// Clients without any metadata request that of `size` partitions, and a snapshot is built.
 fn metadata(size: u64) -> World {
     let adapt = |config: &mut Config| config.limits.snapshot_entries = 1;
-    let mut world = World::start(1, |_| with_partitions(size), adapt);
+    let mut world = World::on_disks(1, |_| with_partitions(size), adapt);
     world.begin();
-    world.ask([Request::Metadata, Request::Metadata].into_iter());
-    world.ask([Request::Propose(Proposal::Command(Bytes::from_static(b"more")))].into_iter());
+    world.ask_all([Request::Metadata, Request::Metadata].into_iter());
+    world.ask_all([Request::Propose(Proposal::Command(Bytes::from_static(b"more")))].into_iter());
     world.pass(Duration::from_secs(5));
     world
 }
@@ -421,23 +341,23 @@ fn entries_behind(size: u64) -> World {
         let hard_state = HardState { commit: LogIndex::new(size + 1), ..newborn.hard_state };
         Durable { hard_state, entries: entries().collect(), ..newborn }
     };
-    let mut world = World::start(3, durable, |config| {
+    let mut world = World::on_disks(3, durable, |config| {
         config.limits = Limits { snapshot_entries: 2_000_000, snapshot_bytes: 1 << 40, ..config.limits };
     });
     world.pass(Duration::from_secs(10));
     let applied = |node: &Node<KeyValue>| node.indexes().map_or(0, |indexes| indexes.applied.value());
-    assert!(world.nodes.iter().all(|node| applied(node) > size), "everybody has everything");
+    assert!(world.nodes.values().all(|node| applied(node) > size), "everybody has everything");
     world
 }
 
 /// A topic of `size` partitions with one record each is deleted.
 fn partitions_deleted(size: u64) -> World {
     let adapt = |config: &mut Config| config.partitioning = Some(Partitioning::default());
-    let mut world = World::start(1, |_| formed(1), adapt);
+    let mut world = World::on_disks(1, |_| formed(1), adapt);
     world.pass(Duration::from_secs(5));
     world.order(Command::CreateTopic { spec: topic(1, 1), assignments: vec![vec![node(1)]; to_usize(size)] });
     world.pass(Duration::from_secs(1));
-    let found = world.nodes[0].metadata().topic_named("topic1").map(|(topic, _)| topic);
+    let found = world.nodes[&1].metadata().topic_named("topic1").map(|(topic, _)| topic);
     let topic: TopicId = found.expect("it was created");
     let records = records::encode(&[Record { key: None, value: Bytes::from(vec![7; 100]) }]);
     for first in (0..size).step_by(500) {
@@ -454,8 +374,8 @@ fn partitions_deleted(size: u64) -> World {
             });
             Request::Ask { partition, epoch: None, ask }
         };
-        world.ask((first..size.min(first + 500)).map(produce));
-        let is_written = |reply: &Reply| matches!(reply, Reply::Told(Ok(_)));
+        world.ask_all((first..size.min(first + 500)).map(produce));
+        let is_written = |(_, reply): &(RequestId, Reply)| matches!(reply, Reply::Told(Ok(_)));
         assert!(world.replies.iter().all(is_written), "{:?}", world.replies.first());
     }
     world.begin();

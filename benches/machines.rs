@@ -4,23 +4,19 @@ use std::hint::black_box;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use rivven_cluster::id::{LogIndex, NodeId, Term};
-use rivven_cluster::kv::Command;
-use rivven_cluster::node::{Limits, Message};
+use rivven_cluster::id::{LogIndex, Term};
+use rivven_cluster::kv::{Command, KeyValue};
+use rivven_cluster::node::Message;
 use rivven_cluster::raft::{Body, Entry, Message as RaftMessage, Position};
 use rivven_cluster::wire::{self, Frame};
 
-use self::cluster::Cluster;
+use self::cluster::{Cluster, id};
 
 #[path = "../tests/support/cluster.rs"]
 mod cluster;
 
 /// Number of commands in one append.
 const BATCH: u64 = 64;
-
-fn id(node: u64) -> NodeId {
-    NodeId::new(node).expect("not 0")
-}
 
 fn command() -> Bytes {
     Command::Put { key: Bytes::from_static(b"key-00001"), value: Bytes::from(vec![7; 256]) }.encode()
@@ -49,12 +45,12 @@ fn frames(criterion: &mut Criterion) {
 fn proposals(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("a command of 256 bytes through three nodes");
     for count in [1, BATCH] {
-        let mut cluster = Cluster::formed(Limits::default());
+        let mut cluster = Cluster::form(vec![KeyValue::default(); 3]);
+        cluster.disks.values_mut().for_each(|disk| disk.forgets = true);
         group.throughput(Throughput::Elements(count));
         group.bench_function(format!("{count} at a time"), |bencher| {
-            bencher.iter(|| cluster.propose(command(), count))
+            bencher.iter(|| assert_eq!(cluster.propose(&command(), count), count))
         });
-        assert!(cluster.answered > 1, "they were answered");
     }
     group.finish();
 }

@@ -97,3 +97,7 @@ pub mod config;
 pub mod driver;
 #[cfg(feature = "quic-core")]
 pub mod quic;
+
+// The cluster for tests is shared with other crates, and names this one as they do.
+#[cfg(test)]
+extern crate self as rivven_cluster;

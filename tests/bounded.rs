@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::Command;
+use rivven_cluster::kv::{Command, KeyValue};
 use rivven_cluster::node::Limits;
 
 use self::cluster::Cluster;
@@ -26,19 +26,18 @@ fn commands() -> u64 {
 #[test]
 fn logs_stay_short_under_an_endless_load() {
     let limits = Limits { snapshot_entries: 1000, retained_entries: 100, ..Limits::default() };
-    let mut cluster = Cluster::formed(limits);
+    let mut cluster = Cluster::form_with(limits, vec![KeyValue::default(); 3]);
     let mut longest = 0;
     for round in 0..commands() / BATCH {
         let key = Bytes::from(format!("key {}", round % 100));
         let command = Command::Put { key, value: Bytes::from(vec![7; 100]) }.encode();
-        cluster.propose(command, BATCH);
-        for node in &cluster.nodes {
+        assert_eq!(cluster.propose(&command, BATCH), BATCH);
+        for node in cluster.nodes.values() {
             let first = node.first_entry().expect("formed");
             let last = node.indexes().expect("formed").last;
             longest = longest.max(last.value() - first.value());
         }
     }
-    assert!(cluster.answered >= commands(), "{} were answered", cluster.answered);
-    assert!(cluster.nodes.iter().all(|node| node.first_entry() > Some(LogIndex::new(commands() - 2000))));
+    assert!(cluster.nodes.values().all(|node| node.first_entry() > Some(LogIndex::new(commands() - 2000))));
     assert!(longest <= 1000 + 100 + 4 * BATCH, "a log had {longest} entries");
 }

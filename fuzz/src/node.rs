@@ -1,32 +1,33 @@
 //! Fuzz target for three whole nodes in a loop, as an application would drive them. Messages are delayed, repeated,
 //! lost and, in every second tape, corrupted.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_cluster::formation::FormationState;
-use rivven_cluster::id::{LogIndex, NodeId, Offset, PartitionId, PeerName, ReadId, RequestId};
+use rivven_cluster::id::{LogIndex, Offset, PartitionId};
 use rivven_cluster::kv::{Command, KeyValue};
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{
-    Caller, Config, Durable, Event, Input, Limits, LinkState, Message, Node, Output, Partitioning, Peer,
-    Reply, Request, WriteBatch,
+    Caller, Config, Event, Input, Limits, LinkState, Message, Partitioning, Reply, Request, StartError,
 };
-use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::records::{self, Record};
 use rivven_cluster::partition::replica::io::Acks;
 use rivven_cluster::partition::replicas::io::{Consume, PartitionRequest, Produce};
 use rivven_cluster::raft::Timing;
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::session::{Proposal, Ticket};
-use rivven_cluster::state_machine::Frozen;
-use rivven_cluster::time::Instant;
 use rivven_cluster::wire::codec;
 use rivven_sim::workload::admin;
 
+use self::cluster::{Cluster, id, link_to, name};
+
+#[path = "../../tests/support/cluster.rs"]
+mod cluster;
+
 /// Number of nodes.
-const NODES: usize = 3;
+const NODES: u64 = 3;
 /// Maximum number of steps that a tape decides.
 const STEPS_MAX: usize = 4000;
 /// Maximum number of messages in flight. If there are more, the oldest are lost.
@@ -44,94 +45,37 @@ pub fn node(tape: &[u8]) -> usize {
 
 struct World {
     draws: Stream,
-    now: Instant,
-    slots: Vec<Slot>,
-    wire: VecDeque<(usize, usize, Message)>,
+    cluster: Cluster<KeyValue>,
+    starts: BTreeMap<u64, u64>,
     lies: bool,
-    requests: u64,
     sessions: Vec<LogIndex>,
     answered: usize,
-}
-
-/// A node, its disk, and the operations that wait for the disk.
-struct Slot {
-    config: Config,
-    node: Node<KeyValue>,
-    starts: u64,
-    durable: Durable,
-    records: Logs<Bytes>,
-    writing: Option<WriteBatch>,
-    reads: VecDeque<(ReadId, Read)>,
-    is_saving: bool,
-    job: Option<Frozen>,
-}
-
-fn id_of(slot: usize) -> NodeId {
-    u64::try_from(slot + 1).ok().and_then(NodeId::new).expect("not 0")
-}
-
-fn name_of(slot: usize) -> PeerName {
-    format!("node{}:9093", slot + 1).parse().expect("a sound name")
-}
-
-fn config(slot: usize) -> Config {
-    let others: BTreeSet<usize> = (0..NODES).filter(|other| *other != slot).collect();
-    Config {
-        timing: Timing {
-            election_timeout: Duration::from_millis(150)..Duration::from_millis(300),
-            ..Timing::default()
-        },
-        limits: Limits {
-            snapshot_entries: 20,
-            retained_entries: 4,
-            snapshot_part_bytes: 200,
-            founding_delay: Duration::ZERO,
-            ..Limits::default()
-        },
-        partitioning: Some(Partitioning::default()),
-        ..Config::new(id_of(slot), name_of(slot), others.into_iter().map(name_of).collect())
-    }
-}
-
-impl Slot {
-    fn new(slot: usize) -> Slot {
-        let (config, durable) = (config(slot), Durable::default());
-        let seed = Seed::new(u64::try_from(slot).expect("a few"));
-        let node = Node::start(config.clone(), seed, durable.clone(), KeyValue::default(), Instant::ORIGIN);
-        Slot {
-            config,
-            node: node.expect("an empty disk is sound"),
-            starts: 1,
-            durable,
-            records: Logs::default(),
-            writing: None,
-            reads: VecDeque::new(),
-            is_saving: false,
-            job: None,
-        }
-    }
-
-    fn write(&mut self, batch: &WriteBatch) {
-        self.durable.apply(batch);
-        batch.logs.iter().for_each(|change| self.records.apply(change));
-    }
 }
 
 impl World {
     fn new(mut draws: Stream) -> World {
         let lies = draws.chance(1, 2);
-        let mut world = World {
-            draws,
-            now: Instant::ORIGIN,
-            slots: (0..NODES).map(Slot::new).collect(),
-            wire: VecDeque::new(),
-            lies,
-            requests: 0,
-            sessions: Vec::new(),
-            answered: 0,
+        let limits = Limits {
+            snapshot_entries: 20,
+            retained_entries: 4,
+            snapshot_part_bytes: 200,
+            founding_delay: Duration::ZERO,
+            ..Limits::default()
         };
-        (0..NODES).for_each(|slot| world.link_all(slot));
+        let cluster = Cluster::new(NODES, limits, ());
+        let mut world =
+            World { draws, cluster, starts: BTreeMap::new(), lies, sessions: Vec::new(), answered: 0 };
+        (1..=NODES).for_each(|node| world.boot(node, Seed::new(node - 1)).expect("an empty disk is sound"));
+        (1..=NODES).for_each(|node| world.link_all(node));
         world
+    }
+
+    fn boot(&mut self, node: u64, seed: Seed) -> Result<(), StartError> {
+        let election_timeout = Duration::from_millis(150)..Duration::from_millis(300);
+        let timing = Timing { election_timeout, ..Timing::default() };
+        let config =
+            Config { timing, partitioning: Some(Partitioning::default()), ..self.cluster.config(node) };
+        self.cluster.boot(config, seed, KeyValue::default())
     }
 
     fn draw(&mut self, bound: usize) -> usize {
@@ -139,52 +83,53 @@ impl World {
     }
 
     fn step(&mut self) {
-        let slot = self.draw(NODES);
+        let node = self.draws.below(NODES) + 1;
         match self.draw(64) {
             0..=3 => self.pass_time(),
             4..=37 => self.deliver(),
-            38..=55 => self.serve_disk(slot),
-            56..=61 => self.ask(slot),
-            62 => self.link(slot),
+            38..=55 => self.serve_disk(node),
+            56..=61 => self.ask(node),
+            62 => self.link(node),
             _ => {
                 if self.draw(4) == 0 {
-                    self.restart(slot);
+                    self.restart(node);
                 }
             }
         }
-        let excess = self.wire.len().saturating_sub(WIRE_MAX);
-        self.wire.drain(..excess);
+        let excess = self.cluster.wire.len().saturating_sub(WIRE_MAX);
+        self.cluster.wire.drain(..excess);
     }
 
     /// Passes an input to a node, carries out its outputs, and checks its invariants.
-    fn give(&mut self, slot: usize, input: Input) {
-        self.slots[slot].node.handle(self.now, input);
-        self.settle(slot);
+    fn give(&mut self, node: u64, input: Input) {
+        self.cluster.input(node, input);
+        self.check(node);
     }
 
     fn pass_time(&mut self) {
         let millis = self.draws.between(1, 60);
-        self.now = self.now + Duration::from_millis(millis);
-        for slot in 0..NODES {
-            if self.slots[slot].node.deadline().is_some_and(|due| due <= self.now) {
-                self.slots[slot].node.handle_timeout(self.now);
-                self.settle(slot);
+        self.cluster.now = self.cluster.now + Duration::from_millis(millis);
+        for node in 1..=NODES {
+            if self.cluster.nodes[&node].deadline().is_some_and(|due| due <= self.cluster.now) {
+                self.cluster.time_out(node);
+                self.check(node);
             }
         }
     }
 
     /// Delivers a message once, repeatedly, corrupted or not at all.
     fn deliver(&mut self) {
-        if self.wire.is_empty() {
+        if self.cluster.wire.is_empty() {
             return;
         }
-        let place = if self.draw(4) == 0 { self.draw(self.wire.len()) } else { 0 };
+        let place = if self.draw(4) == 0 { self.draw(self.cluster.wire.len()) } else { 0 };
         let fate = self.draw(24);
-        let taken = if fate == 0 { self.wire.get(place).cloned() } else { self.wire.remove(place) };
+        let taken =
+            if fate == 0 { self.cluster.wire.get(place).cloned() } else { self.cluster.wire.remove(place) };
         let Some((from, to, message)) = taken.filter(|_| fate != 1) else { return };
         let message = if self.lies && fate < 5 { self.falsify(&message) } else { Some(message) };
         if let Some(message) = message {
-            self.give(to, Input::Message { from: id_of(from), message });
+            self.give(to, Input::Message { from: id(from), message });
         }
     }
 
@@ -200,58 +145,35 @@ impl World {
     }
 
     /// Completes the next operation of a node's disk. Reads and writes may fail.
-    fn serve_disk(&mut self, slot: usize) {
+    fn serve_disk(&mut self, node: u64) {
         let fails = self.draw(200) == 0;
-        let reason = || "the disk says no".to_owned();
-        let holder = &mut self.slots[slot];
-        if let Some(batch) = holder.writing.take() {
-            let id = batch.id;
-            if !fails {
-                holder.write(&batch);
-                return self.give(slot, Input::Written(id));
-            }
-            return self.give(slot, Input::WriteFailed { id, reason: reason() });
-        }
-        if let Some((id, read)) = holder.reads.pop_front() {
-            let batches = holder.records.read(&read);
-            let failed = Input::ReadFailed { id, reason: reason() };
-            return self.give(slot, if fails { failed } else { Input::Read { id, batches } });
-        }
-        if let Some(job) = holder.job.take() {
-            return self.give(slot, Input::SnapshotBuilt(job.write()));
-        }
-        if core::mem::take(&mut holder.is_saving) {
-            self.give(slot, Input::SnapshotSaved);
+        let disk = self.cluster.disk(node);
+        if let Some(result) = if fails { disk.fail() } else { disk.complete() } {
+            self.give(node, result);
         }
     }
 
-    fn link(&mut self, slot: usize) {
-        let other = (slot + 1 + self.draw(NODES - 1)) % NODES;
+    fn link(&mut self, node: u64) {
+        let other = (node + self.draws.below(NODES - 1)) % NODES + 1;
         let state = LinkState::Down { reason: "a cable".to_owned() };
-        self.give(slot, Input::Link { name: name_of(other), state });
-        self.give(slot, Input::Unreachable(id_of(other)));
-        let state = LinkState::Up { node: id_of(other) };
-        self.give(slot, Input::Link { name: name_of(other), state });
+        self.give(node, Input::Link { name: name(other), state });
+        self.give(node, Input::Unreachable(id(other)));
+        self.give(node, link_to(other));
     }
 
-    fn link_all(&mut self, slot: usize) {
-        for other in (0..NODES).filter(|other| *other != slot) {
-            self.give(
-                slot,
-                Input::Link { name: name_of(other), state: LinkState::Up { node: id_of(other) } },
-            );
-        }
+    fn link_all(&mut self, node: u64) {
+        (1..=NODES).filter(|other| *other != node).for_each(|other| self.give(node, link_to(other)));
     }
 
     /// Sends a request of a client or an operator to a node.
-    fn ask(&mut self, slot: usize) {
-        let request = self.request(slot);
+    fn ask(&mut self, node: u64) {
+        let request = self.request(node);
         let from = if self.draw(2) == 0 { Caller::Client } else { Caller::Operator };
-        self.requests += 1;
-        self.give(slot, Input::Request { id: RequestId::new(self.requests), from, request });
+        let request = self.cluster.request(from, request);
+        self.give(node, request);
     }
 
-    fn request(&mut self, slot: usize) -> Request {
+    fn request(&mut self, node: u64) -> Request {
         let key = Bytes::from(vec![b'a' + u8::try_from(self.draw(4)).expect("a few")]);
         let command = Command::Put { key: key.clone(), value: key.clone() }.encode();
         match self.draw(12) {
@@ -267,18 +189,18 @@ impl World {
             },
             5 => Request::Query { query: key },
             6 => Request::Entries { from: LogIndex::new(self.draws.below(40)), limit: 10 },
-            7 => Request::HandOver { to: Some(id_of(self.draw(NODES))) },
+            7 => Request::HandOver { to: Some(id(self.draws.below(NODES) + 1)) },
             8 => Request::FollowMetadata { after: LogIndex::new(self.draws.below(60)) },
-            9 => match admin::wish(self.slots[slot].node.metadata(), &mut self.draws) {
+            9 => match admin::wish(self.cluster.nodes[&node].metadata(), &mut self.draws) {
                 Some(wish) => Request::Propose(Proposal::Metadata(Box::new(wish))),
                 None => Request::Metadata,
             },
-            _ => self.request_of_records(slot),
+            _ => self.request_of_records(node),
         }
     }
 
-    fn request_of_records(&mut self, slot: usize) -> Request {
-        let metadata = self.slots[slot].node.metadata();
+    fn request_of_records(&mut self, node: u64) -> Request {
+        let metadata = self.cluster.nodes[&node].metadata();
         let Some((topic, _)) = metadata.topics().next() else { return Request::Status };
         let partition = PartitionId { topic, number: 0 };
         let record = Record { key: None, value: Bytes::from_static(b"a record") };
@@ -304,67 +226,37 @@ impl World {
     }
 
     /// Ends the process, and starts another one on its disk. The write in progress may be there or not.
-    fn restart(&mut self, slot: usize) {
+    fn restart(&mut self, node: u64) {
         let is_there = self.draw(2) == 0;
-        let holder = &mut self.slots[slot];
-        if let Some(batch) = holder.writing.take().filter(|_| is_there) {
-            holder.write(&batch);
+        self.cluster.disk(node).crash(is_there);
+        let starts = self.starts.entry(node).or_insert(1);
+        *starts += 1;
+        let seed = Seed::new(node - 1).child("start", *starts);
+        if let Err(error) = self.boot(node, seed) {
+            assert!(self.lies, "what an honest node wrote makes no sense: {error}");
+            // The driver of a node sets the files aside.
+            self.cluster.disks.remove(&node);
+            self.cluster.disk(node).durable.standing = FormationState::Damaged;
+            self.boot(node, seed).expect("an empty disk is sound");
         }
-        holder.starts += 1;
-        let seed = Seed::new(u64::try_from(slot).expect("a few")).child("start", holder.starts);
-        let start = |durable: Durable| {
-            Node::start(holder.config.clone(), seed, durable, KeyValue::default(), self.now)
-        };
-        let node = match start(holder.durable.clone()) {
-            Ok(node) => node,
-            Err(error) => {
-                assert!(self.lies, "what an honest node wrote makes no sense: {error}");
-                // The driver of a node sets the files aside.
-                holder.durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
-                holder.records = Logs::default();
-                start(holder.durable.clone()).expect("an empty disk is sound")
-            }
-        };
-        holder.node = node;
-        (holder.job, holder.is_saving) = (None, false);
-        holder.reads.clear();
-        self.settle(slot);
-        self.link_all(slot);
+        self.cluster.step(node, |_, _| {});
+        self.check(node);
+        self.link_all(node);
     }
 
-    /// Carries out the outputs of a node. A node that has halted is restarted.
-    fn settle(&mut self, slot: usize) {
-        while let Some(output) = self.slots[slot].node.poll() {
-            self.act(slot, output);
+    /// Checks the last step of a node. A node that has halted is restarted.
+    fn check(&mut self, node: u64) {
+        core::mem::take(&mut self.cluster.replies).iter().for_each(|(_, reply)| self.hear(reply));
+        for (_, event) in self.cluster.events.drain(..) {
+            assert!(
+                self.lies || !matches!(event, Event::Alarm { .. }),
+                "no message is corrupted, but: {event:?}"
+            );
         }
-        if self.slots[slot].node.halted().is_some() {
-            return self.restart(slot);
+        if self.cluster.nodes[&node].halted().is_some() {
+            return self.restart(node);
         }
-        self.slots[slot].node.assert_invariants();
-    }
-
-    fn act(&mut self, slot: usize, output: Output) {
-        let holder = &mut self.slots[slot];
-        match output {
-            Output::Write(batch) => assert!(holder.writing.replace(batch).is_none(), "one after the other"),
-            Output::Read { id, read } => holder.reads.push_back((id, read)),
-            Output::BuildSnapshot => holder.job = holder.node.take_job(),
-            Output::SaveSnapshot(_) => holder.is_saving = true,
-            Output::Send { to, message } => {
-                let to = (0..NODES).find(|other| match &to {
-                    Peer::Node(node) => id_of(*other) == *node,
-                    Peer::Address(name) => name_of(*other) == *name,
-                });
-                if let Some(to) = to.filter(|to| *to != slot) {
-                    self.wire.push_back((slot, to, message));
-                }
-            }
-            Output::Reply { reply, .. } => self.hear(&reply),
-            Output::Event(Event::Alarm { from, refusal }) => {
-                assert!(self.lies, "nobody lies, and node {from} is accused of {refusal:?}");
-            }
-            Output::Dial(_) | Output::HangUp(_) | Output::Gossip(_) | Output::Event(_) => {}
-        }
+        self.cluster.nodes[&node].assert_invariants();
     }
 
     fn hear(&mut self, reply: &Reply) {

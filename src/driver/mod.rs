@@ -44,7 +44,7 @@ use tokio::time::{Instant as TokioInstant, sleep_until};
 use self::held_queries::HeldQueries;
 use crate::id::{LogIndex, NodeId, PeerName, RequestId};
 use crate::machine::Machine;
-use crate::node::{Caller, Halt, Input, Lane, Message, Node, Output, Peer, Reply, Request};
+use crate::node::{Caller, Halt, Input, Job, Lane, Message, Node, Output, Peer, Reply, Request};
 use crate::state_machine::StateMachine;
 use crate::swim;
 use crate::time::Instant;
@@ -469,8 +469,11 @@ where
             self.handle(Input::Unreachable(node))?;
         }
         let node = &mut self.node;
-        while let Some(job) = catch_panic(|| node.take_background_job())? {
-            self.jobs.push(self.disk.run(job));
+        while let Some(job) = catch_panic(|| node.poll_job())? {
+            match job {
+                Job::Snapshot(job) => self.disk.build(job),
+                Job::Background(job) => self.jobs.push(self.disk.run(job)),
+            }
         }
         let (now, observer, node) = (self.clock.now(), &mut self.observer, &self.node);
         catch_panic(|| observer.settled(now, node))?;
@@ -491,11 +494,7 @@ where
                 Output::Write(batch) => self.disk.submit(batch),
                 Output::Read { id, read } => self.disk.read(id, read),
                 Output::SaveSnapshot(snapshot) => self.disk.save(snapshot),
-                Output::BuildSnapshot => {
-                    if let Some(job) = node.take_job() {
-                        self.disk.build(job);
-                    }
-                }
+                Output::BuildSnapshot => {}
                 Output::Send { to, message } => {
                     // Followers request records again, and a full queue for records does not mean that the peer is
                     // unreachable.

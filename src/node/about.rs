@@ -1,6 +1,7 @@
 //! Answers questions about the state machine of this node.
 
-use super::{Caller, Node, Output, Rejection, Reply, Request};
+use super::membership::changes::enrolling::answer_enrollment;
+use super::{Caller, Node, Rejection, Reply, Request};
 use crate::about::{About, MachineStatus};
 use crate::id::{LogIndex, RequestId};
 use crate::state_machine::{RulesInForce, StateMachine};
@@ -19,38 +20,39 @@ impl<S: StateMachine> Node<S> {
         let Request::QueryStale { query } = request else { return false };
         let Some(about) = About::read(query) else { return false };
         let reply = if about != About::Machine && from == Caller::Client {
-            self.reject(Rejection::Forbidden)
-        } else if self.raft.is_none() {
-            self.reject(Rejection::NotFormed)
+            self.cx.reject(Rejection::Forbidden)
+        } else if self.cx.raft.is_none() {
+            self.cx.reject(Rejection::NotFormed)
         } else if let About::Enroll(order) = about {
-            self.handle_order(from, order)
+            let active = self.state.tracker.active_members(&self.cx);
+            answer_enrollment(&mut self.cx, &active, from, order)
         } else {
             if about == About::Snapshot {
                 self.order_snapshot();
             }
-            Reply::Answer { applied: self.applied, answer: self.machine_status().encode() }
+            Reply::Answer { applied: self.cx.applied, answer: self.machine_status().encode() }
         };
-        self.outputs.push_back(Output::Reply { id, reply });
+        self.cx.reply(id, reply);
         true
     }
 
     /// Returns the rules by which commands are executed; `None` if the state machine has no name.
     #[must_use]
     pub fn rules_in_force(&self) -> Option<&RulesInForce> {
-        self.cluster_state.rules()
+        self.cx.cluster_state.rules()
     }
 
     /// Returns the rules of the state machine, and what this node knows about those of the others.
     #[must_use]
     pub fn machine_status(&self) -> MachineStatus {
         MachineStatus {
-            rules: self.programs.own.clone(),
-            in_force: self.cluster_state.rules().cloned(),
-            waits_for: self.members_without_next_rules(),
-            difference: self.comparison.difference.clone(),
-            applied: self.applied,
-            snapshot: self.snapshots.latest.as_ref().map_or(LogIndex::default(), |latest| latest.at.index),
-            address_conflicts: self.cluster_state.directory().conflicts(),
+            rules: self.state.programs.own.clone(),
+            in_force: self.cx.cluster_state.rules().cloned(),
+            waits_for: self.state.programs.members_without_next_rules(&self.cx),
+            difference: self.state.comparison.difference.clone(),
+            applied: self.cx.applied,
+            snapshot: self.cx.snapshot.as_ref().map_or(LogIndex::default(), |latest| latest.at.index),
+            address_conflicts: self.cx.cluster_state.directory().conflicts(),
         }
     }
 }

@@ -1,36 +1,46 @@
-//! Background jobs: work that the driver runs on another thread, so that it does not block the node.
-//!
-//! There are two kinds: the search for a reassignment plan, and the encoding of the metadata for clients. Both take
-//! longer the more partitions there are.
+//! Jobs: work that the driver runs on another thread, so that it does not block the node.
 //!
 //! ```text
-//!   node ─► BackgroundJob ─► (another thread) ─► Input ─► node
+//!   node ─► Job ─► (another thread) ─► Input ─► node
 //! ```
 //!
-//! The result is a request from the node to itself, with an ID that no driver assigns. So recorders and replays treat
+//! The work for snapshots grows with the state. Background jobs grow with the number of partitions: the search for a
+//! reassignment plan, and the encoding of the metadata for clients.
+//!
+//! Their result is a request from the node to itself, with an ID that no driver assigns. So recorders and replays treat
 //! it like any other input.
 
 use bytes::Bytes;
 
-use super::{Caller, Input, Node, Request};
+use super::{Caller, Input, Request};
 use crate::id::{NodeId, RequestId};
 use crate::ledger::write_metadata;
 use crate::partition::controller::Search;
 use crate::partition::metadata::{Command, PlanPart, Shared};
 use crate::partition::planner::Change;
 use crate::session::Proposal;
-use crate::state_machine::StateMachine;
-use crate::time::Instant;
+use crate::state_machine::Frozen;
 
-/// Lowest ID of a request that carries a result. Drivers assign IDs below it.
-const NUMBERS: u64 = 1 << 63;
-
-/// Returns the ID of the request that will carry the result of a job requested at `now`.
-pub(super) fn number(now: Instant) -> RequestId {
-    RequestId::new(NUMBERS | now.as_nanos())
+/// Work for another thread: see [`Node::poll_job`](super::Node::poll_job).
+pub enum Job {
+    /// Encodes, decodes or frees a state.
+    Snapshot(Frozen),
+    /// Searches for a plan, or encodes the metadata.
+    Background(BackgroundJob),
 }
 
-/// A job to run on another thread: see [`Node::take_background_job`].
+impl Job {
+    /// Runs the job, which can take seconds, and returns the input to pass to the node.
+    #[must_use]
+    pub fn run(self) -> Input {
+        match self {
+            Job::Snapshot(job) => Input::SnapshotBuilt(job.write()),
+            Job::Background(job) => job.run(),
+        }
+    }
+}
+
+/// A [`Job`] that the node can also do itself.
 #[derive(Clone, Debug)]
 pub struct BackgroundJob {
     id: RequestId,
@@ -39,7 +49,7 @@ pub struct BackgroundJob {
 }
 
 #[derive(Clone, Debug)]
-enum Work {
+pub(super) enum Work {
     /// Search for a reassignment plan.
     Plan(Search),
     /// Encode the metadata for clients.
@@ -47,8 +57,8 @@ enum Work {
 }
 
 impl BackgroundJob {
-    pub(super) fn write_metadata(id: RequestId, node: NodeId, metadata: Shared) -> BackgroundJob {
-        BackgroundJob { id, node, work: Work::Metadata(metadata) }
+    pub(super) fn new(id: RequestId, node: NodeId, work: Work) -> BackgroundJob {
+        BackgroundJob { id, node, work }
     }
 
     /// Runs the job, which can take seconds, and returns the input to pass to the node.
@@ -81,44 +91,4 @@ fn submit(changes: Vec<Change>) -> Request {
 
 fn written(metadata: Bytes) -> Request {
     Request::QueryStale { query: metadata }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Takes the next background job, if there is one.
-    ///
-    /// A driver calls this after each drain until there is none, runs each job on another thread, and passes the
-    /// resulting inputs back. Without such a driver the node does the work itself, which blocks it for seconds when
-    /// there are many thousands of partitions.
-    pub fn take_background_job(&mut self) -> Option<BackgroundJob> {
-        self.control.has_helper = true;
-        if let Some(job) = self.take_metadata_job() {
-            return Some(job);
-        }
-        let controller = self.control.controller.as_mut()?;
-        controller.search_elsewhere();
-        let search = controller.take_search(self.cluster_state.metadata())?;
-        Some(BackgroundJob { id: self.control.search?, node: self.config.id, work: Work::Plan(search) })
-    }
-
-    /// Returns the input that a driver passes when the disk, which was [full](Node::accepts_only_deletions), has room again.
-    #[must_use]
-    pub fn room_is_back(&self) -> Input {
-        Input::Request { id: number(self.now), from: Caller::Node(self.config.id), request: Request::Status }
-    }
-
-    /// Checks that a request carries the result of a background job.
-    pub(super) fn is_result(&self, id: RequestId, from: Caller) -> bool {
-        id.value() >= NUMBERS && from == Caller::Node(self.config.id)
-    }
-
-    /// Passes a plan to the controller, unless the search was requested in an earlier leadership.
-    pub(super) fn plan_found(&mut self, id: RequestId, proposal: Proposal) {
-        let Proposal::Metadata(command) = proposal else { return };
-        let is_awaited = self.control.search.take_if(|search| *search == id).is_some();
-        if let (Command::SubmitPlan { changes, .. }, Some(controller), true) =
-            (*command, &mut self.control.controller, is_awaited)
-        {
-            controller.found(changes);
-        }
-    }
 }

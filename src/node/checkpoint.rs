@@ -7,61 +7,21 @@
 //! Snapshots, queues and messages are shared with the node and not copied. So an image is cheap to take, but not to
 //! serialize.
 
-use super::{Image, Instant, Node, NodeId};
+use serde::{Deserialize, Serialize};
 
-/// Declares a node and its image. The fields of the image are also fields of the node, and are listed only once.
-macro_rules! with_image {
-    (
-        $(#[$node_meta:meta])*
-        pub struct Node<S> {
-            raft: $raft:ty,
-            state_machine: S,
-            $($(#[$own_meta:meta])* $own:ident: $own_type:ty,)*
-        }
+use super::Node;
+use super::context::Context;
+use super::observed::StateMachineTap;
+use super::state::State;
+use crate::id::NodeId;
+use crate::raft;
+use crate::time::Instant;
 
-        $(#[$image_meta:meta])*
-        pub struct Image {
-            $($(#[$meta:meta])* $field:ident: $type:ty,)*
-        }
-    ) => {
-        $(#[$node_meta])*
-        pub struct Node<S> {
-            raft: $raft,
-            state_machine: S,
-            $($(#[$own_meta])* $own: $own_type,)*
-            $($(#[$meta])* $field: $type,)*
-        }
-
-        $(#[$image_meta])*
-        #[derive(Clone, Debug, serde::Deserialize, serde::Serialize)]
-        pub struct Image {
-            raft: Option<raft::Image>,
-            $($field: $type,)*
-        }
-
-        impl Image {
-            fn of<S>(node: &Node<S>, raft: Option<raft::Image>) -> Image {
-                Image { raft, $($field: node.$field.clone(),)* }
-            }
-
-            /// Restores the node that the image was taken of. `state_machine` must be in the state that the node's
-            /// own was in.
-            ///
-            /// # Panics
-            ///
-            /// If the image was not taken by [`Node::image`].
-            #[must_use]
-            pub fn restore<S>(self, state_machine: S) -> Node<S> {
-                let (timing, flow) = (self.config.timing.clone(), self.config.flow);
-                Node {
-                    raft: self.raft.map(|raft| raft.restore(&timing, flow)),
-                    state_machine,
-                    $($own: Default::default(),)*
-                    $($field: self.$field,)*
-                }
-            }
-        }
-    };
+/// State of a [`Node`] between two drains, without its state machine.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Image {
+    cx: Context<raft::Image, ()>,
+    state: State,
 }
 
 impl<S> Node<S> {
@@ -71,27 +31,39 @@ impl<S> Node<S> {
     /// [`Output::BuildSnapshot`](super::Output::BuildSnapshot) announced, or if the node has halted.
     #[must_use]
     pub fn image(&self) -> Option<Image> {
-        if !self.outputs.is_empty() || self.jobs.waiting.is_some() || self.halted.is_some() {
+        if !self.cx.outputs.is_empty() || self.cx.jobs.waiting.is_some() || self.halted.is_some() {
             return None;
         }
-        let raft = match &self.raft {
+        let raft = match &self.cx.raft {
             Some(raft) => Some(raft.image()?),
             None => None,
         };
-        Some(Image::of(self, raft))
+        Some(Image { cx: self.cx.copy_with(raft), state: self.state.clone() })
     }
 }
 
 impl Image {
+    /// Restores the node that the image was taken of. `state_machine` must be in the state that the node's own was in.
+    ///
+    /// # Panics
+    ///
+    /// If the image was not taken by [`Node::image`].
+    #[must_use]
+    pub fn restore<S>(self, state_machine: S) -> Node<S> {
+        let Image { mut cx, state } = self;
+        let raft = cx.raft.take().map(|raft| raft.restore(&cx.config.timing, cx.config.flow));
+        Node { cx: cx.copy_with(raft), state, state_machine, tap: StateMachineTap::default(), halted: None }
+    }
+
     /// Returns the ID of the node.
     #[must_use]
     pub fn node(&self) -> NodeId {
-        self.config.id
+        self.cx.config.id
     }
 
     /// Returns the time of the image, by the node's clock.
     #[must_use]
     pub fn taken_at(&self) -> Instant {
-        self.now
+        self.cx.now
     }
 }

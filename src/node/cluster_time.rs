@@ -16,18 +16,16 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Node;
+use super::context::Context;
+use super::part::Part;
 use crate::id::NodeId;
 use crate::raft::{Content, Persist, Raft, Role, SoftState};
-use crate::session::{ClusterTime, time_in};
-use crate::state_machine::StateMachine;
+use crate::session::time_in;
 use crate::time::Instant;
 
 /// What this node knows of cluster time.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct TimeKeeper {
-    /// Start of this node's leadership, and cluster time at that moment.
-    pub(super) leads_since: Option<(Instant, ClusterTime)>,
     /// Time when this node got the last entry with a time.
     logged: Instant,
     /// Time when there last was a leader.
@@ -36,51 +34,49 @@ pub(super) struct TimeKeeper {
 
 impl TimeKeeper {
     pub(super) fn start(now: Instant) -> TimeKeeper {
-        TimeKeeper { leads_since: None, logged: now, led: now }
+        TimeKeeper { logged: now, led: now }
     }
 
     /// Returns the time since the last entry in which there was a leader.
     fn passed(&self) -> Duration {
         self.led.saturating_since(self.logged)
     }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Returns the current cluster time by this leader's clock, or the time of the last applied entry on other nodes.
-    pub(super) fn cluster_time(&self) -> ClusterTime {
-        self.time_keeper
-            .leads_since
-            .map_or(self.cluster_state.time(), |(since, time)| time.after(self.now.saturating_since(since)))
-    }
 
     /// Notes that entries or a snapshot came into the log.
-    pub(super) fn note_logged(&mut self, persist: &Persist) {
+    pub(super) fn note_logged(&mut self, cx: &Context, persist: &Persist) {
         // A new leader begins its term with an empty entry, which has no time.
         let has_time =
             |content: &Content| matches!(content, Content::Command(command) if !command.is_empty());
         if persist.snapshot.is_some() || persist.entries.iter().rev().any(|entry| has_time(&entry.content)) {
-            self.time_keeper.logged = self.now;
+            self.logged = cx.now;
         }
     }
 
     /// Notes a message of another node. It may be the leader.
-    pub(super) fn hear_leader(&mut self, from: NodeId) {
-        if self.standing().is_some_and(|standing| standing.leader == Some(from)) {
-            self.time_keeper.led = self.now;
+    pub(super) fn hear_leader(&mut self, cx: &Context, from: NodeId) {
+        if cx.leader() == Some(from) {
+            self.led = cx.now;
         }
     }
+}
+
+impl Part for TimeKeeper {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        None
+    }
+
+    fn handle_timeout(&mut self, _: &mut Context) {}
 
     /// Begins or ends this node's leadership.
-    pub(super) fn keep_time(&mut self, standing: SoftState) {
-        if self.time_keeper.leads_since.take().is_some() {
-            self.time_keeper.led = self.now;
+    fn handle_standing(&mut self, cx: &mut Context, standing: SoftState) {
+        if cx.leads_since.take().is_some() {
+            self.led = cx.now;
         }
         if standing.role == Role::Leader {
-            let last = self.raft.as_ref().and_then(Raft::last_command);
-            let logged =
-                last.and_then(|entry| time_in(&entry)).map(|time| time.after(self.time_keeper.passed()));
-            let time = self.cluster_state.time().max(logged.unwrap_or_default());
-            self.time_keeper.leads_since = Some((self.now, time));
+            let last = cx.raft.as_ref().and_then(Raft::last_command);
+            let logged = last.and_then(|entry| time_in(&entry)).map(|time| time.after(self.passed()));
+            let time = cx.cluster_state.time().max(logged.unwrap_or_default());
+            cx.leads_since = Some((cx.now, time));
         }
     }
 }
@@ -91,9 +87,10 @@ mod tests {
     use crate::id::LogIndex;
     use crate::kv::KeyValue;
     use crate::machine::Machine as _;
+    use crate::node::Node;
     use crate::node::tests::{formed, hear, settle, start};
     use crate::raft::{BIRTH, Body, Entry, Position, Verdict};
-    use crate::session::Proposal;
+    use crate::session::{ClusterTime, Proposal};
 
     fn at(seconds: u64) -> Instant {
         Instant::ORIGIN + Duration::from_secs(seconds)
@@ -117,14 +114,14 @@ mod tests {
         }
         node.note_time(at(led + silent));
         let granted = Verdict { granted: true, commit: Position::default() };
-        while !node.leads() {
-            node.handle_timeout(node.deadline().unwrap().max(node.now));
+        while !node.cx.leads() {
+            node.handle_timeout(node.deadline().unwrap().max(node.cx.now));
             settle(&mut node);
             hear(&mut node, 3, Body::PreVoteResponse(granted));
             hear(&mut node, 3, Body::VoteResponse(granted));
             settle(&mut node);
         }
-        node.cluster_time().elapsed()
+        node.cx.cluster_time().elapsed()
     }
 
     #[test]

@@ -45,13 +45,15 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Halt, Message, Node, Outdated, Rejection};
+use super::context::Context;
+use super::part::Part;
+use super::{Message, Outdated, Rejection};
 use crate::id::NodeId;
 use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::command::Registration;
-use crate::partition::metadata::{Command, FEATURE_LEVEL, NodeState};
-use crate::session::Proposal;
-use crate::state_machine::StateMachine;
+use crate::partition::metadata::{Command, NodeState};
+use crate::raft::SoftState;
+use crate::session::{Ordered, Proposal};
 use crate::time::Instant;
 
 /// Lowest feature level at which forwarded proposals may share a message.
@@ -68,6 +70,8 @@ const REGISTRATION_RETRY_FACTOR: u32 = 3;
 /// Registration of the members of a cluster without partitioning, and a leader's attempts to raise the level.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Registrations {
+    /// Time at which this process has founded the cluster together with others.
+    pub(super) founded: Option<Instant>,
     /// Time at which this leader began to wait for them.
     began: Option<Instant>,
     /// Time at which it last asked for them.
@@ -80,72 +84,26 @@ pub(super) struct Registrations {
     raises_at: Instant,
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Returns the highest feature level that this node understands.
-    pub(super) fn understood(&self) -> u16 {
-        let most = self.config.limits.feature_level_max.min(FEATURE_LEVEL);
-        self.config.partitioning.as_ref().map_or(most, |partitioning| partitioning.features.min(most))
-    }
-
-    /// Checks that forwarded proposals may share a message.
-    pub(super) fn forwards_travel_together(&self) -> bool {
-        self.metadata().feature_level() >= FORWARDS_TRAVEL_TOGETHER
-    }
-
-    /// Checks that all voters keep the promises that a leader's lease relies on.
-    pub(super) fn voters_keep_promises(&self) -> bool {
-        self.metadata().feature_level() >= PROMISES_KEPT
-    }
-
-    /// Returns the error if the cluster's feature level is higher than this node understands.
-    pub(super) fn outdated(&self) -> Option<Outdated> {
-        let (level, understood) = (self.metadata().feature_level(), self.understood());
-        (level > understood).then_some(Outdated { level, understood })
-    }
-
-    /// Halts the node if the cluster's feature level is higher than it understands. Returns whether it is.
-    pub(super) fn halts_if_outdated(&mut self) -> bool {
-        let Some(outdated) = self.outdated() else { return false };
-        if self.halted.is_none() {
-            self.halt(Halt::Outdated(outdated));
-        }
-        true
-    }
-
-    /// Rejects a command that raises the feature level while a member has not registered: it may not understand the
-    /// new level.
-    pub(super) fn may_raise(&self, proposal: &Proposal) -> Result<(), Rejection> {
-        let Proposal::Metadata(command) = proposal else { return Ok(()) };
-        let (Command::SetFeatureLevel { to, .. }, Some(membership)) = (&**command, self.membership()) else {
-            return Ok(());
-        };
-        // Without partitioning, a node that was upgraded registers again only when it is asked to.
-        let level = if self.config.partitioning.is_none() { *to } else { 0 };
-        let is_silent =
-            |node: &NodeId| self.metadata().node(*node).is_none_or(|record| record.features < level);
-        let mut members = membership.members().chain(membership.learners().iter().copied());
-        members.find(is_silent).map_or(Ok(()), |node| Err(Rejection::Unregistered(node)))
-    }
-
+impl Registrations {
     /// Handles the rejection of a proposal. If it only lacks registrations that this leader can collect, the caller is to
     /// retry in a moment.
-    pub(super) fn collect_registrations(&mut self, rejection: Rejection) -> Rejection {
-        if !matches!(rejection, Rejection::Unregistered(_)) || self.config.partitioning.is_some() {
+    pub(super) fn collect_registrations(&mut self, cx: &mut Context, rejection: Rejection) -> Rejection {
+        if !matches!(rejection, Rejection::Unregistered(_)) || cx.config.partitioning.is_some() {
             return rejection;
         }
-        let patience = self.config.timing.election_timeout.end * REGISTRATION_PATIENCE_FACTOR;
-        let waited = self.registrations.began.map(|began| self.now.saturating_since(began));
+        let patience = cx.config.timing.election_timeout.end * REGISTRATION_PATIENCE_FACTOR;
+        let waited = self.began.map(|began| cx.now.saturating_since(began));
         if waited.is_none_or(|waited| waited > patience * REGISTRATION_RETRY_FACTOR) {
-            (self.registrations.began, self.registrations.asked) = (Some(self.now), None);
+            (self.began, self.asked) = (Some(cx.now), None);
         } else if waited.is_some_and(|waited| waited > patience) {
             return rejection;
         }
-        let asked = self.registrations.asked.map(|asked| self.now.saturating_since(asked));
-        if asked.is_none_or(|asked| asked >= self.config.timing.heartbeat_interval) {
-            self.registrations.asked = Some(self.now);
-            self.deregister_former_members();
-            let own = self.own_features();
-            self.order(Command::RegisterNode(own));
+        let asked = self.asked.map(|asked| cx.now.saturating_since(asked));
+        if asked.is_none_or(|asked| asked >= cx.config.timing.heartbeat_interval) {
+            self.asked = Some(cx.now);
+            deregister_former_members(cx);
+            let own = own_features(cx);
+            cx.propose_metadata(Command::RegisterNode(own));
         }
         Rejection::Busy
     }
@@ -154,112 +112,152 @@ impl<S: StateMachine> Node<S> {
     ///
     /// The time between two questions for missing registrations doubles. So a member of an earlier version, which never
     /// registers, causes few entries in the log.
-    pub(super) fn raise_level_for_leases(&mut self) {
-        let is_needed = self.config.limits.lease_reads && !self.voters_keep_promises();
-        if !is_needed || self.now < self.registrations.tries_at {
+    pub(super) fn raise_level_for_leases(&mut self, cx: &mut Context) {
+        let is_needed = cx.config.limits.lease_reads && !voters_keep_promises(cx);
+        if !is_needed || cx.now < self.tries_at {
             return;
         }
-        let pause = self.config.timing.election_timeout.end;
-        self.registrations.tries_at = self.now + pause;
-        match self.try_to_raise(PROMISES_KEPT) {
-            Err(rejection) if self.now >= self.registrations.asks_at => {
-                let led =
-                    self.time_keeper.leads_since.map_or(pause, |(since, _)| self.now.saturating_since(since));
-                self.registrations.asks_at = self.now + led.max(pause);
-                self.collect_registrations(rejection);
+        let pause = cx.config.timing.election_timeout.end;
+        self.tries_at = cx.now + pause;
+        match try_to_raise(cx, PROMISES_KEPT) {
+            Err(rejection) if cx.now >= self.asks_at => {
+                let led = cx.leads_since.map_or(pause, |(since, _)| cx.now.saturating_since(since));
+                self.asks_at = cx.now + led.max(pause);
+                self.collect_registrations(cx, rejection);
             }
             Ok(_) | Err(_) => {}
         }
     }
 
+    /// Handles the registration of a member while this leader of a cluster without partitioning waits for it.
+    pub(super) fn note_features(&self, cx: &mut Context, registration: &Registration) {
+        let is_wanted = cx.config.partitioning.is_none() && self.began.is_some();
+        if is_wanted && !is_registered(cx, registration) {
+            let registration = Registration { weight: 1, ..registration.clone() };
+            cx.propose_metadata(Command::RegisterNode(registration));
+        }
+    }
+}
+
+impl Part for Registrations {
     /// Returns the time at which the leader of a new cluster tries to raise its feature level.
-    pub(super) fn level_deadline(&self) -> Option<Instant> {
-        let is_new = self.founded.is_some_and(|founded| self.now < founded + NEW);
-        let is_low = is_new && self.leads() && self.metadata().feature_level() < self.understood();
-        is_low.then_some(self.registrations.raises_at)
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let is_new = self.founded.is_some_and(|founded| cx.now < founded + NEW);
+        let is_low = is_new && cx.leads() && cx.metadata().feature_level() < cx.understood();
+        is_low.then_some(self.raises_at)
     }
 
     /// Raises the feature level of a new cluster as soon as all of its founders have registered.
-    pub(super) fn raise_level_if_new(&mut self) {
-        if self.level_deadline().is_none_or(|due| due > self.now) {
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.deadline(cx).is_none_or(|due| due > cx.now) {
             return;
         }
-        let raised = self.try_to_raise(self.understood());
-        let timing = &self.config.timing;
+        let raised = try_to_raise(cx, cx.understood());
+        let timing = &cx.config.timing;
         let pause = if raised == Ok(true) { timing.election_timeout.end } else { timing.heartbeat_interval };
-        self.registrations.raises_at = self.now + pause;
+        self.raises_at = cx.now + pause;
         if let Err(rejection) = raised {
-            self.collect_registrations(rejection);
+            self.collect_registrations(cx, rejection);
         }
     }
 
-    /// Orders a higher feature level if all nodes understand it. Returns whether they do.
-    fn try_to_raise(&mut self, to: u16) -> Result<bool, Rejection> {
-        let raise = Command::SetFeatureLevel { from: self.metadata().feature_level(), to };
-        self.may_raise(&Proposal::Metadata(Box::new(raise.clone())))?;
-        let is_understood = self.all_understand(to);
-        if is_understood {
-            self.order(raise);
-        }
-        Ok(is_understood)
+    fn handle_standing(&mut self, _: &mut Context, _: SoftState) {
+        *self = Registrations { founded: self.founded, ..Registrations::default() };
     }
 
-    /// Checks that all registered nodes understand this level, and that all listed nodes have registered. Otherwise the
-    /// metadata would refuse to raise the level.
-    fn all_understand(&self, level: u16) -> bool {
-        let metadata = self.metadata();
-        let mut listed = self.cluster_state.directory().iter();
-        listed.all(|(node, _)| metadata.node(node).is_some())
-            && metadata.nodes().all(|(_, record)| record.features >= level)
-    }
-
-    /// Handles the registration of a member while this leader of a cluster without partitioning waits for it.
-    pub(super) fn note_features(&mut self, registration: &Registration) {
-        let is_wanted = self.config.partitioning.is_none() && self.registrations.began.is_some();
-        if is_wanted && !self.is_registered(registration) {
-            let registration = Registration { weight: 1, ..registration.clone() };
-            self.order(Command::RegisterNode(registration));
+    fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
+        if matches!(ordered.command, Command::RegisterNode(_)) {
+            report_features(cx);
         }
     }
+}
 
-    /// Node -> leader: registers this node if it has no partitioning, because another node was registered. A weight of
-    /// zero means that it can have no replicas.
-    pub(super) fn report_features(&mut self) {
-        let registration = Registration { weight: 0, ..self.own_features() };
-        let leader = self.standing().and_then(|standing| standing.leader);
-        let Some(leader) = leader.filter(|leader| *leader != self.config.id) else { return };
-        if self.config.partitioning.is_none() && !self.is_registered(&registration) {
-            let beat = Heartbeat { registration, applied: self.applied, is_leaving: false };
-            self.send_to(leader, Message::Beat(Box::new(beat)));
-        }
+/// Checks that forwarded proposals may share a message.
+pub(super) fn forwards_travel_together(cx: &Context) -> bool {
+    cx.metadata().feature_level() >= FORWARDS_TRAVEL_TOGETHER
+}
+
+/// Checks that all voters keep the promises that a leader's lease relies on.
+pub(super) fn voters_keep_promises(cx: &Context) -> bool {
+    cx.metadata().feature_level() >= PROMISES_KEPT
+}
+
+/// Returns the error if the cluster's feature level is higher than this node understands.
+pub(super) fn outdated(cx: &Context) -> Option<Outdated> {
+    let (level, understood) = (cx.metadata().feature_level(), cx.understood());
+    (level > understood).then_some(Outdated { level, understood })
+}
+
+/// Rejects a command that raises the feature level while a member has not registered: it may not understand the
+/// new level.
+pub(super) fn may_raise(cx: &Context, proposal: &Proposal) -> Result<(), Rejection> {
+    let Proposal::Metadata(command) = proposal else { return Ok(()) };
+    let (Command::SetFeatureLevel { to, .. }, Some(membership)) = (&**command, cx.membership()) else {
+        return Ok(());
+    };
+    // Without partitioning, a node that was upgraded registers again only when it is asked to.
+    let level = if cx.config.partitioning.is_none() { *to } else { 0 };
+    let is_silent = |node: &NodeId| cx.metadata().node(*node).is_none_or(|record| record.features < level);
+    let mut members = membership.members().chain(membership.learners().iter().copied());
+    members.find(is_silent).map_or(Ok(()), |node| Err(Rejection::Unregistered(node)))
+}
+
+/// Orders a higher feature level if all nodes understand it. Returns whether they do.
+fn try_to_raise(cx: &mut Context, to: u16) -> Result<bool, Rejection> {
+    let raise = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to };
+    may_raise(cx, &Proposal::Metadata(Box::new(raise.clone())))?;
+    let is_understood = all_understand(cx, to);
+    if is_understood {
+        cx.propose_metadata(raise);
     }
+    Ok(is_understood)
+}
 
-    fn own_features(&self) -> Registration {
-        let node = self.config.id;
-        Registration {
-            known: self.metadata().node(node).map(|record| record.epoch),
-            features: self.understood(),
-            ..Registration::new(node, self.listing().token, self.boot, self.config.address.clone())
-        }
+/// Checks that all registered nodes understand this level, and that all listed nodes have registered. Otherwise the
+/// metadata would refuse to raise the level.
+fn all_understand(cx: &Context, level: u16) -> bool {
+    let metadata = cx.metadata();
+    let mut listed = cx.cluster_state.directory().iter();
+    listed.all(|(node, _)| metadata.node(node).is_some())
+        && metadata.nodes().all(|(_, record)| record.features >= level)
+}
+
+/// Node -> leader: registers this node if it has no partitioning, because another node was registered. A weight of
+/// zero means that it can have no replicas.
+fn report_features(cx: &mut Context) {
+    let registration = Registration { weight: 0, ..own_features(cx) };
+    let leader = cx.leader();
+    let Some(leader) = leader.filter(|leader| *leader != cx.config.id) else { return };
+    if cx.config.partitioning.is_none() && !is_registered(cx, &registration) {
+        let beat = Heartbeat { registration, applied: cx.applied, is_leaving: false };
+        cx.send_to(leader, Message::Beat(Box::new(beat)));
     }
+}
 
-    fn is_registered(&self, registration: &Registration) -> bool {
-        let record = self.metadata().node(registration.node);
-        record.is_some_and(|record| {
-            (record.token, record.features) == (registration.token, registration.features)
-        })
+fn own_features(cx: &Context) -> Registration {
+    let node = cx.config.id;
+    Registration {
+        known: cx.metadata().node(node).map(|record| record.epoch),
+        features: cx.understood(),
+        ..Registration::new(node, cx.listing().token, cx.boot, cx.config.address.clone())
     }
+}
 
-    /// Removes the registrations of nodes that are no members any more. Their features must not matter.
-    fn deregister_former_members(&mut self) {
-        let Some(membership) = self.membership() else { return };
-        let former: Vec<(NodeId, _)> = (self.metadata().nodes())
-            .filter(|(node, record)| !membership.contains(*node) && record.state == NodeState::Fenced)
-            .map(|(node, record)| (node, record.epoch))
-            .collect();
-        for (node, epoch) in former {
-            self.order(Command::DeregisterNode { node, epoch });
-        }
+fn is_registered(cx: &Context, registration: &Registration) -> bool {
+    let record = cx.metadata().node(registration.node);
+    record
+        .is_some_and(|record| (record.token, record.features) == (registration.token, registration.features))
+}
+
+/// Removes the registrations of nodes that are no members any more. Their features must not matter.
+fn deregister_former_members(cx: &mut Context) {
+    let Some(membership) = cx.membership() else { return };
+    let former: Vec<(NodeId, _)> = (cx.metadata().nodes())
+        .filter(|(node, record)| !membership.contains(*node) && record.state == NodeState::Fenced)
+        .map(|(node, record)| (node, record.epoch))
+        .collect();
+    for (node, epoch) in former {
+        cx.propose_metadata(Command::DeregisterNode { node, epoch });
     }
 }
 

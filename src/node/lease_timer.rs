@@ -7,10 +7,10 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Node;
+use super::context::Context;
+use super::part::Part;
 use crate::raft;
 use crate::session::{ClusterTime, seal_time};
-use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
 /// Resolution of cluster time. Two entries of the same time end the same sessions.
@@ -23,25 +23,25 @@ pub(super) struct LeaseTimer {
     appended: Option<(ClusterTime, Instant)>,
 }
 
-impl<S: StateMachine> Node<S> {
+impl Part for LeaseTimer {
     /// Returns the time at which the leader has to append an entry.
-    pub(super) fn lease_deadline(&self) -> Option<Instant> {
-        let (since, time) = self.time_keeper.leads_since?;
-        let ends = self.cluster_state.next_end()?;
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let (since, time) = cx.leads_since?;
+        let ends = cx.cluster_state.next_end()?;
         let ends = since + ends.elapsed().saturating_sub(time.elapsed());
-        let Some((time, at)) = self.lease_timer.appended else { return Some(ends) };
+        let Some((time, at)) = self.appended else { return Some(ends) };
         // The last entry is on its way until its time is applied. It is lost if that takes too long.
-        let is_applied = self.cluster_state.time() >= time;
-        let pause = if is_applied { RESOLUTION } else { self.config.timing.election_timeout.end };
+        let is_applied = cx.cluster_state.time() >= time;
+        let pause = if is_applied { RESOLUTION } else { cx.config.timing.election_timeout.end };
         Some(ends.max(at + pause))
     }
 
     /// Appends an entry with the time if a session ends now.
-    pub(super) fn end_sessions_if_due(&mut self) {
-        if self.lease_deadline().is_some_and(|due| due <= self.now) {
-            let time = self.cluster_time();
-            self.lease_timer.appended = Some((time, self.now));
-            self.handle_raft(raft::Input::Note(seal_time(time)));
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.deadline(cx).is_some_and(|due| due <= cx.now) {
+            let time = cx.cluster_time();
+            self.appended = Some((time, cx.now));
+            cx.handle_raft(raft::Input::Note(seal_time(time)));
         }
     }
 }

@@ -8,9 +8,14 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Node;
+use super::context::Context;
+use super::gossip::has_left_gossip;
+use super::membership::changes::MemberTracker;
+use super::part::Part;
+use super::partitions::heartbeat::has_left_partitions;
+use super::requests::forward::Forwards;
+use super::requests::proposals::Proposals;
 use crate::raft;
-use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
 /// Time after which the node goes on although it still leads partitions.
@@ -33,53 +38,51 @@ impl Leaving {
         self.closed.is_some()
     }
 
+    /// Takes the next step, if the node leaves.
+    pub(super) fn advance(&mut self, cx: &mut Context, proposals: &Proposals, tracker: &MemberTracker) {
+        let Some(since) = self.since else { return };
+        if !has_left_partitions(cx) && cx.now < since + PARTITIONS_TIMEOUT {
+            return;
+        }
+        let closed = *self.closed.get_or_insert(cx.now);
+        let has_answered = proposals.under_way() == 0 || cx.now >= closed + COMMANDS_TIMEOUT;
+        if has_answered
+            && cx.leads()
+            && let Some(successor) = tracker.successor(cx, None)
+        {
+            cx.handle_raft(raft::Input::HandOver(successor));
+        }
+    }
+
+    pub(super) fn is_complete(
+        &self,
+        cx: &Context,
+        forwards: &Forwards,
+        proposals: &Proposals,
+        tracker: &MemberTracker,
+    ) -> bool {
+        let is_needed = || cx.leads() && tracker.successor(cx, None).is_some();
+        let has_answered = proposals.under_way() == 0 && forwards.waiting() == 0;
+        self.since.is_some() && has_answered && has_left_partitions(cx) && has_left_gossip(cx) && !is_needed()
+    }
+}
+
+impl Part for Leaving {
     /// Returns when the next timeout ends.
-    pub(super) fn deadline(self, now: Instant) -> Option<Instant> {
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
         let timeout = match self.closed {
             Some(closed) => closed + COMMANDS_TIMEOUT,
             None => self.since? + PARTITIONS_TIMEOUT,
         };
-        Some(timeout).filter(|timeout| *timeout > now)
+        Some(timeout).filter(|timeout| *timeout > cx.now)
     }
-}
 
-impl<S: StateMachine> Node<S> {
+    /// The next step depends on other parts, so the node asks for it after each input and timeout.
+    fn handle_timeout(&mut self, _: &mut Context) {}
+
     /// Begins to leave, because the node is about to stop.
-    pub(super) fn leave(&mut self) {
-        self.leaving.since.get_or_insert(self.now);
-        self.leave_partitions();
-        self.leave_gossip();
-    }
-
-    /// Takes the next step, if the node leaves.
-    pub(super) fn continue_leaving(&mut self) {
-        let Some(since) = self.leaving.since else { return };
-        if !self.has_left_partitions() && self.now < since + PARTITIONS_TIMEOUT {
-            return;
-        }
-        let closed = *self.leaving.closed.get_or_insert(self.now);
-        let has_answered = self.proposals_under_way() == 0 || self.now >= closed + COMMANDS_TIMEOUT;
-        if has_answered
-            && self.leads()
-            && let Some(successor) = self.successor(None)
-        {
-            self.handle_raft(raft::Input::HandOver(successor));
-        }
-    }
-
-    /// Returns whether a node that leaves can stop.
-    ///
-    /// That is so when others lead the cluster and its partitions, when it has answered all commands, and when the members
-    /// know that it leaves; or when no other member is left.
-    #[must_use]
-    pub fn has_left(&self) -> bool {
-        let is_needed = || self.leads() && self.successor(None).is_some();
-        let has_answered = self.proposals_under_way() == 0 && self.requests.forwards.waiting() == 0;
-        self.leaving.since.is_some()
-            && has_answered
-            && self.has_left_partitions()
-            && self.has_left_gossip()
-            && !is_needed()
+    fn handle_leave(&mut self, cx: &mut Context) {
+        self.since.get_or_insert(cx.now);
     }
 }
 

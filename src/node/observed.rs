@@ -5,7 +5,6 @@ use std::cell::{Cell, RefCell};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Node;
 use crate::about;
 use crate::payload;
 use crate::state_machine::{Hashes, RestoreError};
@@ -25,9 +24,9 @@ pub enum Said {
 #[derive(Debug, Default)]
 pub(super) struct StateMachineTap {
     /// Answers since the last call of `take_said`; `None` unless the node is recorded.
-    said: RefCell<Option<Vec<Said>>>,
+    pub(super) said: RefCell<Option<Vec<Said>>>,
     /// Whether a call of the state machine has not returned yet.
-    is_asked: Cell<bool>,
+    pub(super) is_asked: Cell<bool>,
 }
 
 impl StateMachineTap {
@@ -63,27 +62,5 @@ impl StateMachineTap {
 
     pub(super) fn restored(&self, result: &Result<(), RestoreError>) {
         self.note(|| Said::Restored(result.clone().map_err(|error| error.0)));
-    }
-}
-
-impl<S> Node<S> {
-    /// Starts to record the answers of the state machine, for [`take_said`](Node::take_said).
-    pub fn overhear(&self) {
-        self.tap.said.borrow_mut().get_or_insert_default();
-    }
-
-    /// Takes the answers of the state machine since the last call, in order.
-    #[must_use]
-    pub fn take_said(&self) -> Vec<Said> {
-        // The next batch of commands has about as many answers.
-        let take = |said: &mut Vec<Said>| core::mem::replace(said, Vec::with_capacity(said.len()));
-        self.tap.said.borrow_mut().as_mut().map(take).unwrap_or_default()
-    }
-
-    /// Checks that a call of the state machine has not returned. After a panic, this means that the state machine
-    /// panicked.
-    #[must_use]
-    pub fn is_in_state_machine(&self) -> bool {
-        self.tap.is_asked.get()
     }
 }

@@ -34,12 +34,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Event, Message, Node, NodeId, Notice, Output, Rejection, Reply};
+use super::context::{Context, UNCLAIMED};
+use super::part::Part;
+use super::{Event, Message, Notice, Rejection, Reply};
 use crate::formation::{FormationState, Refusal, VoterSet};
-use crate::node::membership::join::UNCLAIMED;
-use crate::raft::{Body, Content, Entry, Position};
+use crate::id::NodeId;
+use crate::raft::{Body, Content, Entry, Position, SoftState};
 use crate::session::{ClusterTime, seal_listing, time_in};
-use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
 /// Factor of the longest election timeout after which an unknown leader that still sends belongs to another cluster.
@@ -69,16 +70,6 @@ enum Stranger {
     SameFounders { is_older: bool, until: Instant },
 }
 
-impl OtherClusters {
-    fn has_met(&self, node: NodeId, now: Instant) -> bool {
-        match self.met.get(&node) {
-            Some(Stranger::OtherFounders(..)) => true,
-            Some(Stranger::SameFounders { until, .. }) => now < *until,
-            None => false,
-        }
-    }
-}
-
 /// Checks that only members send each other such a message.
 pub(super) fn is_between_members(message: &Message) -> bool {
     match message {
@@ -100,49 +91,62 @@ pub(super) fn is_between_members(message: &Message) -> bool {
     }
 }
 
-impl<S: StateMachine> Node<S> {
+impl OtherClusters {
+    fn has_met(&self, node: NodeId, now: Instant) -> bool {
+        match self.met.get(&node) {
+            Some(Stranger::OtherFounders(..)) => true,
+            Some(Stranger::SameFounders { until, .. }) => now < *until,
+            None => false,
+        }
+    }
+
     /// Compares the founders of a peer's cluster with those of this one.
-    pub(super) fn compare_founders(&mut self, from: NodeId, standing: &FormationState) {
-        let Some(ours) = self.formation.standing().cluster() else { return };
+    pub(super) fn compare_founders(&mut self, cx: &mut Context, from: NodeId, standing: &FormationState) {
+        let Some(ours) = cx.formation.standing().cluster() else { return };
         match standing.cluster() {
             Some(theirs) if theirs != ours => {
-                if !self.other_clusters.has_met(from, self.now) {
-                    self.note_stranger(from, Stranger::OtherFounders(theirs.clone(), None));
+                if !self.has_met(from, cx.now) {
+                    self.note_stranger(cx, from, Stranger::OtherFounders(theirs.clone(), None));
                 }
-                self.tell_time(from);
-                self.report_to_leader(from);
+                tell_time(cx, from);
+                report_to_leader(cx, from);
             }
-            Some(_) if matches!(self.other_clusters.met.get(&from), Some(Stranger::SameFounders { .. })) => {}
-            Some(_) | None => _ = self.other_clusters.met.remove(&from),
+            Some(_) if matches!(self.met.get(&from), Some(Stranger::SameFounders { .. })) => {}
+            Some(_) | None => _ = self.met.remove(&from),
         }
     }
 
     /// Checks whether a message between members comes from another cluster, or may do so.
-    pub(super) fn is_from_other_cluster(&mut self, from: NodeId, message: &Message) -> bool {
+    pub(super) fn is_from_other_cluster(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        message: &Message,
+    ) -> bool {
         is_between_members(message)
-            && (self.other_clusters.has_met(from, self.now) || self.is_unknown_to_all(from, message))
+            && (self.has_met(from, cx.now) || self.is_unknown_to_all(cx, from, message))
     }
 
     /// Checks whether the sender acts as a member of this cluster but has never been one.
     ///
     /// Only a leader and the only member of a cluster can know that: any other node may be behind.
-    fn is_unknown_to_all(&mut self, from: NodeId, message: &Message) -> bool {
-        let (Some(raft), Message::Raft(message)) = (&self.raft, message) else { return false };
-        let (own, membership) = (self.config.id, raft.membership());
+    fn is_unknown_to_all(&mut self, cx: &mut Context, from: NodeId, message: &Message) -> bool {
+        let (Some(raft), Message::Raft(message)) = (&cx.raft, message) else { return false };
+        let (own, membership) = (cx.config.id, raft.membership());
         if membership.has_known(from) {
             return false;
         }
         let knows_all = raft.has_committed_in_its_term() || membership.members().eq([own]);
         let is_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. });
         if knows_all && is_leader && message.to == own {
-            self.try_unknown_leader(from);
+            self.try_unknown_leader(cx, from);
         }
         knows_all
     }
 
-    fn try_unknown_leader(&mut self, from: NodeId) {
-        let (now, trial) = (self.now, self.config.timing.election_timeout.end * TRIAL_FACTOR);
-        let unknown_leaders = &mut self.other_clusters.unknown_leaders;
+    fn try_unknown_leader(&mut self, cx: &mut Context, from: NodeId) {
+        let (now, trial) = (cx.now, cx.config.timing.election_timeout.end * TRIAL_FACTOR);
+        let unknown_leaders = &mut self.unknown_leaders;
         unknown_leaders.retain(|_, (_, last)| now.saturating_since(*last) < MEMORY);
         if unknown_leaders.len() >= NODES_MAX && !unknown_leaders.contains_key(&from) {
             return;
@@ -150,109 +154,58 @@ impl<S: StateMachine> Node<S> {
         let (since, last) = unknown_leaders.entry(from).or_insert((now, now));
         *last = now;
         let is_over = now.saturating_since(*since) >= trial;
-        if is_over && !self.other_clusters.has_met(from, now + MEMORY / 2) {
-            self.note_stranger(from, Stranger::SameFounders { is_older: true, until: now + MEMORY });
-            self.links.extend_temporary_peer(from, now);
+        if is_over && !self.has_met(from, now + MEMORY / 2) {
+            self.note_stranger(cx, from, Stranger::SameFounders { is_older: true, until: now + MEMORY });
+            cx.links.extend_temporary_peer(from, now);
             let reason = "this node leads another cluster of the same name".to_owned();
-            let notice = Notice::Refused(Refusal::NotTakenIn { peer: self.config.id, reason });
-            self.send_to(from, Message::Notice { to: from, token: UNCLAIMED, notice });
+            let notice = Notice::Refused(Refusal::NotTakenIn { peer: cx.config.id, reason });
+            cx.send_to(from, Message::Notice { to: from, token: UNCLAIMED, notice });
         }
     }
 
     /// Handles the notice of a leader that this member belongs to another cluster.
     ///
     /// That leader knows better than this node: it has committed an entry in its term.
-    pub(super) fn note_refused_member(&mut self, from: NodeId) {
-        let until = self.now + MEMORY;
-        if self.formation.standing().cluster().is_none() {
+    pub(super) fn note_refused_member(&mut self, cx: &mut Context, from: NodeId) {
+        let until = cx.now + MEMORY;
+        if cx.formation.standing().cluster().is_none() {
             return;
         }
-        self.note_stranger(from, Stranger::SameFounders { is_older: false, until });
+        self.note_stranger(cx, from, Stranger::SameFounders { is_older: false, until });
     }
 
-    fn note_stranger(&mut self, from: NodeId, stranger: Stranger) {
-        if self.other_clusters.met.len() >= NODES_MAX && !self.other_clusters.met.contains_key(&from) {
+    fn note_stranger(&mut self, cx: &mut Context, from: NodeId, stranger: Stranger) {
+        if self.met.len() >= NODES_MAX && !self.met.contains_key(&from) {
             return;
         }
-        let before = self.two_clusters();
-        self.other_clusters.met.insert(from, stranger);
-        let after = self.two_clusters();
+        let before = self.two_clusters(cx);
+        self.met.insert(from, stranger);
+        let after = self.two_clusters(cx);
         if let Some(refusal) = after.filter(|refusal| Some(refusal) != before.as_ref()) {
-            self.outputs.push_back(Output::Event(Event::FormationRefused(refusal)));
-        }
-    }
-
-    /// Repeats the exchange with other clusters after a change of leader.
-    ///
-    /// The new leader may not know which nodes belong to another cluster, and they may not know the new leader.
-    pub(super) fn notify_other_clusters(&mut self) {
-        self.other_clusters.unknown_leaders.clear();
-        let met: Vec<NodeId> = self.other_clusters.met.keys().copied().collect();
-        for node in met {
-            self.tell_time(node);
-            self.report_to_leader(node);
-        }
-    }
-
-    /// Sends the address of a node of another cluster to the leader.
-    ///
-    /// The leader decides whether its cluster accepts writes, so it has to connect to that node itself.
-    fn report_to_leader(&mut self, stranger: NodeId) {
-        let leader = self.standing().and_then(|standing| standing.leader);
-        if let (Some(to), Some(address)) = (leader, self.links.reached_at(stranger).cloned())
-            && to != self.config.id
-        {
-            self.tell_address(to, stranger, address);
-        }
-    }
-
-    /// Sends a node the time for which this cluster has had a leader.
-    fn tell_time(&mut self, to: NodeId) {
-        if let (true, Some(standing)) = (self.leads(), self.standing()) {
-            let command = seal_listing(self.cluster_time(), self.config.id, self.listing());
-            let at = Position { index: self.applied, term: standing.term };
-            let reply = Box::new(Reply::Entries(vec![Entry { at, content: Content::Command(command) }]));
-            self.send_to(to, Message::Forwarded { call: self.call_id(0), reply });
+            cx.event(Event::FormationRefused(refusal));
         }
     }
 
     /// Records for how long another cluster has had a leader, as reported by that leader.
-    pub(super) fn hear_time(&mut self, from: NodeId, reply: &Reply) {
+    pub(super) fn hear_time(&mut self, cx: &mut Context, from: NodeId, reply: &Reply) {
         let Reply::Entries(entries) = reply else { return };
         let time = entries.first().and_then(|entry| time_in(entry.command()?));
-        if let (Some(time), Some(Stranger::OtherFounders(founders, _))) =
-            (time, self.other_clusters.met.get(&from))
-        {
-            let stranger = Stranger::OtherFounders(founders.clone(), Some((time, self.now)));
-            self.note_stranger(from, stranger);
-        }
-    }
-
-    /// Returns whether another cluster is older than this one; `None` if that is unknown or outdated.
-    fn is_older(&self, stranger: &Stranger) -> Option<bool> {
-        match stranger {
-            Stranger::SameFounders { is_older, until } => (self.now < *until).then_some(*is_older),
-            Stranger::OtherFounders(founders, time) => {
-                let (time, heard) = (*time).filter(|_| self.leads())?;
-                let (theirs, ours) = (time.after(self.now.saturating_since(heard)), self.cluster_time());
-                let are_equal = theirs <= ours.after(EQUAL_TIMES) && ours <= theirs.after(EQUAL_TIMES);
-                let ours_founders = self.formation.standing().cluster()?;
-                Some(if are_equal { founders < ours_founders } else { theirs > ours })
-            }
+        if let (Some(time), Some(Stranger::OtherFounders(founders, _))) = (time, self.met.get(&from)) {
+            let stranger = Stranger::OtherFounders(founders.clone(), Some((time, cx.now)));
+            self.note_stranger(cx, from, stranger);
         }
     }
 
     /// Returns the message for operators about another cluster, if there is one.
-    pub(super) fn two_clusters(&self) -> Option<Refusal> {
-        let ours = self.formation.standing().cluster()?;
-        let met =
-            self.other_clusters.met.iter().filter(|(node, _)| self.other_clusters.has_met(**node, self.now));
+    pub(super) fn two_clusters(&self, cx: &Context) -> Option<Refusal> {
+        let ours = cx.formation.standing().cluster()?;
+        let met = self.met.iter().filter(|(node, _)| self.has_met(**node, cx.now));
         let all = met.map(|(peer, stranger)| {
             let theirs = match stranger {
                 Stranger::OtherFounders(founders, _) => founders.clone(),
                 Stranger::SameFounders { .. } => ours.clone(),
             };
-            let is_older = self.is_older(stranger);
+            let is_older = is_older(cx, stranger);
             (is_older, Refusal::TwoClusters { peer: *peer, theirs, is_older })
         });
         // If there are several, report the older one.
@@ -260,10 +213,65 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Checks that this cluster accepts writes: it does not while it knows of an older one.
-    pub(super) fn check_gives_way(&self) -> Result<(), Rejection> {
-        let older =
-            self.other_clusters.met.iter().find(|(_, stranger)| self.is_older(stranger) == Some(true));
+    pub(super) fn check_gives_way(&self, cx: &Context) -> Result<(), Rejection> {
+        let older = self.met.iter().find(|(_, stranger)| is_older(cx, stranger) == Some(true));
         older.map_or(Ok(()), |(member, _)| Err(Rejection::YoungerCluster { member: *member }))
+    }
+}
+
+impl Part for OtherClusters {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        None
+    }
+
+    fn handle_timeout(&mut self, _: &mut Context) {}
+
+    /// Repeats the exchange with other clusters after a change of leader.
+    ///
+    /// The new leader may not know which nodes belong to another cluster, and they may not know the new leader.
+    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+        self.unknown_leaders.clear();
+        let met: Vec<NodeId> = self.met.keys().copied().collect();
+        for node in met {
+            tell_time(cx, node);
+            report_to_leader(cx, node);
+        }
+    }
+}
+
+/// Sends the address of a node of another cluster to the leader.
+///
+/// The leader decides whether its cluster accepts writes, so it has to connect to that node itself.
+fn report_to_leader(cx: &mut Context, stranger: NodeId) {
+    let leader = cx.leader();
+    if let (Some(to), Some(address)) = (leader, cx.links.reached_at(stranger).cloned())
+        && to != cx.config.id
+    {
+        cx.tell_address(to, stranger, address);
+    }
+}
+
+/// Sends a node the time for which this cluster has had a leader.
+fn tell_time(cx: &mut Context, to: NodeId) {
+    if let (true, Some(standing)) = (cx.leads(), cx.standing()) {
+        let command = seal_listing(cx.cluster_time(), cx.config.id, cx.listing());
+        let at = Position { index: cx.applied, term: standing.term };
+        let reply = Box::new(Reply::Entries(vec![Entry { at, content: Content::Command(command) }]));
+        cx.send_to(to, Message::Forwarded { call: cx.call_id(0), reply });
+    }
+}
+
+/// Returns whether another cluster is older than this one; `None` if that is unknown or outdated.
+fn is_older(cx: &Context, stranger: &Stranger) -> Option<bool> {
+    match stranger {
+        Stranger::SameFounders { is_older, until } => (cx.now < *until).then_some(*is_older),
+        Stranger::OtherFounders(founders, time) => {
+            let (time, heard) = (*time).filter(|_| cx.leads())?;
+            let (theirs, ours) = (time.after(cx.now.saturating_since(heard)), cx.cluster_time());
+            let are_equal = theirs <= ours.after(EQUAL_TIMES) && ours <= theirs.after(EQUAL_TIMES);
+            let ours_founders = cx.formation.standing().cluster()?;
+            Some(if are_equal { founders < ours_founders } else { theirs > ours })
+        }
     }
 }
 

@@ -32,17 +32,17 @@ use std::iter;
 
 use bytes::Bytes;
 
+use super::context::Context;
 use super::rules::check_folder;
-use super::{Node, StartError, WriteBatch};
+use super::{StartError, WriteBatch};
 use crate::formation;
-use crate::id::{BootId, LogIndex, Term, WriteId};
+use crate::id::{BootId, LogIndex, NodeId, Term, WriteId};
 use crate::ledger::ClusterState;
-use crate::node::NodeId;
 use crate::partition::log::Logs;
 use crate::partition::metadata::{Holding, Metadata};
 use crate::raft::{Content, Entry, HardState, Membership, Position, Recovered, Snapshot};
 use crate::session::NO_RECORD;
-use crate::state_machine::{RestoreError, StateMachine};
+use crate::state_machine::{RestoreError, Rules, StateMachine};
 use crate::time::WallSeconds;
 
 /// Upper limit on the entries per second that a log grows by, on average over its life.
@@ -259,37 +259,39 @@ impl ForcedRecovery {
     }
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Completes a recovery that [`Durable::survive_at`] has prepared, if there is one.
-    ///
-    /// The program must be able to execute the log. It is checked before the state machine gets anything of it.
-    ///
-    /// The node continues with the state of its whole log, at an index that no log has reached. The new state does
-    /// not name the members that are gone.
-    pub(super) fn complete_forced_recovery(&mut self, found: Recovered) -> Result<Recovered, StartError> {
-        let own = self.config.id;
-        let goes_on_at = found.entries.last().and_then(|last| mark_in(last.command()?));
-        // A recovery also executes entries that are not known to be committed.
-        check_folder(&self.programs.own, &found, goes_on_at.is_some())?;
-        let is_alone = found.snapshot.membership.members().eq([own]);
-        let Some(index) = goes_on_at.filter(|_| is_alone) else { return Ok(found) };
-        found.clone().check(own)?;
-        let Recovered { snapshot, hard_state, entries } = found;
-        let (mut ledger, state) = ClusterState::restore(&snapshot.state)?;
-        let state_machine = &mut self.state_machine;
-        state_machine.restore_as(ledger.version(), state)?;
-        for (at, command) in commands(&entries) {
-            ledger.apply_to(at, command, state_machine);
-        }
-        ledger.keep_only(index, own, &self.config.address, state_machine);
-        let state = ledger.snapshot(&state_machine.snapshot());
-        let at = Position { index, term: hard_state.term };
-        let snapshot = Snapshot { at, membership: snapshot.membership, state };
-        let hard_state = HardState { commit: index, ..hard_state };
-        let begins = Recovered { snapshot, hard_state, entries: Vec::new() };
-        self.gate.begin_anew(&begins);
-        Ok(begins)
+/// Completes a recovery that [`Durable::survive_at`] has prepared, if there is one.
+///
+/// The program must be able to execute the log. It is checked before the state machine gets anything of it.
+///
+/// The node continues with the state of its whole log, at an index that no log has reached. The new state does
+/// not name the members that are gone.
+pub(super) fn complete(
+    cx: &mut Context,
+    state_machine: &mut impl StateMachine,
+    rules: &Rules,
+    found: Recovered,
+) -> Result<Recovered, StartError> {
+    let own = cx.config.id;
+    let goes_on_at = found.entries.last().and_then(|last| mark_in(last.command()?));
+    // A recovery also executes entries that are not known to be committed.
+    check_folder(rules, &found, goes_on_at.is_some())?;
+    let is_alone = found.snapshot.membership.members().eq([own]);
+    let Some(index) = goes_on_at.filter(|_| is_alone) else { return Ok(found) };
+    found.clone().check(own)?;
+    let Recovered { snapshot, hard_state, entries } = found;
+    let (mut ledger, state) = ClusterState::restore(&snapshot.state)?;
+    state_machine.restore_as(ledger.version(), state)?;
+    for (at, command) in commands(&entries) {
+        ledger.apply_to(at, command, state_machine);
     }
+    ledger.keep_only(index, own, &cx.config.address, state_machine);
+    let state = ledger.snapshot(&state_machine.snapshot());
+    let at = Position { index, term: hard_state.term };
+    let snapshot = Snapshot { at, membership: snapshot.membership, state };
+    let hard_state = HardState { commit: index, ..hard_state };
+    let begins = Recovered { snapshot, hard_state, entries: Vec::new() };
+    cx.gate.begin_anew(&begins);
+    Ok(begins)
 }
 
 /// Returns the replicated cluster state after these entries. It does not depend on the answers of the state machine.

@@ -1,57 +1,60 @@
-//! Passes messages and outputs between the machines of a node, one function for each edge.
+//! Passes messages and outputs between the machines and parts of a node, one function for each edge.
 //!
-//! Every output of a machine and every message of a peer goes through this file. If an edge has to wait for
-//! something, it continues in the file that keeps what waits: `reads`, `forward`, `snapshots`, `transfer` or
-//! `gossip`.
+//! Every output of a machine and every message of a peer goes through this module. It is the only one that changes more than
+//! one part: a part returns what another one has to do, and the function for that edge passes it on.
 
-use bytes::{Bytes, BytesMut};
+mod answers;
+mod apply;
+mod jobs;
+mod membership;
+mod requests;
+mod snapshots;
 
-use super::features::Registrations;
-use super::gate::{self, OutboundMessage};
+use super::gate::OutboundMessage;
+use super::membership::join::is_to_us;
+use super::part::Part;
 use super::rules::introduction_in;
-use super::{Event, Halt, LinkState, Message, Node, NodeId, Output, Peer, PeerName, Rejection, Reply};
-use crate::effort;
-use crate::formation::{self, Addressee};
-use crate::id::{RequestId, WriteId};
+use super::state::State;
+use super::{Event, LinkState, Message, Node, Notice, Output, Peer};
+use crate::formation;
+use crate::id::{LogIndex, NodeId, PeerName, WriteId};
 use crate::machine::Machine;
-use crate::raft::{self, Content, Decline, Entry, Membership, Position, Raft, Recovered, Refusal, Role};
-use crate::session::{Applied, Call, Note};
-use crate::state_machine::{Context, StateMachine};
+use crate::partition::replicas::Marks;
+use crate::raft::{self, Refusal, Role};
+use crate::state_machine::StateMachine;
 use crate::swim;
-
-/// Maximum number of command bytes in one proposal, unless a single command is larger.
-const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
-/// Factor of the longest election timeout after which a write that is not confirmed counts as stalled.
-const STALL_FACTOR: u32 = 4;
 
 impl<S: StateMachine> Node<S> {
     /// Processes everything that needs no further input.
     pub(super) fn route(&mut self) {
-        self.propose_queued();
-        self.send_forwards();
+        self.state.proposals.propose_queued(&mut self.cx);
+        self.state.forwards.send(&mut self.cx);
         self.begin_reads();
-        while let Some(output) = self.formation.poll() {
+        while let Some(output) = self.cx.formation.poll() {
             self.route_formation(output);
         }
         self.route_log();
         // Replicas may propose changes to the log of this node, so the log has to be processed again.
-        while self.halted.is_none() && self.route_records() {
+        while self.halted.is_none() && self.route_replicas() {
             self.route_log();
         }
         self.route_gossip();
-        self.beat_if_urgent();
+        if let Some(beat) = self.state.heartbeat.beat_if_urgent(&mut self.cx) {
+            let State { control, registrations, .. } = &mut self.state;
+            control.handle_heartbeat(&mut self.cx, registrations, beat.registration.node, beat);
+        }
         if self.halted.is_some() {
             return;
         }
         self.finish_incoming_snapshot();
-        self.free_garbage();
+        self.state.snapshots.free_garbage(&mut self.cx);
         self.flush();
     }
 
     fn route_log(&mut self) {
         // A node that has halted applies no more entries: it may not understand them.
         while self.halted.is_none()
-            && let Some(output) = self.raft.as_mut().and_then(Machine::poll)
+            && let Some(output) = self.cx.raft.as_mut().and_then(Machine::poll)
         {
             self.route_raft(output);
         }
@@ -59,52 +62,49 @@ impl<S: StateMachine> Node<S> {
 
     /// Gate -> disk: writes the open batch if it must be written and no write is in flight.
     fn flush(&mut self) {
-        if let (true, Some(replicas)) = (self.gate.is_due(), &mut self.replica_host.replicas) {
+        if let (true, Some(replicas)) = (self.cx.gate.is_due(), &mut self.state.replica_host.replicas) {
             let (committed, marks) = replicas.close_batch();
-            self.gate.close_logs(committed, marks);
+            self.cx.gate.close_logs(committed, marks);
         }
-        if let Some(batch) = self.gate.flush() {
-            self.stats.writes += 1;
-            self.gate.write_began = Some(self.now);
-            self.outputs.push_back(Output::Write(batch));
-        }
-    }
-
-    fn route_formation(&mut self, output: formation::Output) {
-        match output {
-            formation::Output::Record(standing) => self.record_standing(standing),
-            formation::Output::Send { to, message } => self.send_formation(to, message),
-            formation::Output::Refused(refusal) => self.event(Event::FormationRefused(refusal)),
+        if let Some(batch) = self.cx.gate.flush() {
+            self.cx.stats.writes += 1;
+            self.cx.gate.write_began = Some(self.cx.now);
+            self.cx.outputs.push_back(Output::Write(batch));
         }
     }
 
     fn route_raft(&mut self, output: raft::Output) {
+        let Node { cx, state, .. } = self;
         match output {
             raft::Output::Persist(persist) => {
-                self.note_logged(&persist);
-                if let Some(durable) = self.gate.persist(persist) {
-                    self.handle_raft(raft::Input::Persisted(durable));
+                state.time_keeper.note_logged(cx, &persist);
+                if let Some(durable) = cx.gate.persist(persist) {
+                    cx.handle_raft(raft::Input::Persisted(durable));
                 }
             }
             raft::Output::Send { message, after } => {
-                if self.is_stalled() {
-                    self.stats.stalled += 1;
+                if cx.is_stalled() {
+                    cx.stats.stalled += 1;
                     return;
                 }
                 let to = Peer::Node(message.to);
-                self.send_when_durable(OutboundMessage { to, message: Message::Raft(message) }, after);
+                cx.send_when_durable(OutboundMessage { to, message: Message::Raft(message) }, after);
             }
-            raft::Output::SendSnapshot { to } => self.begin_transfer(to),
+            raft::Output::SendSnapshot { to } => {
+                if !state.transfers.begin(cx, to) {
+                    self.want_snapshot();
+                }
+            }
             raft::Output::Commit(entries) => self.apply_committed(entries),
-            raft::Output::Appended { first, ids } => self.note_appended(first, ids),
-            raft::Output::Declined { ids, reason } => self.decline(&ids, reason),
-            raft::Output::ReadAt { round, index } => self.confirm_reads(round, index),
-            raft::Output::ReadLost { round } => self.lose_reads(round),
+            raft::Output::Appended { first, ids } => state.proposals.note_appended(cx, first, ids),
+            raft::Output::Declined { ids, reason } => state.proposals.decline(cx, &ids, reason),
+            raft::Output::ReadAt { round, index } => self.end_reads(round, Some(index)),
+            raft::Output::ReadLost { round } => self.end_reads(round, None),
             raft::Output::Standing(standing) => self.note_standing(standing),
             raft::Output::Membership(membership) => self.note_membership(membership),
             raft::Output::Refused { from, refusal } => {
                 if refusal.is_alarming() {
-                    self.event(Event::Alarm { from, refusal });
+                    cx.event(Event::Alarm { from, refusal });
                 }
                 if refusal == Refusal::Departed {
                     self.notify_removed_node(from);
@@ -113,73 +113,136 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
+    /// Raft -> parts: handles a change of role, term or leader.
+    fn note_standing(&mut self, standing: raft::SoftState) {
+        self.state.each(|part| part.handle_leader_lost(&mut self.cx));
+        if standing.role == Role::Leader {
+            self.cx.stats.elections_won += 1;
+        } else {
+            self.state.each(|part| part.handle_not_leading(&mut self.cx));
+        }
+        self.state.each(|part| part.handle_standing(&mut self.cx, standing));
+        self.cx.event(Event::Standing(standing));
+    }
+
+    /// Reads -> raft: asks a majority to confirm the queued reads.
+    fn begin_reads(&mut self) {
+        if let Some(round) = self.state.reads.begin_round(&mut self.cx) {
+            self.state.registrations.raise_level_for_leases(&mut self.cx);
+            self.cx.handle_raft(raft::Input::ReadIndex(round));
+        }
+    }
+
+    /// Raft or the leader -> reads: ends a round, and begins the next one.
+    fn end_reads(&mut self, round: u64, index: Option<LogIndex>) {
+        if self.state.reads.end_round(&mut self.cx, round, index) {
+            self.begin_reads();
+        }
+    }
+
+    /// Metadata -> replicas -> snapshots, and all that replicas ask for. Returns whether the Raft log may have new entries.
+    fn route_replicas(&mut self) -> bool {
+        self.state.replica_host.pass_on_changes(&self.cx);
+        if self.state.replica_host.release_deleted(&mut self.cx, &self.state.snapshots) {
+            self.state.snapshots.is_wanted |= self.state.replica_host.waits_for_snapshot();
+            self.consider_snapshot();
+        }
+        self.state.replica_host.drain(&mut self.cx, &self.state.control)
+    }
+
+    /// SWIM -> other members, and the parts of the node that use its events.
+    fn route_gossip(&mut self) {
+        while let Some(output) = self.cx.swim.as_mut().and_then(|swim| swim.poll()) {
+            match output {
+                swim::Output::Event(event) => {
+                    self.note_gossip(event);
+                    self.cx.event(Event::Gossip(event));
+                }
+                output @ (swim::Output::Datagram { .. }
+                | swim::Output::Ask { .. }
+                | swim::Output::Answer { .. }
+                | swim::Output::Resolve(_)) => self.cx.outputs.push_back(Output::Gossip(output)),
+            }
+        }
+    }
+
+    pub(super) fn note_gossip(&mut self, event: swim::Event) {
+        match event {
+            swim::Event::Dead(node) | swim::Event::Left(node) if node != self.cx.config.id => {
+                self.handle_unreachable(node);
+            }
+            swim::Event::Joined(_) | swim::Event::Rejoined(_) | swim::Event::Updated(_) => {
+                self.cx.update_links()
+            }
+            // No other part of the node uses these events.
+            swim::Event::Dead(_)
+            | swim::Event::Left(_)
+            | swim::Event::Suspected(_)
+            | swim::Event::Cleared(_)
+            | swim::Event::AddressChanged(_)
+            | swim::Event::IdConflict(_)
+            | swim::Event::LinkDegraded(_)
+            | swim::Event::ZoneUnreachable(_)
+            | swim::Event::Isolated
+            | swim::Event::Reconnected
+            | swim::Event::HealthChanged(_)
+            | swim::Event::Converged(_)
+            | swim::Event::BacklogHigh(_)
+            | swim::Event::VersionMismatch(_)
+            | swim::Event::Fenced => {}
+        }
+    }
+
     /// Link -> formation: reports which node answers at an address, according to its certificate.
     pub(super) fn handle_link(&mut self, name: PeerName, state: LinkState) {
-        if !self.links.note(&name, state.clone()) {
+        if !self.cx.links.note(&name, state.clone()) {
             return;
         }
         match state {
             LinkState::Up { node } => {
-                if node != self.config.id {
-                    self.note_lost_parts(node);
-                    self.introduce_program(node);
-                    self.introduce_to(node);
+                if node != self.cx.config.id {
+                    // Parts of a snapshot may have been lost with the last connection.
+                    self.state.transfers.handle_unreachable(&mut self.cx, node);
+                    self.state.programs.introduce_to(&mut self.cx, node);
+                    self.state.gossiping.introduce_to(&mut self.cx, node);
                 }
-                self.formation.handle(self.now, formation::Input::Identified { name, node });
+                self.cx.formation.handle(self.cx.now, formation::Input::Identified { name, node });
             }
-            LinkState::Down { .. } => self.formation.note_unreached(self.now, &name),
+            LinkState::Down { .. } => self.cx.formation.note_unreached(self.cx.now, &name),
         }
         // A node that is connected here needs no second link, and one that is disconnected may need another one.
-        self.update_links();
+        self.cx.update_links();
     }
 
     /// Message -> formation, raft, or the part of the node that waits for it.
     pub(super) fn handle_message(&mut self, from: NodeId, message: Message) {
-        if self.is_from_other_cluster(from, &message) {
-            if let Some(raft) = &mut self.raft {
-                raft.count_refusal(from, Refusal::Stranger);
-            }
-            return;
+        let Node { cx, state, .. } = self;
+        if state.other_clusters.is_from_other_cluster(cx, from, &message) {
+            return cx.count_refusal(from, Refusal::Stranger);
         }
-        if self.is_from_other_machine(from, &message) {
+        if state.programs.is_from_other_machine(cx, from, &message) {
             return;
         }
         match message {
-            Message::Formation(message) => {
-                if let formation::Message::Greeting { address, .. } = &message {
-                    self.add_temporary_peer(from, address);
+            Message::Formation(message) => self.handle_formation_message(from, message),
+            Message::Raft(message) => self.handle_raft_message(from, message),
+            Message::Announce { listing, life, proves } => self.take_join_step(from, listing, life, proves),
+            Message::Notice { to, token, notice } if is_to_us(cx, to, token) => {
+                if matches!(notice, Notice::Refused(formation::Refusal::NotTakenIn { .. })) {
+                    state.other_clusters.note_refused_member(cx, from);
                 }
-                self.compare_founders(from, message.standing());
-                self.formation.handle(self.now, formation::Input::Message { from, message });
+                state.join.handle_notice(cx, from, notice);
             }
-            Message::Raft(message) if self.raft.is_none() => {
-                self.stats.early += 1;
-                if message.to == self.config.id {
-                    self.formation.note_member(self.now, from);
-                }
-            }
-            Message::Raft(_) if self.is_stalled() => self.stats.stalled += 1,
-            Message::Raft(message) => {
-                self.member_tracker.hear(from, self.now);
-                self.hear_leader(from);
-                self.handle_raft(raft::Input::Message { from, message });
-            }
-            Message::Announce { listing, life, proves } => {
-                self.handle_announce(from, listing, life, proves);
-            }
-            Message::Notice { to, token, notice } if self.is_to_us(to, token) => {
-                self.handle_notice(from, notice);
-            }
-            Message::Beat(beat) => self.handle_heartbeat(from, *beat),
-            Message::Alterations(alterations) => self.take_alterations(from, alterations),
-            Message::Records(_) if self.is_stalled() => self.stats.stalled += 1,
+            Message::Beat(beat) => state.control.handle_heartbeat(cx, &state.registrations, from, *beat),
+            Message::Alterations(alterations) => state.control.take_alterations(cx, from, alterations),
+            Message::Records(_) if cx.is_stalled() => cx.stats.stalled += 1,
             Message::Records(message) => {
-                if let Some(replicas) = &mut self.replica_host.replicas {
-                    replicas.handle_message(self.now, from, message);
+                if let Some(replicas) = &mut state.replica_host.replicas {
+                    replicas.handle_message(cx.now, from, message);
                 }
             }
-            Message::Meet { address } => self.handle_gossip(swim::Input::Met { id: from, address }),
-            Message::Dismissed { node } if node == self.config.id => self.handle_removal_notice(from),
+            Message::Meet { address } => state.gossiping.handle(cx, swim::Input::Met { id: from, address }),
+            Message::Dismissed { node } if node == cx.config.id => state.join.handle_removal_notice(cx, from),
             Message::Notice { .. } | Message::Dismissed { .. } => {}
             Message::Forward { call, term, proposal } => self.forwarded_to_us(from, call, term, proposal),
             Message::Forwards { term, wanted } => {
@@ -188,397 +251,77 @@ impl<S: StateMachine> Node<S> {
                 }
             }
             Message::Forwarded { call, reply } if call.node == from => match introduction_in(&reply) {
-                Some(introduction) => self.meet_program(from, call.boot, introduction),
-                None => self.hear_time(from, &reply),
+                Some(introduction) => state.programs.meet(cx, from, call.boot, introduction),
+                None => state.other_clusters.hear_time(cx, from, &reply),
             },
-            Message::Forwarded { call, reply } => self.forward_answered(from, call, *reply),
-            Message::Transfer(message) => self.handle_transfer(from, message),
-            Message::ReadIndex(call) => self.read_for(from, call),
-            Message::ReadIndexAt { call, index } => self.read_answered(from, call, index),
+            Message::Forwarded { call, reply } => state.forwards.handle_answer(cx, from, call, *reply),
+            Message::Transfer(message) => {
+                state.transfers.handle_message(cx, &state.join, &state.snapshots, from, message);
+                self.finish_incoming_snapshot();
+            }
+            Message::ReadIndex(call) => state.reads.queue_for(cx, from, call),
+            Message::ReadIndexAt { call, index } => {
+                if call == cx.call_id(call.number) && cx.leader() == Some(from) {
+                    self.end_reads(call.number, index);
+                }
+            }
         }
     }
 
-    /// Input -> raft, if consensus has started.
-    pub(super) fn handle_raft(&mut self, input: raft::Input) {
-        if matches!(input, raft::Input::HandOver(_)) {
-            self.give_up_read_leases();
-        }
-        if let Some(raft) = &mut self.raft {
-            raft.handle(self.now, input);
+    fn handle_raft_message(&mut self, from: NodeId, message: raft::Message) {
+        if self.cx.raft.is_none() {
+            self.cx.stats.early += 1;
+            if message.to == self.cx.config.id {
+                self.cx.formation.note_member(self.cx.now, from);
+            }
+        } else if self.cx.is_stalled() {
+            self.cx.stats.stalled += 1;
+        } else {
+            self.state.tracker.hear(from, self.cx.now);
+            self.state.time_keeper.hear_leader(&self.cx, from);
+            self.cx.handle_raft(raft::Input::Message { from, message });
         }
     }
 
-    /// Driver or SWIM -> raft, reads and forwards: stops waiting for answers of an unreachable node.
+    /// Driver or SWIM -> parts and raft: stops waiting for answers of an unreachable node.
     pub(super) fn handle_unreachable(&mut self, node: NodeId) {
-        self.lose_reads_at(node);
-        self.lose_forwards_to(node);
-        self.note_lost_parts(node);
-        self.handle_raft(raft::Input::Unreachable(node));
+        self.state.each(|part| part.handle_unreachable(&mut self.cx, node));
+        self.cx.handle_raft(raft::Input::Unreachable(node));
     }
 
     /// Written -> gate -> raft, formation, swim, and peers: releases everything that waited for this write.
     pub(super) fn handle_written(&mut self, id: WriteId) {
-        let released = self.gate.written(id);
-        self.gate.write_began = None;
-        self.note_boot_is_durable();
+        let released = self.cx.gate.written(id);
+        self.cx.gate.write_began = None;
+        self.state.gossiping.note_boot_is_durable(&mut self.cx);
         if let Some(number) = released.ready {
-            self.handle_raft(raft::Input::Persisted(number));
+            self.cx.handle_raft(raft::Input::Persisted(number));
         }
         self.records_written(released.marks);
         for outbound in released.outbound_messages {
-            self.send(outbound);
+            self.cx.send(outbound);
         }
         if released.snapshot {
-            self.snapshot_recorded();
+            self.state.snapshots.handle_recorded(&self.cx, self.state.replica_host.waits_for_room());
         }
         if released.standing {
-            self.formation.handle(self.now, formation::Input::Recorded);
+            self.cx.formation.handle(self.cx.now, formation::Input::Recorded);
             self.begin_membership();
         }
     }
 
-    /// Formation -> gate: makes a formation state durable before peers learn of it. A new member's first snapshot is
-    /// written in the same batch.
-    fn record_standing(&mut self, standing: formation::FormationState) {
-        let birth = match &standing {
-            formation::FormationState::Formed(voters) => Some(self.birth_record(voters)),
-            formation::FormationState::Joined { .. } => self.snapshots.first.as_ref().map(gate::first_of),
-            formation::FormationState::Fresh
-            | formation::FormationState::Pledged(_)
-            | formation::FormationState::Joining { .. }
-            | formation::FormationState::Damaged
-            | formation::FormationState::Removed => None,
-        };
-        self.gate.record(standing, birth);
-    }
-
-    /// Formation -> raft: starts consensus when the membership of this node is durable, and halts a removed node.
-    fn begin_membership(&mut self) {
-        match self.formation.standing() {
-            formation::FormationState::Formed(voters) => {
-                let voters = voters.clone();
-                self.begin_consensus(self.birth_of(&voters));
-                self.founded = Some(self.now);
-                self.event(Event::Formed { voters: voters.voters().to_vec() });
-            }
-            formation::FormationState::Joined { .. } => {
-                if let Some(first) = self.snapshots.first.take() {
-                    self.start_raft(first).expect("what a leader sent contradicts nothing");
-                    self.event(Event::TakenIn);
-                }
-            }
-            formation::FormationState::Removed => self.halt(Halt::Removed),
-            formation::FormationState::Fresh
-            | formation::FormationState::Pledged(_)
-            | formation::FormationState::Joining { .. }
-            | formation::FormationState::Damaged => {}
-        }
-        self.update_links_and_announcements();
-    }
-
-    fn begin_consensus(&mut self, snapshot: raft::Snapshot) {
-        self.applied = snapshot.at.index;
-        self.snapshots.latest = Some(snapshot.clone());
-        let hard_state = gate::birth(snapshot.clone()).hard_state.expect("a birth has a hard state");
-        let recovered = Recovered { snapshot, hard_state, entries: Vec::new() };
-        self.start_raft(recovered).expect("a newborn log contradicts nothing");
-    }
-
-    /// Formation -> gate -> peers.
-    fn send_formation(&mut self, to: Addressee, message: formation::Message) {
-        let to = match to {
-            Addressee::Address(name) => Peer::Address(name),
-            Addressee::Node(node) => Peer::Node(node),
-        };
-        self.send_when_durable(OutboundMessage { to, message: Message::Formation(message) }, None);
-    }
-
-    pub(super) fn send_when_durable(&mut self, outbound: OutboundMessage, after: Option<raft::ReadyNumber>) {
-        let held_before = self.gate.held();
-        if let Some(outbound) = self.gate.send_when_durable(outbound, after) {
-            self.send(outbound);
-        } else {
-            self.stats.held += u64::from(self.gate.held() > held_before);
-        }
-    }
-
-    fn send(&mut self, outbound: OutboundMessage) {
-        self.stats.sent += 1;
-        self.outputs.push_back(Output::Send { to: outbound.to, message: outbound.message });
-    }
-
-    /// Requests -> raft: proposes all commands that wait, if it is time to append them, in as few proposals as possible.
+    /// Gate -> replicas: reports that the writes of a batch are durable.
     ///
-    /// Raft accepts or declines each proposal as a whole, by its limit on uncommitted bytes. So a proposal has at
-    /// most [`PROPOSAL_BYTES_MAX`], unless a single command is larger.
-    fn propose_queued(&mut self) {
-        let in_flight = self.requests.appended.len();
-        let Some((queued, length)) = self.requests.queued.take_due(self.now, in_flight) else { return };
-        let time = self.cluster_time();
-        // The entries share one allocation, because the log also keeps them together. Only a large burst needs more.
-        let mut buffer = BytesMut::with_capacity(length.min(2 * PROPOSAL_BYTES_MAX));
-        let mut chunk = Vec::new();
-        let mut bytes = 0;
-        for (id, proposal) in queued {
-            if let Some(objection) = self.objection_to(&proposal) {
-                self.answer(id, objection);
-                continue;
-            }
-            let command = proposal.seal_into(&mut buffer, time);
-            if bytes + command.len() > PROPOSAL_BYTES_MAX && !chunk.is_empty() {
-                self.handle_raft(raft::Input::Propose(core::mem::take(&mut chunk)));
-                bytes = 0;
-            }
-            bytes += command.len();
-            chunk.push(raft::Proposal { id, command });
+    /// Records and Raft entries share the segments on the disk. A segment is kept as long as one of its Raft entries
+    /// is needed, so the bytes of records count towards the next snapshot.
+    fn records_written(&mut self, marks: Marks) {
+        let Some(replicas) = &mut self.state.replica_host.replicas else { return };
+        let bytes = u64::try_from(marks.bytes()).unwrap_or(u64::MAX);
+        replicas.written(marks);
+        if bytes > 0 {
+            self.cx.applied_bytes = self.cx.applied_bytes.saturating_add(bytes);
+            self.consider_snapshot();
         }
-        if !chunk.is_empty() {
-            self.handle_raft(raft::Input::Propose(chunk));
-        }
-    }
-
-    /// Checks whether the disk has not confirmed a write for longer than any voter waits for a leader.
-    ///
-    /// A stalled node drops Raft messages in both directions, and incoming replication messages. It must not lead a
-    /// cluster that it cannot serve, nor queue promises that it cannot make durable. Losing messages is always safe.
-    pub(super) fn is_stalled(&self) -> bool {
-        let patience = self.config.timing.election_timeout.end * STALL_FACTOR;
-        self.gate.write_began.is_some_and(|began| self.now.saturating_since(began) > patience)
-    }
-
-    fn note_appended(&mut self, first: Position, ids: Vec<RequestId>) {
-        let mut index = first.index;
-        for id in ids {
-            self.requests.appended.insert(index, (first.term, id));
-            self.stats.appended += 1;
-            index = index.next();
-        }
-    }
-
-    fn decline(&mut self, ids: &[RequestId], reason: Decline) {
-        for id in ids {
-            let rejection = match reason {
-                Decline::NotLeader => self.not_leader(),
-                Decline::Busy => Rejection::Busy,
-                Decline::Change(error) => Rejection::Change(error),
-            };
-            let reply = self.reject(rejection);
-            self.answer(*id, reply);
-        }
-    }
-
-    /// Raft -> sessions -> state machine -> callers: applies committed entries. A new leader appends an empty one
-    /// (Raft §8).
-    ///
-    /// A few short entries can change thousands of partitions each. So the rest waits for the next step as soon as this
-    /// one has done enough.
-    fn apply_committed(&mut self, entries: Vec<Entry>) {
-        let mut entries = entries.into_iter();
-        for entry in entries.by_ref() {
-            self.applied_bytes += u64::try_from(entry.length()).unwrap_or(u64::MAX);
-            let applied = self.apply_entry(&entry);
-            self.applied = entry.at.index;
-            if self.halted.is_some() {
-                return;
-            }
-            self.answer_proposal(entry.at, applied);
-            if self.raft.as_ref().is_some_and(Raft::is_step_full) {
-                break;
-            }
-        }
-        if let Some(raft) = &mut self.raft {
-            raft.postpone(entries);
-        }
-        self.handle_raft(raft::Input::Applied(self.applied));
-        self.serve_reads();
-        self.consider_snapshot();
-    }
-
-    /// Answers the caller that waits for this entry, if there is one.
-    fn answer_proposal(&mut self, at: Position, applied: Option<Applied>) {
-        let Some((term, id)) = self.requests.appended.remove(&at.index) else { return };
-        let reply = match applied {
-            Some(applied) if term == at.term => {
-                let reply = self.reply_to(applied);
-                self.bounded(reply)
-            }
-            // Another leader's entry has replaced this proposal.
-            Some(_) | None => self.unknown(),
-        };
-        self.answer(id, reply);
-    }
-
-    fn apply_entry(&mut self, entry: &Entry) -> Option<Applied> {
-        effort::spend(10);
-        match &entry.content {
-            Content::Change(change) => {
-                self.cluster_state.apply_change(change);
-                Some(Applied::Answered { at: entry.at, answer: Bytes::new(), is_new: false })
-            }
-            Content::Command(command) => (!command.is_empty()).then(|| self.apply(entry.at, command)),
-        }
-    }
-
-    fn apply(&mut self, at: Position, entry: &[u8]) -> Applied {
-        let (state_machine, overheard, comparison) =
-            (&mut self.state_machine, &self.tap, &mut self.comparison);
-        let (partitions_before, mut ended) = (self.cluster_state.metadata().partitions(), 0);
-        let (version_before, mut noted) = (self.cluster_state.version(), None);
-        let applied = self.cluster_state.apply_by(at, entry, |context, call| match call {
-            Call::Execute(_, command) => {
-                overheard.asks();
-                let answer = state_machine.apply_in(&context, command);
-                overheard.answer(&answer);
-                comparison.add(at.index, &answer);
-                answer
-            }
-            Call::Note(note) => {
-                noted = Some((context, note.clone()));
-                Bytes::new()
-            }
-            Call::Ended(session) => {
-                overheard.asks();
-                effort::spend(10);
-                ended += 1;
-                state_machine.session_ended(&context, session);
-                overheard.returns();
-                Bytes::new()
-            }
-        });
-        self.note_work(ended);
-        if let Some((context, note)) = noted {
-            self.handle_note(&context, version_before, note);
-            return applied;
-        }
-        match &applied {
-            Applied::Answered { is_new: true, .. } => {
-                self.stats.applied += 1;
-                self.plan_comparison();
-                self.snapshots.note_smaller(self.now);
-            }
-            Applied::Answered { is_new: false, .. } => self.stats.repeated += 1,
-            Applied::Listed(node, ..) => {
-                self.update_links_and_announcements();
-                if let Some(conflict) =
-                    self.cluster_state.directory().conflict_of(*node).filter(|_| self.leads())
-                {
-                    self.event(Event::AddressConflict(conflict));
-                }
-            }
-            Applied::Metadata(ordered) => {
-                let metadata = self.cluster_state.metadata();
-                self.note_work(metadata.examined(&ordered.answer, &ordered.deltas, partitions_before));
-                self.note_ordered(ordered);
-            }
-            Applied::Opened(_) | Applied::Expired | Applied::Malformed => {}
-        }
-        applied
-    }
-
-    /// Handles an entry about the state machine.
-    fn handle_note(&mut self, context: &Context, version_before: u16, note: Note) {
-        match note {
-            Note::InForce(rules) => self.enact_rules(context, version_before, &rules),
-            Note::Mark { with_state } => self.compute_hashes(context.index, with_state),
-            Note::Compare { node, versions, mark, hashes } => {
-                self.compare_hashes(node, versions, mark, hashes)
-            }
-            Note::Introduction { .. } => {}
-            Note::Enroll(_) => self.plan_review(),
-        }
-    }
-
-    /// Counts work towards the limit of this step, beyond 1 for each entry.
-    fn note_work(&mut self, work: usize) {
-        if let Some(raft) = &mut self.raft {
-            raft.note_work(work);
-        }
-    }
-
-    fn reply_to(&mut self, applied: Applied) -> Reply {
-        match applied {
-            Applied::Answered { at, answer, .. } => Reply::Done { at, answer },
-            Applied::Opened(session) => Reply::Opened { session },
-            Applied::Expired => Reply::Expired,
-            Applied::Metadata(ordered) => Reply::Ordered { at: ordered.at, answer: Box::new(ordered.answer) },
-            Applied::Listed(..) | Applied::Malformed => self.unknown(),
-        }
-    }
-
-    /// Raft -> callers: gives up requests that this node cannot answer any more after a change of role, term or
-    /// leader.
-    ///
-    /// A former leader does not know whether its entries will be committed. The leader that was to append a forwarded
-    /// command or to confirm a read may be gone.
-    fn note_standing(&mut self, standing: raft::SoftState) {
-        self.give_up_forwards();
-        self.keep_time(standing);
-        if standing.role == Role::Leader {
-            self.stats.elections_won += 1;
-        } else {
-            self.give_up_transfers();
-            self.give_up_requests();
-        }
-        self.reset_member_tracker();
-        self.registrations = Registrations::default();
-        self.begin_rules();
-        self.resume_comparisons();
-        self.begin_control();
-        self.notify_other_clusters();
-        self.note_new_leader();
-        self.consider_announcing();
-        self.event(Event::Standing(standing));
-    }
-
-    /// Raft -> links, members, reads and partitions: handles a change of the membership, and notifies removed nodes.
-    fn note_membership(&mut self, membership: Membership) {
-        for node in membership.removed().iter().copied().filter(|node| !membership.contains(*node)) {
-            if let Some(address) = self.links.address_of(node).cloned() {
-                self.keep_as_temporary_peer(node, address);
-                self.dismiss(node);
-            }
-        }
-        self.end_read_lease();
-        self.update_member_tracker();
-        self.update_links_and_announcements();
-        self.event(Event::Membership(membership));
-    }
-
-    /// Notifies a node that it was removed from the cluster, for it may have missed the change.
-    fn notify_removed_node(&mut self, node: NodeId) {
-        let is_removed = |raft: &Raft| raft.membership().removed().contains(&node);
-        if self.raft.as_ref().is_some_and(is_removed) {
-            self.dismiss(node);
-        }
-    }
-
-    /// Notifies a removed node, as soon as this one knows durably that the removal is committed.
-    ///
-    /// The removed node stops when a majority has notified it. If all of them then forgot the removal in a crash, they
-    /// would need its vote to elect a leader, and never have one again.
-    pub(super) fn dismiss(&mut self, node: NodeId) {
-        let outbound = OutboundMessage { to: Peer::Node(node), message: Message::Dismissed { node } };
-        if let Some(outbound) = self.gate.send_when_commit_is_durable(outbound) {
-            self.send(outbound);
-        }
-    }
-
-    pub(super) fn give_up_requests(&mut self) {
-        let appended = core::mem::take(&mut self.requests.appended);
-        for (_, id) in appended.into_values() {
-            let reply = self.unknown();
-            self.answer(id, reply);
-        }
-        for (id, _) in self.requests.queued.take() {
-            let reply = self.reject(Rejection::NotLeader { leader: None, address: None });
-            self.answer(id, reply);
-        }
-        self.give_up_reads();
-        self.give_up_forwards();
-    }
-
-    pub(super) fn event(&mut self, event: Event) {
-        self.outputs.push_back(Output::Event(event));
     }
 }
 

@@ -20,15 +20,17 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::context::Context;
 use super::other_cluster::is_between_members;
-use super::{Event, Halt, Message, Node, Reply};
+use super::part::Part;
+use super::{Event, Message, Reply, StartError};
 use crate::formation::{self, Refusal};
 use crate::id::{BootId, NodeId};
 use crate::ledger::ClusterState;
-use crate::raft::{self, BIRTH, Content, Entry, Position, Raft, Recovered};
+use crate::raft::{self, BIRTH, Content, Entry, Position, Raft, Recovered, SoftState};
 use crate::rules::Next;
 use crate::session::{ClusterTime, Note, SESSIONS_END, command_in};
-use crate::state_machine::{Context, OtherRules, RestoreError, Rules, RulesInForce, StateMachine};
+use crate::state_machine::{OtherRules, Rules, RulesInForce};
 use crate::time::Instant;
 
 /// Maximum number of nodes whose programs are remembered. Further ones are ignored.
@@ -48,12 +50,6 @@ pub(super) struct Programs {
     ordered: Option<RulesInForce>,
 }
 
-impl Programs {
-    pub(super) fn start(own: Rules) -> Programs {
-        Programs { own, ..Programs::default() }
-    }
-}
-
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Program {
     /// Boot number of the process.
@@ -66,7 +62,7 @@ struct Program {
 /// Checks that a program can go on with a data folder, before its state machine gets anything from it.
 ///
 /// The node executes all entries after the snapshot again, each by the rules that were in force there.
-pub(super) fn check_folder(rules: &Rules, found: &Recovered, is_forced: bool) -> Result<(), FolderError> {
+pub(super) fn check_folder(rules: &Rules, found: &Recovered, is_forced: bool) -> Result<(), StartError> {
     let mut in_force = ClusterState::rules_in(&found.snapshot.state)?;
     let mut executed = Ok(());
     let mut needs = |in_force: Option<&RulesInForce>| {
@@ -90,24 +86,6 @@ pub(super) fn check_folder(rules: &Rules, found: &Recovered, is_forced: bool) ->
     Ok(executed?)
 }
 
-/// Reason why a program cannot go on with a data folder.
-pub(super) enum FolderError {
-    Rules(OtherRules),
-    Snapshot(RestoreError),
-}
-
-impl From<OtherRules> for FolderError {
-    fn from(error: OtherRules) -> FolderError {
-        FolderError::Rules(error)
-    }
-}
-
-impl From<RestoreError> for FolderError {
-    fn from(error: RestoreError) -> FolderError {
-        FolderError::Snapshot(error)
-    }
-}
-
 /// Returns the introduction in a message, and whether it asks for one.
 pub(super) fn introduction_in(reply: &Reply) -> Option<(Rules, bool)> {
     let Reply::Entries(entries) = reply else { return None };
@@ -117,27 +95,37 @@ pub(super) fn introduction_in(reply: &Reply) -> Option<(Rules, bool)> {
     }
 }
 
-impl<S: StateMachine> Node<S> {
+impl Programs {
+    pub(super) fn start(own: Rules) -> Programs {
+        Programs { own, ..Programs::default() }
+    }
+
     /// Tells a node which rules this program supports, if its state machine has a name.
-    pub(super) fn introduce_program(&mut self, to: NodeId) {
-        if self.programs.own.name().is_some() {
-            self.send_introduction(to, false);
+    pub(super) fn introduce_to(&self, cx: &mut Context, to: NodeId) {
+        if self.own.name().is_some() {
+            self.send_introduction(cx, to, false);
         }
     }
 
-    fn send_introduction(&mut self, to: NodeId, asks: bool) {
-        let note = Note::Introduction { rules: self.programs.own.clone(), asks };
+    fn send_introduction(&self, cx: &mut Context, to: NodeId, asks: bool) {
+        let note = Note::Introduction { rules: self.own.clone(), asks };
         let content = Content::Command(note.seal(ClusterTime::default()));
         let reply = Box::new(Reply::Entries(vec![Entry { at: Position::default(), content }]));
-        self.send_to(to, Message::Forwarded { call: self.call_id(0), reply });
+        cx.send_to(to, Message::Forwarded { call: cx.call_id(0), reply });
     }
 
     /// Handles the introduction of another node.
-    pub(super) fn meet_program(&mut self, from: NodeId, boot: BootId, (rules, asks): (Rules, bool)) {
+    pub(super) fn meet(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        boot: BootId,
+        (rules, asks): (Rules, bool),
+    ) {
         if asks {
-            self.send_introduction(from, false);
+            self.send_introduction(cx, from, false);
         }
-        let known = &mut self.programs.known;
+        let known = &mut self.known;
         let is_outdated = known.get(&from).is_some_and(|program| program.boot > boot);
         if is_outdated || (known.len() >= NODES_MAX && !known.contains_key(&from)) {
             return;
@@ -148,167 +136,160 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         known.insert(from, Program { boot, rules, ignored: None });
-        if self.leads() {
-            self.programs.looks_at = self.now;
+        if cx.leads() {
+            self.looks_at = cx.now;
         }
-        if self.raft.is_none() {
-            self.report_other_machine();
+        if cx.raft.is_none() {
+            self.report_other_machine(cx);
         }
     }
 
     /// Checks whether a node with another state machine acts as a member, and reports it.
-    pub(super) fn is_from_other_machine(&mut self, from: NodeId, message: &Message) -> bool {
-        let Some(program) = self.programs.known.get_mut(&from) else { return false };
+    pub(super) fn is_from_other_machine(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        message: &Message,
+    ) -> bool {
+        let Some(program) = self.known.get_mut(&from) else { return false };
         let is_member = is_between_members(message) || matches!(message, Message::Formation(_));
-        if !is_member || program.rules.is_same_machine(&self.programs.own) {
+        if !is_member || program.rules.is_same_machine(&self.own) {
             return false;
         }
         if let Message::Formation(formation::Message::Greeting { address, .. }) = message {
             // The other node is to learn why it gets no answer.
-            self.add_temporary_peer(from, address);
+            cx.add_temporary_peer(from, address);
         }
-        let Some(program) = self.programs.known.get_mut(&from) else { return false };
-        let is_news = program.ignored.is_none_or(|at| self.now.saturating_since(at) > MEMORY);
-        program.ignored = Some(self.now);
-        if is_news && self.raft.is_some() {
-            self.report_other_machine();
+        let Some(program) = self.known.get_mut(&from) else { return false };
+        let is_news = program.ignored.is_none_or(|at| cx.now.saturating_since(at) > MEMORY);
+        program.ignored = Some(cx.now);
+        if is_news && cx.raft.is_some() {
+            self.report_other_machine(cx);
         }
         true
     }
 
-    fn report_other_machine(&mut self) {
-        if let Some(refusal) = self.other_machine() {
-            self.event(Event::FormationRefused(refusal));
+    fn report_other_machine(&self, cx: &mut Context) {
+        if let Some(refusal) = self.other_machine(cx) {
+            cx.event(Event::FormationRefused(refusal));
         }
     }
 
     /// Returns the message for operators about a node with another state machine, if there is one.
-    pub(super) fn other_machine(&self) -> Option<Refusal> {
-        let is_recent = |at: Instant| self.now.saturating_since(at) <= MEMORY;
+    pub(super) fn other_machine(&self, cx: &Context) -> Option<Refusal> {
+        let is_recent = |at: Instant| cx.now.saturating_since(at) <= MEMORY;
         // A node without a cluster waits for this one, which does not answer.
         let is_problem = |program: &Program| {
-            !program.rules.is_same_machine(&self.programs.own)
-                && (self.raft.is_none() || program.ignored.is_some_and(is_recent))
+            !program.rules.is_same_machine(&self.own)
+                && (cx.raft.is_none() || program.ignored.is_some_and(is_recent))
         };
-        let (peer, program) = self.programs.known.iter().find(|(_, program)| is_problem(program))?;
-        let reason = OtherRules::between(&program.rules, &self.programs.own).to_string();
+        let (peer, program) = self.known.iter().find(|(_, program)| is_problem(program))?;
+        let reason = OtherRules::between(&program.rules, &self.own).to_string();
         Some(Refusal::NotTakenIn { peer: *peer, reason })
     }
 
     /// Returns why a node cannot become a member with its program. `None` if it is not known yet.
-    pub(super) fn objection_to_program(&mut self, node: NodeId) -> Option<Result<(), OtherRules>> {
-        if self.programs.own.name().is_none() || self.metadata().feature_level() < SESSIONS_END {
+    pub(super) fn objection_to_program(
+        &self,
+        cx: &mut Context,
+        node: NodeId,
+    ) -> Option<Result<(), OtherRules>> {
+        if self.own.name().is_none() || cx.metadata().feature_level() < SESSIONS_END {
             return Some(Ok(()));
         }
-        let Some(program) = self.programs.known.get(&node) else {
-            self.send_introduction(node, true);
+        let Some(program) = self.known.get(&node) else {
+            self.send_introduction(cx, node, true);
             return None;
         };
-        if !program.rules.is_same_machine(&self.programs.own) {
-            return Some(Err(OtherRules::between(&self.programs.own, &program.rules)));
+        if !program.rules.is_same_machine(&self.own) {
+            return Some(Err(OtherRules::between(&self.own, &program.rules)));
         }
-        let mut in_force = self.cluster_state.rules().into_iter().chain(&self.programs.ordered);
+        let mut in_force = cx.cluster_state.rules().into_iter().chain(&self.ordered);
         Some(in_force.try_for_each(|in_force| program.rules.check(in_force)))
     }
 
-    /// Returns the time at which this leader looks for the next version.
-    pub(super) fn rules_deadline(&self) -> Option<Instant> {
-        let has_next = self.leads()
-            && self.metadata().feature_level() >= SESSIONS_END
-            && self.programs.own.is_ahead_of(self.cluster_state.rules());
-        has_next.then_some(self.programs.looks_at)
-    }
-
-    /// Puts the next version into force if all members support it, or asks those of which it is not known.
-    pub(super) fn raise_rules_if_due(&mut self) {
-        if self.rules_deadline().is_none_or(|due| due > self.now) {
-            return;
-        }
-        self.programs.looks_at = self.now + self.config.timing.election_timeout.end;
-        // While a node is added, it must not miss the step.
-        if !self.raft.as_ref().is_some_and(Raft::may_change) || !self.has_applied_decisions() {
-            return;
-        }
-        match self.next_rules() {
-            Next::None => {}
-            Next::Ready(next) => {
-                self.programs.ordered = Some(next.clone());
-                let entry = Note::InForce(next).seal(self.cluster_time());
-                self.handle_raft(raft::Input::Note(entry));
-            }
-            Next::Waits(next) => {
-                for node in self.lacking(&next) {
-                    self.send_introduction(node, true);
-                }
-            }
-        }
-    }
-
-    fn next_rules(&self) -> Next {
-        let Some(membership) = self.membership() else { return Next::None };
-        let members: Vec<_> = membership.members().map(|node| self.rules_of(node)).collect();
+    fn next_rules(&self, cx: &Context) -> Next {
+        let Some(membership) = cx.membership() else { return Next::None };
+        let members: Vec<_> = membership.members().map(|node| self.rules_of(cx, node)).collect();
         // Commands that no version was in force for were executed by the first one.
-        let is_new =
-            self.stats.applied == 0 && self.snapshots.latest.as_ref().is_some_and(|last| last.at == BIRTH);
-        self.programs.own.next(self.cluster_state.rules(), &members, is_new)
+        let is_new = cx.stats.applied == 0 && cx.snapshot.as_ref().is_some_and(|last| last.at == BIRTH);
+        self.own.next(cx.cluster_state.rules(), &members, is_new)
     }
 
-    fn rules_of(&self, node: NodeId) -> Option<&Rules> {
-        if node == self.config.id {
-            return Some(&self.programs.own);
+    fn rules_of(&self, cx: &Context, node: NodeId) -> Option<&Rules> {
+        if node == cx.config.id {
+            return Some(&self.own);
         }
-        self.programs.known.get(&node).map(|program| &program.rules)
+        self.known.get(&node).map(|program| &program.rules)
     }
 
     /// Returns the members that are not known to support these rules.
-    fn lacking(&self, next: &RulesInForce) -> Vec<NodeId> {
-        let lacks = |node: &NodeId| self.rules_of(*node).is_none_or(|rules| !rules.leads_to(next));
-        self.membership().into_iter().flat_map(raft::Membership::members).filter(lacks).collect()
+    fn lacking(&self, cx: &Context, next: &RulesInForce) -> Vec<NodeId> {
+        let lacks = |node: &NodeId| self.rules_of(cx, *node).is_none_or(|rules| !rules.leads_to(next));
+        cx.membership().into_iter().flat_map(raft::Membership::members).filter(lacks).collect()
     }
 
     /// Returns the members for which this leader waits before it raises the version.
-    pub(super) fn members_without_next_rules(&self) -> Vec<NodeId> {
-        match self.rules_deadline().map(|_| self.next_rules()) {
-            Some(Next::Waits(next)) => self.lacking(&next),
+    pub(super) fn members_without_next_rules(&self, cx: &Context) -> Vec<NodeId> {
+        match self.deadline(cx).map(|_| self.next_rules(cx)) {
+            Some(Next::Waits(next)) => self.lacking(cx, &next),
             Some(Next::None | Next::Ready(_)) | None => Vec::new(),
         }
     }
 
     /// Checks that this leader may append commands. In a new cluster, a program without version 1 has to wait until a later
     /// version is in force.
-    pub(super) fn knows_version(&self) -> bool {
-        self.programs.own.versions().contains(&self.cluster_state.version())
+    pub(super) fn knows_version(&self, cx: &Context) -> bool {
+        self.own.versions().contains(&cx.cluster_state.version())
+    }
+
+    /// Checks that the program can execute the rules that were in force when a snapshot was made.
+    pub(super) fn check_snapshot(&self, snapshot: &raft::Snapshot) -> Result<(), OtherRules> {
+        match ClusterState::rules_in(&snapshot.state) {
+            Ok(Some(in_force)) => self.own.check(&in_force),
+            Ok(None) if snapshot.at != BIRTH => self.own.check_replay(None),
+            Ok(None) | Err(_) => Ok(()),
+        }
+    }
+}
+
+impl Part for Programs {
+    /// Returns the time at which this leader looks for the next version.
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let has_next = cx.leads()
+            && cx.metadata().feature_level() >= SESSIONS_END
+            && self.own.is_ahead_of(cx.cluster_state.rules());
+        has_next.then_some(self.looks_at)
+    }
+
+    /// Puts the next version into force if all members support it, or asks those of which it is not known.
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.deadline(cx).is_none_or(|due| due > cx.now) {
+            return;
+        }
+        self.looks_at = cx.now + cx.config.timing.election_timeout.end;
+        // While a node is added, it must not miss the step.
+        if !cx.raft.as_ref().is_some_and(Raft::may_change) || !cx.has_applied_decisions() {
+            return;
+        }
+        match self.next_rules(cx) {
+            Next::None => {}
+            Next::Ready(next) => {
+                self.ordered = Some(next.clone());
+                let entry = Note::InForce(next).seal(cx.cluster_time());
+                cx.handle_raft(raft::Input::Note(entry));
+            }
+            Next::Waits(next) => {
+                for node in self.lacking(cx, &next) {
+                    self.send_introduction(cx, node, true);
+                }
+            }
+        }
     }
 
     /// Forgets what a former leader has ordered.
-    pub(super) fn begin_rules(&mut self) {
-        (self.programs.looks_at, self.programs.ordered) = (self.now, None);
-    }
-
-    /// Handles that other rules are in force from this entry on.
-    pub(super) fn enact_rules(&mut self, context: &Context, version_before: u16, rules: &RulesInForce) {
-        if let Err(other) = self.programs.own.check(rules) {
-            self.halt(Halt::OtherRules(other));
-        } else if context.version != version_before {
-            self.tap.asks();
-            self.state_machine.raised(context);
-            self.tap.returns();
-        }
-    }
-
-    /// Halts the node if its program cannot execute the rules that were in force when a snapshot was made. Returns whether
-    /// it can.
-    pub(super) fn supports_rules_of(&mut self, snapshot: &raft::Snapshot) -> bool {
-        let checked = match ClusterState::rules_in(&snapshot.state) {
-            Ok(Some(in_force)) => self.programs.own.check(&in_force),
-            Ok(None) if snapshot.at != BIRTH => self.programs.own.check_replay(None),
-            Ok(None) | Err(_) => Ok(()),
-        };
-        if let Err(other) = checked {
-            self.halt(Halt::OtherRules(other));
-            return false;
-        }
-        true
+    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+        (self.looks_at, self.ordered) = (cx.now, None);
     }
 }
 

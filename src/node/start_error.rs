@@ -3,7 +3,6 @@
 use core::time::Duration;
 
 use super::Outdated;
-use crate::node::rules::FolderError;
 use crate::partition::controller::SettingsError;
 use crate::raft::{FlowError, RecoveryError, TimingError};
 use crate::state_machine::{OtherRules, RestoreError};
@@ -79,15 +78,6 @@ impl StartError {
             | StartError::OtherRules(_)
             | StartError::Snapshot(_) => true,
             StartError::Recovery(_) | StartError::SnapshotMissing => false,
-        }
-    }
-}
-
-impl From<FolderError> for StartError {
-    fn from(error: FolderError) -> StartError {
-        match error {
-            FolderError::Rules(error) => error.into(),
-            FolderError::Snapshot(error) => error.into(),
         }
     }
 }

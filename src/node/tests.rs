@@ -1,21 +1,21 @@
 //! What a node makes of requests, and small nodes for the tests of its parts.
 
+#[path = "../../tests/support/cluster.rs"]
 pub(super) mod cluster;
 
 use std::collections::BTreeSet;
 
 use super::*;
 use crate::formation::VoterSet;
-use crate::id::{BootId, RequestId, Term, Token};
+use crate::id::{BootId, LogIndex, PeerName, RequestId, Term, Token};
 use crate::kv::KeyValue;
-use crate::raft::{BIRTH, Body, HardState, Message as RaftMessage, Role, Snapshot, Timing, Verdict};
+use crate::ledger::ClusterState;
+use crate::raft::{self, BIRTH, Body, HardState, Message as RaftMessage, Role, Snapshot, Timing, Verdict};
 use crate::session;
 use crate::session::{ClusterTime, Proposal};
 use bytes::Bytes;
 
-pub(super) fn id(node: u64) -> NodeId {
-    NodeId::new(node).unwrap()
-}
+pub(super) use self::cluster::id;
 
 /// The disk of node 1 of two that have just formed a cluster.
 pub(super) fn formed() -> Durable {
@@ -74,22 +74,13 @@ pub(super) fn settle(node: &mut Node<KeyValue>) -> Vec<Output> {
 
 /// Works as [`settle`], but the disk gives this answer to each snapshot.
 pub(super) fn settle_saving(node: &mut Node<KeyValue>, saved: &Input) -> Vec<Output> {
-    let mut outputs = Vec::new();
+    let (mut outputs, mut disk) = (Vec::new(), cluster::Disk::default());
+    disk.forgets = true;
     while let Some(output) = node.poll() {
-        match output {
-            Output::Write(batch) => node.handle(node.now, Input::Written(batch.id)),
-            Output::BuildSnapshot => {
-                let state = node.take_job().unwrap().write();
-                node.handle(node.now, Input::SnapshotBuilt(state));
-            }
-            Output::SaveSnapshot(_) => node.handle(node.now, saved.clone()),
-            other @ (Output::Send { .. }
-            | Output::Read { .. }
-            | Output::Dial(_)
-            | Output::HangUp(_)
-            | Output::Gossip(_)
-            | Output::Reply { .. }
-            | Output::Event(_)) => outputs.push(other),
+        outputs.extend(disk.accept(output));
+        disk.jobs.extend(node.take_job().map(Job::Snapshot));
+        if let Some(result) = disk.complete() {
+            node.handle(node.cx.now, if result == Input::SnapshotSaved { saved.clone() } else { result });
         }
     }
     outputs
@@ -97,7 +88,7 @@ pub(super) fn settle_saving(node: &mut Node<KeyValue>, saved: &Input) -> Vec<Out
 
 pub(super) fn hear(node: &mut Node<KeyValue>, term: u64, body: Body) {
     let message = Message::Raft(RaftMessage { to: id(1), term: Term::new(term), body });
-    node.handle(node.now, Input::Message { from: id(2), message });
+    node.handle(node.cx.now, Input::Message { from: id(2), message });
 }
 
 /// Node 1, which leads term 2.
@@ -127,7 +118,7 @@ pub(super) fn propose(node: &mut Node<KeyValue>, request: u64, length: usize) {
         from: Caller::Client,
         request: Request::Propose(Proposal::Command(Bytes::from(vec![1; length]))),
     };
-    node.handle(node.now, request);
+    node.handle(node.cx.now, request);
 }
 
 pub(super) fn replies(outputs: Vec<Output>) -> Vec<(u64, Reply)> {
@@ -211,7 +202,7 @@ fn the_leader_hint_carries_an_address_once_the_link_has_told_who_answers_there()
     let mut node = start(formed(), Instant::ORIGIN);
     settle(&mut node);
     let name: PeerName = "node2:9093".parse().unwrap();
-    node.handle(node.now, Input::Link { name: name.clone(), state: LinkState::Up { node: id(2) } });
+    node.handle(node.cx.now, Input::Link { name: name.clone(), state: LinkState::Up { node: id(2) } });
     hear(&mut node, 2, Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() });
     settle(&mut node);
     propose(&mut node, 1, 10);
@@ -221,7 +212,7 @@ fn the_leader_hint_carries_an_address_once_the_link_has_told_who_answers_there()
 
 fn ask(node: &mut Node<KeyValue>, request: u64, what: Request) {
     let input = Input::Request { id: RequestId::new(request), from: Caller::Client, request: what };
-    node.handle(node.now, input);
+    node.handle(node.cx.now, input);
 }
 
 fn once(session: u64, number: u64) -> Proposal {
@@ -230,7 +221,7 @@ fn once(session: u64, number: u64) -> Proposal {
 }
 
 pub(super) fn told_by_2(node: &mut Node<KeyValue>, message: Message) -> Vec<Output> {
-    node.handle(node.now, Input::Message { from: id(2), message });
+    node.handle(node.cx.now, Input::Message { from: id(2), message });
     settle(node)
 }
 
@@ -285,7 +276,7 @@ fn what_was_passed_on_is_unknown_when_the_leader_changes_or_does_not_answer() {
     assert_eq!(replies(settle(&mut node)), [(7, Reply::Unknown)]);
     ask(&mut node, 8, Request::Propose(once(2, 2)));
     settle(&mut node);
-    node.handle(node.now, Input::Unreachable(id(2)));
+    node.handle(node.cx.now, Input::Unreachable(id(2)));
     assert_eq!(replies(settle(&mut node)), [(8, Reply::Unknown)]);
 }
 
@@ -328,7 +319,7 @@ fn a_node_that_halts_answers_the_reads_that_it_will_not_serve_any_more() {
     let outputs = settle(&mut node);
     let [Message::ReadIndex(call)] = messages(&outputs)[..] else { panic!("{outputs:?}") };
     told_by_2(&mut node, Message::ReadIndexAt { call: *call, index: Some(LogIndex::new(9)) });
-    node.handle(node.now, Input::SnapshotFailed { reason: "broken".to_owned() });
+    node.handle(node.cx.now, Input::SnapshotFailed { reason: "broken".to_owned() });
     assert_eq!(replies(settle(&mut node)), [(1, Reply::Rejected(Rejection::Unconfirmed))]);
 }
 
@@ -337,8 +328,8 @@ fn a_read_that_no_majority_confirms_is_rejected_in_time() {
     let mut node = follower();
     ask(&mut node, 1, Request::Query { query: Bytes::from_static(b"k") });
     settle(&mut node);
-    let until = node.now + Timing::default().election_timeout.end;
-    while node.now < until {
+    let until = node.cx.now + Timing::default().election_timeout.end;
+    while node.cx.now < until {
         let next = node.deadline().unwrap();
         node.handle_timeout(next);
         let replies = replies(settle(&mut node));
@@ -392,14 +383,14 @@ fn a_snapshot_replaces_state_and_log_when_it_is_there_whole_and_its_acknowledgem
         told_by_2(&mut node, part.clone());
     }
     assert_eq!(value_of_k(&node), before, "it is not whole yet");
-    node.handle(node.now, Input::Message { from: id(2), message: last.clone() });
+    node.handle(node.cx.now, Input::Message { from: id(2), message: last.clone() });
     let mut written = None;
     let mut acknowledged = 0;
     while let Some(output) = node.poll() {
         match output {
             Output::SaveSnapshot(saved) => {
                 assert_eq!(saved, snapshot);
-                node.handle(node.now, Input::SnapshotSaved);
+                node.handle(node.cx.now, Input::SnapshotSaved);
             }
             Output::Write(batch) => written = Some(batch),
             Output::Send {
@@ -423,7 +414,7 @@ fn a_snapshot_replaces_state_and_log_when_it_is_there_whole_and_its_acknowledgem
     assert_eq!(acknowledged, 0, "it leaves when the record is durable");
     assert_ne!(value_of_k(&node), before);
     assert_eq!(node.indexes().unwrap().commit, LogIndex::new(20));
-    node.handle(node.now, Input::Written(batch.id));
+    node.handle(node.cx.now, Input::Written(batch.id));
     let accepted = settle(&mut node).into_iter().any(|output| {
         matches!(output, Output::Send { message: Message::Raft(message), .. }
             if matches!(message.body, Body::AppendAccepted { index, .. } if index == LogIndex::new(20)))
@@ -437,12 +428,12 @@ fn an_order_to_campaign_right_after_a_snapshot_does_no_harm() {
     let mut node = follower();
     let (parts, _) = parts();
     for part in parts {
-        node.handle(node.now, Input::Message { from: id(2), message: part });
+        node.handle(node.cx.now, Input::Message { from: id(2), message: part });
     }
     let mut write = None;
     while let Some(output) = node.poll() {
         match output {
-            Output::SaveSnapshot(_) => node.handle(node.now, Input::SnapshotSaved),
+            Output::SaveSnapshot(_) => node.handle(node.cx.now, Input::SnapshotSaved),
             Output::Write(batch) => write = Some(batch.id),
             Output::Send { .. }
             | Output::Read { .. }
@@ -456,7 +447,7 @@ fn an_order_to_campaign_right_after_a_snapshot_does_no_harm() {
     }
     hear(&mut node, 3, Body::TimeoutNow);
     while node.poll().is_some() {}
-    node.handle(node.now, Input::Written(write.expect("the record is written")));
+    node.handle(node.cx.now, Input::Written(write.expect("the record is written")));
     settle(&mut node);
     node.assert_invariants();
     assert_eq!(node.indexes().unwrap().applied, LogIndex::new(20));
@@ -483,15 +474,15 @@ fn an_append_in_flight_below_a_snapshot_is_not_applied_after_it() {
     }
     let (parts, _) = parts();
     for part in parts {
-        node.handle(node.now, Input::Message { from: id(2), message: part });
+        node.handle(node.cx.now, Input::Message { from: id(2), message: part });
     }
     while let Some(output) = node.poll() {
         if let Output::SaveSnapshot(_) = output {
-            node.handle(node.now, Input::SnapshotSaved);
+            node.handle(node.cx.now, Input::SnapshotSaved);
         }
     }
     hear(&mut node, 3, append((2..=6).map(entry).collect(), 6));
-    node.handle(node.now, Input::Written(writes[0]));
+    node.handle(node.cx.now, Input::Written(writes[0]));
     settle(&mut node);
     node.assert_invariants();
     assert_eq!(node.indexes().unwrap().applied, LogIndex::new(20));
@@ -536,14 +527,14 @@ fn a_snapshot_without_this_node_or_not_from_the_leader_is_dropped_and_counted() 
 fn an_answer_right_after_a_snapshot_says_how_far_the_state_is() {
     let mut node = follower();
     for part in parts().0 {
-        node.handle(node.now, Input::Message { from: id(2), message: part });
+        node.handle(node.cx.now, Input::Message { from: id(2), message: part });
     }
     while let Some(output) = node.poll() {
         if let Output::SaveSnapshot(_) = output {
             break;
         }
     }
-    node.handle(node.now, Input::SnapshotSaved);
+    node.handle(node.cx.now, Input::SnapshotSaved);
     ask(&mut node, 1, Request::QueryStale { query: Bytes::from_static(b"k") });
     let replies = replies(settle(&mut node));
     assert!(
@@ -570,12 +561,12 @@ fn no_snapshot_is_saved_while_the_record_of_the_one_before_is_not_durable() {
     let mut node = follower();
     let (mut saved, mut write) = (0, None);
     for part in parts_at(20).0.into_iter().chain(parts_at(40).0) {
-        node.handle(node.now, Input::Message { from: id(2), message: part });
+        node.handle(node.cx.now, Input::Message { from: id(2), message: part });
         while let Some(output) = node.poll() {
             match output {
                 Output::SaveSnapshot(_) => {
                     saved += 1;
-                    node.handle(node.now, Input::SnapshotSaved);
+                    node.handle(node.cx.now, Input::SnapshotSaved);
                 }
                 Output::Write(batch) => write = Some(batch.id),
                 Output::Send { .. }
@@ -590,7 +581,7 @@ fn no_snapshot_is_saved_while_the_record_of_the_one_before_is_not_durable() {
         }
     }
     assert_eq!(saved, 1, "the batch that names it is under way");
-    node.handle(node.now, Input::Written(write.expect("it is named")));
+    node.handle(node.cx.now, Input::Written(write.expect("it is named")));
     let outputs: Vec<Output> = core::iter::from_fn(|| node.poll()).collect();
     assert!(outputs.iter().any(|output| matches!(output, Output::SaveSnapshot(_))), "{outputs:?}");
 }

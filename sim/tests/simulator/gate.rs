@@ -11,13 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
-use rivven_cluster::id::{NodeId, PeerName, RequestId};
+use rivven_cluster::id::RequestId;
 use rivven_cluster::kv::KeyValue;
 use rivven_cluster::machine::Machine;
-use rivven_cluster::node::{
-    Caller, Config, Durable, Input, Limits, LinkState, Message, Node, Output, Peer, Reply, Request,
-    WriteBatch,
-};
+use rivven_cluster::node::{Caller, Input, Limits, Node, Output, Reply, Request};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::session::Proposal;
 use rivven_cluster::time::Instant;
@@ -25,6 +22,11 @@ use rivven_sim::checkers::{Acknowledged, Checkers, Violation};
 use rivven_sim::scenario::shape::Shape;
 use rivven_sim::workload::app::{Call, KeyValueApp, Recorded, Ticket};
 use rivven_sim::workload::history::{History, Outcome};
+
+use self::cluster::{Cluster, Observer, id, link_to};
+
+#[path = "../../../tests/support/cluster.rs"]
+mod cluster;
 
 const NODES: u64 = 3;
 /// The most messages on their way; beyond it the oldest is lost.
@@ -59,141 +61,102 @@ fn any_act() -> impl Strategy<Value = Act> {
     ]
 }
 
-struct Slot {
-    node: Node<Recorded<KeyValue>>,
-    durable: Durable,
-    in_flight: Option<WriteBatch>,
-    now: Instant,
-}
-
 struct World {
     seed: u64,
-    slots: BTreeMap<u64, Slot>,
-    messages: Vec<(u64, u64, Message)>,
+    cluster: Cluster<Recorded<KeyValue>, Checkers>,
+    /// Each node has a clock of its own.
+    clocks: BTreeMap<u64, Instant>,
     history: History,
     last_request: u64,
-    checkers: Checkers,
 }
 
-fn id(node: u64) -> NodeId {
-    NodeId::new(node).expect("nodes count from 1")
+impl Observer<Recorded<KeyValue>> for Checkers {
+    fn begins(&mut self, number: u64, input: Option<&Input>) {
+        input.into_iter().for_each(|input| self.input(number, input));
+    }
+
+    fn ended(&mut self, number: u64, node: &Node<Recorded<KeyValue>>, outputs: &[Output]) {
+        outputs.iter().for_each(|output| self.output(number, output));
+        node.assert_invariants();
+        self.executed(&KeyValueApp::new(&Shape::light(1)), number, &node.state_machine().take_executed());
+        self.settled(number, 0, node.standing(), node.indexes());
+    }
 }
 
 fn ticket(request: RequestId) -> Ticket {
     Ticket { client: 1, operation: request.value() }
 }
 
-fn name(node: u64) -> PeerName {
-    format!("node{node}:9093").parse().expect("a sound name")
-}
-
 impl World {
     fn new(seed: u64) -> World {
-        let (slots, messages, history) = (BTreeMap::new(), Vec::new(), History::default());
-        let checkers = Checkers::new(NODES, BTreeSet::new());
-        let mut world = World { seed, slots, messages, history, last_request: 0, checkers };
-        for node in 1..=NODES {
-            world.start(node, Durable::default());
-        }
+        let limits = Limits { snapshot_entries: 4, retained_entries: 1, ..Limits::default() };
+        let cluster = Cluster::new(NODES, limits, Checkers::new(NODES, BTreeSet::new()));
+        let mut world =
+            World { seed, cluster, clocks: BTreeMap::new(), history: History::default(), last_request: 0 };
+        (1..=NODES).for_each(|node| world.start(node));
         world
     }
 
-    fn start(&mut self, node: u64, durable: Durable) {
-        self.checkers.started(node, &durable);
-        let peers = (1..=NODES).filter(|other| *other != node).map(name).collect();
-        let limits = Limits { snapshot_entries: 4, retained_entries: 1, ..Limits::default() };
-        let config = Config { limits, ..Config::new(id(node), name(node), peers) };
-        let seed = Seed::new(self.seed).child("boot", node * 1000 + durable.boot.value());
-        let state_machine = Recorded::new(KeyValue::default(), true);
-        let now = Instant::ORIGIN;
-        let machine = Node::start(config, seed, durable.clone(), state_machine, now).expect("a sound disk");
-        self.slots.insert(node, Slot { node: machine, durable, in_flight: None, now });
+    fn start(&mut self, node: u64) {
+        let cluster = &mut self.cluster;
+        let seed = Seed::new(self.seed).child("boot", node * 1000 + cluster.disk(node).durable.boot.value());
+        cluster.observer.started(node, &cluster.disks[&node].durable);
+        cluster.now = Instant::ORIGIN;
+        self.clocks.insert(node, cluster.now);
+        cluster
+            .boot(cluster.config(node), seed, Recorded::new(KeyValue::default(), true))
+            .expect("a sound disk");
         for other in (1..=NODES).filter(|other| *other != node) {
-            self.handle(node, Input::Link { name: name(other), state: LinkState::Up { node: id(other) } });
+            self.handle(node, link_to(other));
         }
     }
 
     fn handle(&mut self, node: u64, input: Input) {
-        let slot = self.slots.get_mut(&node).expect("a node");
-        self.checkers.input(node, &input);
-        slot.node.handle(slot.now, input);
-        self.drain(node);
+        self.cluster.now = self.clocks[&node];
+        self.cluster.input(node, input);
+        self.after_step(node);
     }
 
-    fn drain(&mut self, node: u64) {
-        let slot = self.slots.get_mut(&node).expect("a node");
-        while let Some(output) = slot.node.poll() {
-            self.checkers.output(node, &output);
-            match output {
-                Output::BuildSnapshot => {
-                    let state = slot.node.take_job().expect("it is asked for once").write();
-                    slot.node.handle(slot.now, Input::SnapshotBuilt(state));
-                }
-                Output::Read { .. } => unreachable!("there are no partitions"),
-                Output::SaveSnapshot(_) => {
-                    self.checkers.input(node, &Input::SnapshotSaved);
-                    slot.node.handle(slot.now, Input::SnapshotSaved);
-                }
-                Output::Write(batch) => slot.in_flight = Some(batch),
-                Output::Send { to, message } => {
-                    let to = match to {
-                        Peer::Node(to) => to.value(),
-                        Peer::Address(to) => {
-                            (1..=NODES).find(|other| name(*other) == to).expect("a listed peer")
-                        }
-                    };
-                    self.messages.push((node, to, message));
-                }
-                Output::Reply { id, reply: Reply::Done { at, answer } } => {
-                    let outcome = Outcome::Done { index: at.index, answer };
-                    self.history.end(ticket(id), self.last_request, outcome);
-                }
-                Output::Reply { id, reply: Reply::Rejected(reason) } => {
-                    let outcome = Outcome::Failed { reason: reason.to_string() };
-                    self.history.end(ticket(id), self.last_request, outcome);
-                }
-                Output::Dial(_)
-                | Output::HangUp(_)
-                | Output::Gossip(_)
-                | Output::Reply { .. }
-                | Output::Event(_) => {}
+    fn after_step(&mut self, node: u64) {
+        while let Some(result) = self.cluster.disk(node).complete_job() {
+            self.cluster.input(node, result);
+        }
+        for (id, reply) in self.cluster.replies.drain(..) {
+            if let Reply::Done { at, answer } = reply {
+                self.history.end(ticket(id), self.last_request, Outcome::Done { index: at.index, answer });
+            } else if let Reply::Rejected(reason) = reply {
+                self.history.end(
+                    ticket(id),
+                    self.last_request,
+                    Outcome::Failed { reason: reason.to_string() },
+                );
             }
         }
-        slot.node.assert_invariants();
-        self.checkers.executed(
-            &KeyValueApp::new(&Shape::light(1)),
-            node,
-            &slot.node.state_machine().take_executed(),
-        );
-        self.checkers.settled(node, 0, slot.node.standing(), slot.node.indexes());
-        let excess = self.messages.len().saturating_sub(MESSAGES_MAX);
-        self.messages.drain(..excess);
+        let excess = self.cluster.wire.len().saturating_sub(MESSAGES_MAX);
+        self.cluster.wire.drain(..excess);
     }
 
     fn act(&mut self, act: &Act) {
         match act {
-            Act::Deliver { place, again } if !self.messages.is_empty() => {
-                let place = place % self.messages.len();
-                let (from, to, message) = self.messages[place].clone();
+            Act::Deliver { place, again } if !self.cluster.wire.is_empty() => {
+                let place = place % self.cluster.wire.len();
+                let (from, to, message) = self.cluster.wire[place].clone();
                 if !again {
-                    self.messages.remove(place);
+                    self.cluster.wire.remove(place);
                 }
                 self.handle(to, Input::Message { from: id(from), message });
             }
-            Act::Lose { place } if !self.messages.is_empty() => {
-                let (from, to, _) = self.messages.remove(place % self.messages.len());
+            Act::Lose { place } if !self.cluster.wire.is_empty() => {
+                let (from, to, _) =
+                    self.cluster.wire.remove(place % self.cluster.wire.len()).expect("in range");
                 self.handle(from, Input::Unreachable(id(to)));
             }
             Act::Deliver { .. } | Act::Lose { .. } => {}
-            Act::Finish { node } => self.finish(*node),
+            Act::Finish { node } => _ = self.finish(*node),
             Act::Wait { node } => self.wait(*node),
             Act::Crash { node, keeps } => {
-                let slot = self.slots.remove(node).expect("a node");
-                let mut durable = slot.durable;
-                if let Some(batch) = slot.in_flight.filter(|_| *keeps) {
-                    durable.apply(&batch);
-                }
-                self.start(*node, durable);
+                self.cluster.disk(*node).crash(*keeps);
+                self.start(*node);
             }
             Act::Propose { node } => {
                 self.last_request += 1;
@@ -211,20 +174,19 @@ impl World {
         }
     }
 
-    fn finish(&mut self, node: u64) {
-        let slot = self.slots.get_mut(&node).expect("a node");
-        if let Some(batch) = slot.in_flight.take() {
-            slot.durable.apply(&batch);
-            self.handle(node, Input::Written(batch.id));
-        }
+    /// Finishes the write in flight. Returns whether there was one.
+    fn finish(&mut self, node: u64) -> bool {
+        let Some(written) = self.cluster.disk(node).complete() else { return false };
+        self.handle(node, written);
+        true
     }
 
     fn wait(&mut self, node: u64) {
-        let slot = self.slots.get_mut(&node).expect("a node");
-        if let Some(deadline) = slot.node.deadline() {
-            slot.now = slot.now.max(deadline) + Duration::from_nanos(1);
-            slot.node.handle_timeout(slot.now);
-            self.drain(node);
+        if let Some(deadline) = self.cluster.nodes[&node].deadline() {
+            self.cluster.now = self.clocks[&node].max(deadline) + Duration::from_nanos(1);
+            self.clocks.insert(node, self.cluster.now);
+            self.cluster.time_out(node);
+            self.after_step(node);
         }
     }
 
@@ -242,16 +204,13 @@ impl World {
     }
 
     fn settle(&mut self) {
-        while !self.messages.is_empty() || self.slots.values().any(|slot| slot.in_flight.is_some()) {
-            for node in 1..=NODES {
-                self.finish(node);
-            }
+        while (1..=NODES).filter(|node| self.finish(*node)).count() > 0 || !self.cluster.wire.is_empty() {
             self.act(&Act::Deliver { place: 0, again: false });
         }
     }
 
     fn violation(&self) -> Option<Violation> {
-        let mut checkers = self.checkers.clone();
+        let mut checkers = self.cluster.observer.clone();
         checkers.note(Acknowledged::judge(&self.history, checkers.commands()));
         checkers.violation().cloned()
     }

@@ -104,8 +104,8 @@ pub enum Output {
         /// Partition and range to read.
         read: Read,
     },
-    /// Call [`Node::take_job`](crate::node::Node::take_job), run the job on another thread, then pass
-    /// [`Input::SnapshotBuilt`] with its result. The job encodes, decodes or frees a state.
+    /// A job waits that encodes, decodes or frees a state. [`Node::poll_job`](crate::node::Node::poll_job) returns it, and its
+    /// result is [`Input::SnapshotBuilt`].
     BuildSnapshot,
     /// Make this snapshot durable beside the batches, then pass [`Input::SnapshotSaved`]. The snapshot takes effect
     /// only when a later batch refers to it. Until then, keep the snapshot that the last durable batch referred to.

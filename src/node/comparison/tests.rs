@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::node::tests::cluster::Cluster;
-use crate::state_machine::RestoreError;
+use crate::state_machine::{RestoreError, StateMachine};
 
 /// Joins all commands, with something between them. What comes between them may differ in the answers, or only in the state.
 #[derive(Default)]

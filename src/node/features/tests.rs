@@ -15,10 +15,11 @@ use crate::machine::Machine as _;
 use crate::node::requests::may_propose;
 use crate::node::{Caller, Durable, Halt, Input, Message, Output, Rejection, Reply, Request, StartError};
 use crate::partition::metadata::command::Registration;
-use crate::partition::metadata::{FEATURE_LEVEL_FIRST, Outcome};
+use crate::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST, Outcome};
 use crate::raft::{Body, Position, Role};
 use crate::rng::Seed;
 use crate::session::{Applied, ClusterTime, LEASES, Ticket};
+use crate::state_machine::StateMachine as _;
 use crate::time::Instant;
 
 const RAISE: Command = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
@@ -81,7 +82,7 @@ fn passed_on(ledger: &ClusterState, commands: u64, length: usize) -> Vec<Message
         let ticket = Ticket { session: LogIndex::new(1), number, oldest: 0 };
         let proposal = Proposal::Once { ticket, command: Bytes::from(vec![1; length]) };
         let (id, request) = (RequestId::new(number), Request::Propose(proposal));
-        node.handle(node.now, Input::Request { id, from: Caller::Client, request });
+        node.handle(node.cx.now, Input::Request { id, from: Caller::Client, request });
     }
     let outputs = settle(&mut node);
     let is_passed_on =
@@ -121,7 +122,7 @@ fn a_leader_takes_what_travels_together_one_by_one() {
     // A copy changes nothing.
     for _ in 0..2 {
         let message = Message::Forwards { term, wanted: wanted.clone() };
-        node.handle(node.now, Input::Message { from: id(2), message });
+        node.handle(node.cx.now, Input::Message { from: id(2), message });
         settle(&mut node);
     }
     assert_eq!(node.status().stats.appended - before, 3);
@@ -162,7 +163,7 @@ fn the_level_is_not_raised_over_the_head_of_a_member_that_has_not_registered() {
     let raise = |node: &mut Node<KeyValue>| {
         let request = Request::Propose(Proposal::Metadata(Box::new(RAISE)));
         let id = RequestId::new(7);
-        node.handle(node.now, Input::Request { id, from: Caller::Operator, request });
+        node.handle(node.cx.now, Input::Request { id, from: Caller::Operator, request });
         replies(settle(node))
     };
     let mut ledger = ClusterState::default();
@@ -212,7 +213,7 @@ impl Pair {
         for from in [0, 1].into_iter().cycle() {
             silent += 1;
             let outputs = settle(&mut self.nodes[from]);
-            let sender = self.nodes[from].config.id;
+            let sender = self.nodes[from].cx.config.id;
             for output in &outputs {
                 let Output::Send { message, .. } = output else { continue };
                 if self.reports_features || !matches!(message, Message::Beat(_)) {
@@ -293,7 +294,7 @@ fn nodes_without_partitioning_register_when_a_client_asks_for_a_higher_level() {
 fn a_member_that_never_registers_is_named_and_delays_the_level_until_it_is_upgraded() {
     let mut pair = Pair::start(false);
     let leader = pair.leader();
-    let silent = pair.nodes[1 - leader].config.id;
+    let silent = pair.nodes[1 - leader].cx.config.id;
     let patience = config().timing.election_timeout.end * REGISTRATION_PATIENCE_FACTOR;
     let began = pair.now;
     let mut answers = Vec::new();
@@ -321,12 +322,13 @@ fn the_first_leader_of_a_new_cluster_raises_the_level_if_all_founders_understand
         let mut pair = Pair::start(reports_features);
         let leader = pair.leader();
         assert_eq!(pair.nodes[leader].metadata().feature_level(), FEATURE_LEVEL_FIRST);
-        pair.nodes[leader].founded = Some(pair.now);
+        pair.nodes[leader].state.registrations.founded = Some(pair.now);
         pair.pass(Duration::from_secs(1));
         let expected = if reports_features { FEATURE_LEVEL } else { FEATURE_LEVEL_FIRST };
         assert_eq!(pair.nodes[leader].metadata().feature_level(), expected);
         pair.pass(NEW);
-        assert_eq!(pair.nodes[leader].level_deadline(), None, "a founder of an earlier version may stay");
+        let Node { cx, state, .. } = &pair.nodes[leader];
+        assert_eq!(state.registrations.deadline(cx), None, "a founder of an earlier version may stay");
     }
 }
 
@@ -334,7 +336,7 @@ fn the_first_leader_of_a_new_cluster_raises_the_level_if_all_founders_understand
 fn a_leader_that_may_have_leases_raises_the_level_when_all_members_understand_it() {
     let mut pair = Pair::start(false);
     let leader = pair.leader();
-    pair.nodes[leader].config.limits.lease_reads = true;
+    pair.nodes[leader].cx.config.limits.lease_reads = true;
     let last = |pair: &Pair| pair.nodes[leader].indexes().unwrap().last.value();
     let before = last(&pair);
     pair.query_for(leader, 30);

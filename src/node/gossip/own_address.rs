@@ -18,9 +18,8 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::id::PeerName;
-use crate::machine::Machine as _;
-use crate::node::{Gossip, Node, Output};
-use crate::state_machine::StateMachine;
+use crate::node::context::Context;
+use crate::node::{Gossip, Output};
 use crate::swim;
 use crate::time::Instant;
 
@@ -45,48 +44,45 @@ impl OwnAddress {
     pub(super) fn stop(&mut self) {
         self.asks_at = None;
     }
-}
 
-impl<S: StateMachine> Node<S> {
     /// Returns the address to advertise. Starts the search for it if it is unknown.
-    pub(super) fn own_gossip_address(&mut self) -> Option<SocketAddr> {
-        let configured = self.config.gossip.as_ref()?.address;
+    pub(super) fn own_gossip_address(&mut self, cx: &mut Context) -> Option<SocketAddr> {
+        let configured = cx.config.gossip.as_ref()?.address;
         if !configured.ip().is_unspecified() {
             return Some(configured);
         }
-        let own = &self.gossip_state.own_address;
-        if own.found.is_none() && own.asks_at.is_none() {
-            self.gossip_state.own_address.asks_at = Some(self.now);
-            self.ask_own_address_if_due();
+        if self.found.is_none() && self.asks_at.is_none() {
+            self.asks_at = Some(cx.now);
+            self.ask_own_address_if_due(cx);
         }
-        self.gossip_state.own_address.found
+        self.found
     }
 
-    pub(super) fn ask_own_address_if_due(&mut self) {
-        let own = &mut self.gossip_state.own_address;
-        let Some(gossip) =
-            self.config.gossip.as_ref().filter(|_| own.asks_at.is_some_and(|at| at <= self.now))
+    pub(super) fn ask_own_address_if_due(&mut self, cx: &mut Context) {
+        let Some(gossip) = cx.config.gossip.as_ref().filter(|_| self.asks_at.is_some_and(|at| at <= cx.now))
         else {
             return;
         };
-        let interval = if own.found.is_some() { CHECK_INTERVAL } else { SEARCH_INTERVAL };
-        own.asks_at = Some(self.now + interval);
+        let interval = if self.found.is_some() { CHECK_INTERVAL } else { SEARCH_INTERVAL };
+        self.asks_at = Some(cx.now + interval);
         // The transport has to know a peer to find the address from which this node reaches it.
-        let peers = gossip.seeds.iter().filter(|_| own.found.is_none()).cloned();
-        let names = peers.chain(gossip.own_name(&self.config.address));
-        self.outputs.extend(names.map(|name| Output::Gossip(swim::Output::Resolve(name))));
+        let peers = gossip.seeds.iter().filter(|_| self.found.is_none()).cloned();
+        let names = peers.chain(gossip.own_name(&cx.config.address));
+        cx.outputs.extend(names.map(|name| Output::Gossip(swim::Output::Resolve(name))));
     }
 
-    /// Handles the addresses of a resolved name, which may be this node's own name.
-    pub(super) fn note_addresses(&mut self, name: &PeerName, addresses: &[SocketAddr]) {
-        let Some(gossip) = self.config.gossip.as_ref().filter(|gossip| gossip.address.ip().is_unspecified())
-        else {
-            return;
-        };
-        let (wildcard, found) = (gossip.wildcard(), self.gossip_state.own_address.found);
+    /// Handles the addresses of a resolved name, which may be this node's own name. Returns the address to advertise.
+    pub(super) fn note_addresses(
+        &mut self,
+        cx: &mut Context,
+        name: &PeerName,
+        addresses: &[SocketAddr],
+    ) -> Option<SocketAddr> {
+        let gossip = cx.config.gossip.as_ref().filter(|gossip| gossip.address.ip().is_unspecified())?;
+        let (wildcard, found) = (gossip.wildcard(), self.found);
         let is_wildcard = wildcard.as_ref() == Some(name);
-        if !is_wildcard && gossip.own_name(&self.config.address).as_ref() != Some(name) {
-            return;
+        if !is_wildcard && gossip.own_name(&cx.config.address).as_ref() != Some(name) {
+            return None;
         }
         let is_usable = |address: &&SocketAddr| {
             if is_wildcard { !address.ip().is_unspecified() } else { gossip.is_reached_at(**address) }
@@ -97,25 +93,11 @@ impl<S: StateMachine> Node<S> {
         let best = usable.min_by_key(|address| (Some(*address) != found, address.is_ipv6()));
         // A lookup that fails temporarily changes nothing.
         let asks_transport = !is_wildcard && (found.is_none() || !addresses.is_empty());
-        match best {
-            Some(address) => self.gossip_at(address),
-            None if asks_transport => {
-                let question = wildcard.map(|name| Output::Gossip(swim::Output::Resolve(name)));
-                self.outputs.extend(question);
-            }
-            None => {}
+        if best.is_none() && asks_transport {
+            cx.outputs.extend(wildcard.map(|name| Output::Gossip(swim::Output::Resolve(name))));
         }
-    }
-
-    fn gossip_at(&mut self, address: SocketAddr) {
-        self.gossip_state.own_address.found = Some(address);
-        match &mut self.gossip_state.swim {
-            Some(swim) => {
-                swim.relocate(self.now, address);
-                self.gossip_state.due = swim.deadline();
-            }
-            None => self.begin_gossip(),
-        }
+        self.found = best.or(found);
+        best
     }
 }
 

@@ -5,7 +5,7 @@ use super::super::tests::{self, formed, hear, id, replies, settle};
 use super::*;
 use crate::id::{RequestId, Token};
 use crate::kv::KeyValue;
-use crate::node::{Caller, Durable, Input, LinkState, Rejection, Reply, Request};
+use crate::node::{Caller, Durable, Input, LinkState, Node, Output, Rejection, Reply, Request};
 use crate::rng::Seed;
 use crate::swim::{CallId, Card, Epoch, Question, Record};
 
@@ -26,7 +26,7 @@ fn start_at(address: &str, durable: Durable) -> Node<KeyValue> {
         datagram_max: 1100,
     };
     let base = tests::start(Durable::default(), Instant::ORIGIN);
-    let config = Config { gossip: Some(gossip), ..base.config };
+    let config = Config { gossip: Some(gossip), ..base.cx.config };
     Node::start(config, Seed::new(1), durable, KeyValue::default(), Instant::ORIGIN).unwrap()
 }
 
@@ -52,7 +52,10 @@ fn joins(node: &mut Node<KeyValue>, number: u64, address: &str) -> Vec<Output> {
         metadata_hash: swim::hash_of(&metadata),
     };
     let question = Question::Join(Card { record, metadata });
-    node.handle(node.now, Input::Gossip(swim::Input::Asked { call: CallId(1), from: id(number), question }));
+    node.handle(
+        node.cx.now,
+        Input::Gossip(swim::Input::Asked { call: CallId(1), from: id(number), question }),
+    );
     settle(node)
 }
 
@@ -86,7 +89,7 @@ fn who_gossip_holds_dead_is_not_waited_for() {
     hear(&mut node, 2, raft_heartbeat());
     settle(&mut node);
     let request = Request::Query { query: bytes::Bytes::from_static(b"k") };
-    node.handle(node.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
+    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
     settle(&mut node);
     node.note_gossip(swim::Event::Suspected(id(2)));
     assert_eq!(replies(settle(&mut node)), [], "a suspicion is nothing yet");
@@ -113,7 +116,7 @@ fn a_member_is_dialled_where_gossip_says_that_it_is() {
 fn two_that_are_connected_and_do_not_see_each_other_meet() {
     let mut node = gossiping(formed());
     let name = "node2:9093".parse().unwrap();
-    node.handle(node.now, Input::Link { name, state: LinkState::Up { node: id(2) } });
+    node.handle(node.cx.now, Input::Link { name, state: LinkState::Up { node: id(2) } });
     let introduced = |outputs: &[Output]| {
         let is_introduction =
             |output: &&Output| matches!(output, Output::Send { message: Message::Meet { .. }, .. });
@@ -125,7 +128,7 @@ fn two_that_are_connected_and_do_not_see_each_other_meet() {
 
     // Told by the other one, it asks to be let in there.
     let address = "10.0.0.2:7946".parse().unwrap();
-    node.handle(node.now, Input::Message { from: id(2), message: Message::Meet { address } });
+    node.handle(node.cx.now, Input::Message { from: id(2), message: Message::Meet { address } });
     let outputs = settle(&mut node);
     let asks = outputs.iter().any(|output| {
         matches!(output, Output::Gossip(swim::Output::Ask { to, question: Question::Join(_), .. })
@@ -134,16 +137,16 @@ fn two_that_are_connected_and_do_not_see_each_other_meet() {
     assert!(asks, "{outputs:?}");
 
     // It is said again, until they do.
-    let until = node.now + swim::Timing::LAN.heal_interval;
+    let until = node.cx.now + swim::Timing::LAN.heal_interval;
     let mut again = 0;
-    while node.now < until {
+    while node.cx.now < until {
         node.handle_timeout(node.deadline().unwrap());
         again += introduced(&settle(&mut node));
     }
     assert_eq!(again, 1);
     joins(&mut node, 2, "node2:9093");
-    let until = node.now + swim::Timing::LAN.heal_interval;
-    while node.now < until {
+    let until = node.cx.now + swim::Timing::LAN.heal_interval;
+    while node.cx.now < until {
         node.handle_timeout(node.deadline().unwrap());
         assert_eq!(introduced(&settle(&mut node)), 0);
     }
@@ -156,9 +159,9 @@ fn a_newcomer_that_lost_sight_of_its_cluster_asks_members_that_it_knows_by_gossi
         crate::formation::FormationState::Joining { cluster, token: Token::new(5), repairs: false };
     let mut node = gossiping(Durable { standing, ..Durable::default() });
     joins(&mut node, 3, "node3:9093");
-    let until = node.now + core::time::Duration::from_secs(2);
+    let until = node.cx.now + core::time::Duration::from_secs(2);
     let mut dialled = Vec::new();
-    while node.now < until {
+    while node.cx.now < until {
         node.handle_timeout(node.deadline().unwrap());
         for output in settle(&mut node) {
             if let Output::Dial(name) = output {
@@ -173,7 +176,7 @@ fn a_newcomer_that_lost_sight_of_its_cluster_asks_members_that_it_knows_by_gossi
 fn a_leaving_node_waits_until_members_know() {
     let mut alone = gossiping(formed());
     assert!(!alone.has_left());
-    alone.handle(alone.now, Input::Leave);
+    alone.handle(alone.cx.now, Input::Leave);
     assert!(alone.has_left(), "it is alone");
 
     let mut silent = start(formed());
@@ -184,7 +187,7 @@ fn a_leaving_node_waits_until_members_know() {
 
     let mut node = gossiping(formed());
     joins(&mut node, 2, "node2:9093");
-    node.handle(node.now, Input::Leave);
+    node.handle(node.cx.now, Input::Leave);
     assert!(settle(&mut node).iter().any(is_gossip));
     assert!(!node.has_left(), "no member has heard it");
 }
@@ -204,14 +207,14 @@ fn lookups(outputs: &[Output]) -> Vec<&str> {
 fn resolves(node: &mut Node<KeyValue>, name: &str, addresses: &[&str]) -> Vec<Output> {
     let addresses = addresses.iter().map(|address| address.parse().unwrap()).collect();
     let resolved = swim::Input::Resolved { name: name.parse().unwrap(), addresses };
-    node.handle(node.now, Input::Gossip(resolved));
+    node.handle(node.cx.now, Input::Gossip(resolved));
     settle(node)
 }
 
 /// Lets time pass until the node wants a name looked up.
 fn next_lookup(node: &mut Node<KeyValue>, name: &str) {
-    let until = node.now + core::time::Duration::from_secs(20);
-    while node.now < until {
+    let until = node.cx.now + core::time::Duration::from_secs(20);
+    while node.cx.now < until {
         node.handle_timeout(node.deadline().unwrap());
         if lookups(&settle(node)).contains(&name) {
             return;

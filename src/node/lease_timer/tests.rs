@@ -9,7 +9,7 @@ use crate::id::{LogIndex, RequestId};
 use crate::kv::KeyValue;
 use crate::machine::Machine as _;
 use crate::node::tests::{elected, formed_at, hear, replies, settle, start};
-use crate::node::{Caller, Input, Output, Reply, Request};
+use crate::node::{Caller, Input, Node, Output, Reply, Request};
 use crate::raft::Body;
 use crate::session::{ENDED_AT_ONCE, LEASES, Proposal};
 
@@ -40,9 +40,9 @@ fn answer_heartbeat(node: &mut Node<KeyValue>) -> Vec<Output> {
 
 /// Lets time pass. Whenever node 1 has done something, node 2 does this.
 fn pass(node: &mut Node<KeyValue>, time: Duration, other: fn(&mut Node<KeyValue>) -> Vec<Output>) {
-    let until = node.now + time;
+    let until = node.cx.now + time;
     while let Some(due) = node.deadline().filter(|due| *due <= until) {
-        node.handle_timeout(due.max(node.now));
+        node.handle_timeout(due.max(node.cx.now));
         settle(node);
         other(node);
     }
@@ -50,7 +50,7 @@ fn pass(node: &mut Node<KeyValue>, time: Duration, other: fn(&mut Node<KeyValue>
 
 fn open_session(node: &mut Node<KeyValue>) {
     let request = Request::Propose(Proposal::Open { lifetime: LIFETIME });
-    node.handle(node.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
+    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
     settle(node);
     let opened = replies(store(node));
     assert!(matches!(opened[..], [(1, Reply::Opened { .. })]), "{opened:?}");
@@ -89,7 +89,7 @@ fn an_entry_that_is_not_committed_is_repeated_after_an_election_timeout_and_not_
     let mut node = leader(LEASES);
     open_session(&mut node);
     let (_, last) = progress(&node);
-    let patience = node.config.timing.election_timeout.end;
+    let patience = node.cx.config.timing.election_timeout.end;
     pass(&mut node, LIFETIME - patience / 5, store);
     pass(&mut node, patience, answer_heartbeat);
     assert_eq!(progress(&node), (1, last + 1));
@@ -112,8 +112,8 @@ fn below_the_level_of_leases_nothing_is_appended() {
 fn only_the_leader_ends_sessions() {
     let mut node = leader(LEASES);
     open_session(&mut node);
-    assert!(node.lease_deadline().is_some());
+    assert!(node.state.lease_timer.deadline(&node.cx).is_some());
     hear(&mut node, 3, Body::Heartbeat { commit: LogIndex::new(1), context: Bytes::new() });
     settle(&mut node);
-    assert_eq!((node.sessions(), node.lease_deadline()), (1, None));
+    assert_eq!((node.sessions(), node.state.lease_timer.deadline(&node.cx)), (1, None));
 }

@@ -22,22 +22,22 @@
 //! fails in between would leave a learner that the next leader promotes again. Later announcements of a member change
 //! only its address.
 
-mod enrolling;
+pub(in crate::node) mod enrolling;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::join::UNCLAIMED;
+use self::enrolling::{SILENCE, has_last_copy, is_enrolling, tend_enrollment};
 use crate::directory::Listing;
 use crate::id::{LogIndex, NodeId, PeerName, RequestId};
-use crate::node::{
-    CallId, Caller, MemberStatus, Members, Message, Node, Notice, Output, Part, Rejection, Reply,
-};
-use crate::raft::{self, Change, Membership, Progress, Raft, Step};
+use crate::node::context::{Context, UNCLAIMED};
+use crate::node::part::Part;
+use crate::node::requests::proposals::Proposals;
+use crate::node::{Caller, MemberStatus, Members, Message, Notice, Output, Rejection, Reply, api};
+use crate::raft::{self, Change, Membership, Progress, Raft, SoftState, Step};
 use crate::session::seal_listing;
-use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
 /// Time for which a silent member counts as active, and time limit of a leadership transfer, as a multiple of the
@@ -53,211 +53,138 @@ pub(in crate::node) struct MemberTracker {
     rounds: BTreeMap<NodeId, (LogIndex, Instant)>,
     /// Learners whose last round was fast enough.
     caught_up: BTreeSet<NodeId>,
-    /// Members that were asked to confirm that their disks are damaged, with the ID that they must repeat.
-    pub(in crate::node) challenges: BTreeMap<NodeId, CallId>,
     /// Time of the next review of the learners.
     reviews_at: Option<Instant>,
     /// Request that waits for the end of a leadership transfer, and its deadline.
     hand_over: Option<(RequestId, Instant)>,
-    /// Index of the last entry that may hold an operator's decision about which members vote. Before it is applied,
-    /// the directory may be out of date.
-    decided_at: LogIndex,
 }
 
 impl MemberTracker {
-    pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        let hand_over = self.hand_over.as_ref().map(|(_, until)| *until);
-        self.reviews_at.into_iter().chain(hand_over).min()
-    }
-
     /// Notes that a member has sent a message.
     pub(in crate::node) fn hear(&mut self, from: NodeId, now: Instant) {
         if let Some(last) = self.heard.get_mut(&from) {
             *last = now;
         }
     }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Resets the state after a change of role or leader. A new leader treats every member as active at first.
-    pub(in crate::node) fn reset_member_tracker(&mut self) {
-        let members = self.raft.iter().flat_map(|raft| raft.membership().members());
-        let heard = members.map(|node| (node, self.now)).collect();
-        let hand_over = self.member_tracker.hand_over.take();
-        // Earlier leaders may have written listings that are not applied here yet.
-        let decided_at = self.last_index();
-        self.member_tracker = if self.leads() {
-            MemberTracker { heard, decided_at, ..MemberTracker::default() }
-        } else {
-            MemberTracker::default()
-        };
-        self.member_tracker.hand_over = hand_over;
-        self.plan_review();
-    }
-
-    /// Adapts the state to a changed membership.
-    pub(in crate::node) fn update_member_tracker(&mut self) {
-        if let (true, Some(raft)) = (self.leads(), &self.raft) {
-            let members: BTreeSet<NodeId> = raft.membership().members().collect();
-            self.member_tracker.heard.retain(|node, _| members.contains(node));
-            self.transfers.forget_leavers(&members);
-            self.member_tracker.challenges.retain(|node, _| members.contains(node));
-            let learners = raft.membership().learners();
-            self.member_tracker.rounds.retain(|node, _| learners.contains(node));
-            self.member_tracker.caught_up.retain(|node| learners.contains(node));
-            for node in members {
-                self.member_tracker.heard.entry(node).or_insert(self.now);
-            }
-        }
-        self.plan_review();
-    }
-
-    fn patience(&self) -> Duration {
-        self.config.timing.election_timeout.end * PATIENCE_FACTOR
-    }
 
     /// Returns the members that were active recently, including this node.
-    pub(in crate::node) fn active_members(&self) -> BTreeSet<NodeId> {
-        let since = |last: &Instant| self.now.saturating_since(*last) < self.patience();
-        let heard = self.member_tracker.heard.iter().filter(|(_, last)| since(last)).map(|(node, _)| *node);
-        heard.chain([self.config.id]).collect()
+    pub(in crate::node) fn active_members(&self, cx: &Context) -> BTreeSet<NodeId> {
+        let since = |last: &Instant| cx.now.saturating_since(*last) < patience(cx);
+        let heard = self.heard.iter().filter(|(_, last)| since(last)).map(|(node, _)| *node);
+        heard.chain([cx.config.id]).collect()
     }
 
     /// Schedules the next review, which is needed only while there are learners.
-    pub(in crate::node) fn plan_review(&mut self) {
+    pub(in crate::node) fn plan_review(&mut self, cx: &Context) {
         let is_needed = |raft: &Raft| {
             let has_learners = !raft.membership().learners().is_empty();
-            self.leads() && (has_learners || self.is_enrolling())
+            cx.leads() && (has_learners || is_enrolling(cx))
         };
-        let interval = self.config.timing.election_timeout.start;
-        let wanted = self.raft.as_ref().is_some_and(is_needed).then(|| self.now + interval);
-        self.member_tracker.reviews_at = wanted.map(|at| self.member_tracker.reviews_at.unwrap_or(at));
-    }
-
-    pub(in crate::node) fn review_members_if_due(&mut self) {
-        if self.member_tracker.hand_over.as_ref().is_some_and(|(_, until)| *until <= self.now) {
-            self.end_hand_over();
-        }
-        if self.member_tracker.reviews_at.is_some_and(|at| at <= self.now) {
-            self.member_tracker.reviews_at = None;
-            self.note_rounds();
-            self.invite_newcomers();
-            let change = self.promotion().or_else(|| self.replacement()).or_else(|| self.retirement());
-            if let Some(change) = change {
-                self.handle_raft(raft::Input::Change { id: None, change });
-            }
-            self.tend_enrollment();
-            self.plan_review();
-        }
+        let interval = cx.config.timing.election_timeout.start;
+        let wanted = cx.raft.as_ref().is_some_and(is_needed).then(|| cx.now + interval);
+        self.reviews_at = wanted.map(|at| self.reviews_at.unwrap_or(at));
     }
 
     /// Notes which learners have completed a round, and whether they were fast enough.
-    fn note_rounds(&mut self) {
-        let Some(raft) = &self.raft else { return };
-        let (last, quick) = (raft.indexes().last, self.config.timing.election_timeout.end);
+    fn note_rounds(&mut self, cx: &Context) {
+        let Some(raft) = &cx.raft else { return };
+        let (last, quick) = (raft.indexes().last, cx.config.timing.election_timeout.end);
         for Progress { node, matched, .. } in raft.progress() {
             if !raft.membership().learners().contains(&node) {
                 continue;
             }
-            let (target, began) = *self.member_tracker.rounds.entry(node).or_insert((last, self.now));
-            let took = self.now.saturating_since(began);
+            let (target, began) = *self.rounds.entry(node).or_insert((last, cx.now));
+            let took = cx.now.saturating_since(began);
             if took > quick {
-                self.member_tracker.caught_up.remove(&node);
+                self.caught_up.remove(&node);
             }
             if matched >= target {
                 if took <= quick {
-                    self.member_tracker.caught_up.insert(node);
+                    self.caught_up.insert(node);
                 }
-                self.member_tracker.rounds.insert(node, (last, self.now));
+                self.rounds.insert(node, (last, cx.now));
             }
-        }
-    }
-
-    /// Sends the leader's address to members that an operator has added and that have not announced themselves yet.
-    fn invite_newcomers(&mut self) {
-        let listings = self.cluster_state.directory().iter();
-        let awaited = listings.filter(|(_, listing)| listing.token == UNCLAIMED).map(|(node, _)| node);
-        for to in awaited.collect::<Vec<NodeId>>() {
-            let (leader, address) = (self.config.id, self.config.address.clone());
-            let notice = Notice::Ask { leader, address };
-            self.send_to(to, Message::Notice { to, token: UNCLAIMED, notice });
         }
     }
 
     /// Returns the learners that are active and have caught up. Both are necessary: in an idle cluster, a learner
     /// that has failed still has the whole log.
-    fn ready_learners(&self) -> BTreeSet<NodeId> {
-        self.active_members().intersection(&self.member_tracker.caught_up).copied().collect()
+    fn ready_learners(&self, cx: &Context) -> BTreeSet<NodeId> {
+        self.active_members(cx).intersection(&self.caught_up).copied().collect()
     }
 
     /// Returns a ready learner that is listed as voting, or as a standby.
-    fn ready_learner(&self, votes: bool) -> Option<NodeId> {
+    fn ready_learner(&self, cx: &Context, votes: bool) -> Option<NodeId> {
         let is_listed = |node: &NodeId| {
-            let listing = self.cluster_state.directory().find(*node);
+            let listing = cx.cluster_state.directory().find(*node);
             listing.is_some_and(|listing| listing.votes == votes && listing.token != UNCLAIMED)
         };
-        self.ready_learners().into_iter().find(is_listed).filter(|_| self.has_applied_decisions())
-    }
-
-    /// Checks that the directory holds all decisions of operators about which members vote.
-    pub(in crate::node) fn has_applied_decisions(&self) -> bool {
-        self.applied >= self.member_tracker.decided_at
+        self.ready_learners(cx).into_iter().find(is_listed).filter(|_| cx.has_applied_decisions())
     }
 
     /// Returns the promotion of a learner that is configured to vote and has caught up.
-    fn promotion(&self) -> Option<Change> {
-        let change = Change::one(Step::Promote(self.ready_learner(true)?));
-        self.preserves_quorum(&change).then_some(change)
+    fn promotion(&self, cx: &Context) -> Option<Change> {
+        let change = Change::one(Step::Promote(self.ready_learner(cx, true)?));
+        self.preserves_quorum(cx, &change).then_some(change)
     }
 
     /// Returns the replacement of a voter that was silent for too long by a standby, as one joint change.
-    fn replacement(&self) -> Option<Change> {
-        let raft = self.raft.as_ref()?;
-        let (membership, patience) = (raft.membership(), self.config.limits.replace_after);
+    fn replacement(&self, cx: &Context) -> Option<Change> {
+        let raft = cx.raft.as_ref()?;
+        let (membership, patience) = (raft.membership(), cx.config.limits.replace_after);
         let silent = |node: &&NodeId| {
-            let heard = self.member_tracker.heard.get(node);
-            let is_silent = heard.is_some_and(|last| self.now.saturating_since(*last) >= patience);
-            is_silent && **node != self.config.id
+            let heard = self.heard.get(node);
+            let is_silent = heard.is_some_and(|last| cx.now.saturating_since(*last) >= patience);
+            is_silent && **node != cx.config.id
         };
         let dead = membership.voters().iter().find(silent).filter(|_| !patience.is_zero())?;
-        let standby = self.ready_learner(false)?;
+        let standby = self.ready_learner(cx, false)?;
         let change = Change::Steps(vec![Step::Promote(standby), Step::Remove(*dead)]);
-        self.preserves_quorum(&change).then_some(change)
+        self.preserves_quorum(cx, &change).then_some(change)
     }
 
     /// Checks that the active members can commit the change, and can continue after it.
-    fn preserves_quorum(&self, change: &Change) -> bool {
-        let Some(raft) = &self.raft else { return false };
-        raft.check_change(change).is_ok_and(|next| self.have_quorum(raft.membership(), &next))
+    fn preserves_quorum(&self, cx: &Context, change: &Change) -> bool {
+        let Some(raft) = &cx.raft else { return false };
+        raft.check_change(change).is_ok_and(|next| self.have_quorum(cx, raft.membership(), &next))
     }
 
-    fn have_quorum(&self, old: &Membership, new: &Membership) -> bool {
-        let active = self.active_members();
+    fn have_quorum(&self, cx: &Context, old: &Membership, new: &Membership) -> bool {
+        let active = self.active_members(cx);
         old.is_quorum(&active) && new.is_quorum(&active)
     }
 
     /// Adds a node on request of an operator, before the node starts or while it runs.
     pub(in crate::node) fn add_member(
-        &mut self,
+        &self,
+        cx: &mut Context,
+        proposals: &Proposals,
         id: RequestId,
         node: NodeId,
         address: PeerName,
         votes: bool,
     ) {
         let change = Change::one(Step::AddLearner(node));
-        let listing = match self.cluster_state.directory().find(node) {
+        let listing = match cx.cluster_state.directory().find(node) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
             Some(known) => Listing { votes: known.votes && votes, ..known.clone() },
             None => Listing { address, token: UNCLAIMED, votes },
         };
-        match self.judge(&change).and_then(|()| self.decide(node, listing)) {
-            Ok(()) => self.handle_raft(raft::Input::Change { id: Some(id), change }),
-            Err(rejection) => self.refuse_request(id, rejection),
+        match self.judge(cx, proposals, &change).and_then(|()| decide(cx, node, listing)) {
+            Ok(()) => cx.handle_raft(raft::Input::Change { id: Some(id), change }),
+            Err(rejection) => cx.refuse_request(id, rejection),
         }
     }
 
     /// Changes the members on request of an operator, or of a node that removes itself.
-    pub(in crate::node) fn change_members(&mut self, id: RequestId, from: Caller, steps: Vec<Step>) {
+    pub(in crate::node) fn change_members(
+        &self,
+        cx: &mut Context,
+        proposals: &Proposals,
+        id: RequestId,
+        from: Caller,
+        steps: Vec<Step>,
+    ) {
         let leaves = |node| steps == [Step::Remove(node)];
         let may = match from {
             Caller::Operator => true,
@@ -266,134 +193,87 @@ impl<S: StateMachine> Node<S> {
         };
         let by_hand = |step: &Step| !matches!(step, Step::AddLearner(_) | Step::Suspend(_));
         if !may || !steps.iter().all(by_hand) {
-            return self.refuse_request(id, Rejection::Forbidden);
+            return cx.refuse_request(id, Rejection::Forbidden);
         }
         let change = Change::Steps(steps);
-        if let Err(rejection) = self.judge(&change).and_then(|()| self.decide_votes(change.demoted(), false))
+        if let Err(rejection) =
+            self.judge(cx, proposals, &change).and_then(|()| decide_votes(cx, change.demoted(), false))
         {
             if rejection == Rejection::HandingOver {
-                self.hand_over_before(&change);
+                self.hand_over_before(cx, &change);
             }
-            return self.refuse_request(id, rejection);
+            return cx.refuse_request(id, rejection);
         }
         let promoted: Vec<NodeId> = change.promoted().collect();
-        let before = self.last_index();
-        self.handle_raft(raft::Input::Change { id: Some(id), change });
-        if self.last_index() > before {
+        let before = cx.last_index();
+        cx.handle_raft(raft::Input::Change { id: Some(id), change });
+        if cx.last_index() > before {
             // This write may be lost: a voter keeps its vote whatever the directory says.
-            let _ = self.decide_votes(promoted.into_iter(), true);
+            let _ = decide_votes(cx, promoted.into_iter(), true);
         }
-    }
-
-    fn last_index(&self) -> LogIndex {
-        self.indexes().map_or(LogIndex::default(), |indexes| indexes.last)
-    }
-
-    /// Writes to the directory whether these members vote, where it differs. A member that is not listed yet is
-    /// listed when it announces itself, according to its role at that time.
-    fn decide_votes(&mut self, nodes: impl Iterator<Item = NodeId>, votes: bool) -> Result<(), Rejection> {
-        for node in nodes {
-            if let Some(known) = self.cluster_state.directory().find(node) {
-                let listing = Listing { votes, ..known.clone() };
-                self.decide(node, listing)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Writes an operator's decision to the log. Returns [`Rejection::Busy`] if the log does not accept it.
-    fn decide(&mut self, node: NodeId, listing: Listing) -> Result<(), Rejection> {
-        if self.has_applied_decisions() && self.cluster_state.directory().find(node) == Some(&listing) {
-            return Ok(());
-        }
-        let before = self.last_index();
-        let entry = seal_listing(self.cluster_time(), node, listing);
-        self.handle_raft(raft::Input::Note(entry));
-        let last = self.last_index();
-        if last == before {
-            return Err(Rejection::Busy);
-        }
-        self.member_tracker.decided_at = last;
-        Ok(())
-    }
-
-    /// Returns the listing of a node that announces itself. It equals the announcement, except that operators decide
-    /// whether a member votes.
-    pub(in crate::node) fn listing_of(&self, node: NodeId, announced: &Listing) -> Listing {
-        let membership = self.membership();
-        let is_member = membership.is_some_and(|membership| membership.contains(node));
-        let votes = match self.cluster_state.directory().find(node) {
-            // An operator has added the node before it announced itself. It votes only if both agree.
-            Some(known) if known.token == UNCLAIMED => known.votes && announced.votes,
-            Some(known) if is_member => known.votes,
-            // A founding member that was demoted before it was ever listed.
-            None if membership.is_some_and(|membership| membership.learners().contains(&node)) => false,
-            Some(_) | None => announced.votes,
-        };
-        Listing { votes, ..announced.clone() }
     }
 
     /// Checks that this node is the leader and can make the change now.
-    fn judge(&self, change: &Change) -> Result<(), Rejection> {
-        let Some(raft) = &self.raft else { return Err(Rejection::NotFormed) };
-        if !self.leads() {
-            return Err(self.not_leader());
+    fn judge(&self, cx: &Context, proposals: &Proposals, change: &Change) -> Result<(), Rejection> {
+        let Some(raft) = &cx.raft else { return Err(Rejection::NotFormed) };
+        if !cx.leads() {
+            return Err(cx.not_leader());
         }
-        if self.proposals_under_way() >= self.config.limits.proposals_max {
+        if proposals.under_way() >= cx.config.limits.proposals_max {
             return Err(Rejection::Busy);
         }
         let next = raft.check_change(change)?;
-        let ready = self.ready_learners();
+        let ready = self.ready_learners(cx);
         if let Some(node) = change.promoted().find(|node| !ready.contains(node)) {
             return Err(Rejection::NotCaughtUp(node));
         }
-        if !self.have_quorum(raft.membership(), &next) {
+        if !self.have_quorum(cx, raft.membership(), &next) {
             return Err(Rejection::NoMajority);
         }
         // If all remaining members are still learners, none of them could take over. Then the leader completes the
         // change itself, and steps down when it is removed (Raft thesis §4.2.2).
-        if !next.voters().contains(&self.config.id) && self.best_successor(&next).is_some() {
+        if !next.voters().contains(&cx.config.id) && self.best_successor(cx, &next).is_some() {
             return Err(Rejection::HandingOver);
         }
         Ok(())
     }
 
     /// Transfers the leadership on request of an operator.
-    pub(in crate::node) fn request_hand_over(&mut self, id: RequestId, to: Option<NodeId>) {
-        let rejection = if self.raft.is_none() {
+    pub(in crate::node) fn request_hand_over(&mut self, cx: &mut Context, id: RequestId, to: Option<NodeId>) {
+        let rejection = if cx.raft.is_none() {
             Rejection::NotFormed
-        } else if !self.leads() {
-            self.not_leader()
-        } else if self.member_tracker.hand_over.is_some() {
+        } else if !cx.leads() {
+            cx.not_leader()
+        } else if self.hand_over.is_some() {
             Rejection::Busy
-        } else if to == Some(self.config.id) {
-            return self.reply_handed_over(id);
-        } else if let Some(to) = self.successor(to) {
-            self.member_tracker.hand_over = Some((id, self.now + self.patience()));
-            return self.handle_raft(raft::Input::HandOver(to));
+        } else if to == Some(cx.config.id) {
+            return reply_handed_over(cx, id);
+        } else if let Some(to) = self.successor(cx, to) {
+            self.hand_over = Some((id, cx.now + patience(cx)));
+            return cx.handle_raft(raft::Input::HandOver(to));
         } else {
             Rejection::NoSuccessor
         };
-        self.refuse_request(id, rejection);
+        cx.refuse_request(id, rejection);
     }
 
     /// Returns the wanted voter if it is active, or by default the best successor.
-    pub(in crate::node) fn successor(&self, wanted: Option<NodeId>) -> Option<NodeId> {
-        let voters = self.membership()?;
+    pub(in crate::node) fn successor(&self, cx: &Context, wanted: Option<NodeId>) -> Option<NodeId> {
+        let voters = cx.membership()?;
         match wanted {
             Some(node) => {
-                (voters.voters().contains(&node) && self.active_members().contains(&node)).then_some(node)
+                (voters.voters().contains(&node) && self.active_members(cx).contains(&node)).then_some(node)
             }
-            None => self.best_successor(voters),
+            None => self.best_successor(cx, voters),
         }
     }
 
     /// Returns the voter with the longest log among the active ones that are still voters in `next`.
-    fn best_successor(&self, next: &Membership) -> Option<NodeId> {
-        let raft = self.raft.as_ref()?;
-        let active = self.active_members();
+    fn best_successor(&self, cx: &Context, next: &Membership) -> Option<NodeId> {
+        let raft = cx.raft.as_ref()?;
+        let active = self.active_members(cx);
         let may = |progress: &Progress| {
-            progress.node != self.config.id
+            progress.node != cx.config.id
                 && raft.membership().voters().contains(&progress.node)
                 && next.voters().contains(&progress.node)
                 && active.contains(&progress.node)
@@ -403,65 +283,52 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Transfers the leadership to a voter that keeps its vote after the change.
-    fn hand_over_before(&mut self, change: &Change) {
-        let next = self.raft.as_ref().and_then(|raft| raft.check_change(change).ok());
-        if let Some(to) = next.and_then(|next| self.best_successor(&next)) {
-            self.handle_raft(raft::Input::HandOver(to));
+    fn hand_over_before(&self, cx: &mut Context, change: &Change) {
+        let next = cx.raft.as_ref().and_then(|raft| raft.check_change(change).ok());
+        if let Some(to) = next.and_then(|next| self.best_successor(cx, &next)) {
+            cx.handle_raft(raft::Input::HandOver(to));
         }
     }
 
     /// Moves the leadership to a later term: to another voter, or to this node again if it is the only voter.
-    pub(in crate::node) fn hand_over_to_best(&mut self) {
-        let is_alone = |raft: &Raft| raft.membership().voters().iter().eq([&self.config.id]);
-        if let Some(to) = self.successor(None) {
-            self.handle_raft(raft::Input::HandOver(to));
-        } else if self.raft.as_ref().is_some_and(is_alone) {
-            self.handle_raft(raft::Input::StepDown);
+    pub(in crate::node) fn hand_over_to_best(&self, cx: &mut Context) {
+        let is_alone = |raft: &Raft| raft.membership().voters().iter().eq([&cx.config.id]);
+        if let Some(to) = self.successor(cx, None) {
+            cx.handle_raft(raft::Input::HandOver(to));
+        } else if cx.raft.as_ref().is_some_and(is_alone) {
+            cx.handle_raft(raft::Input::StepDown);
         }
     }
 
     /// Replies to the request for a leadership transfer, after another leader is known or the time is up.
-    pub(in crate::node) fn end_hand_over(&mut self) {
-        if let Some((id, _)) = self.member_tracker.hand_over.take() {
-            if self.leads() {
-                self.refuse_request(id, Rejection::StillLeads);
+    fn end_hand_over(&mut self, cx: &mut Context) {
+        if let Some((id, _)) = self.hand_over.take() {
+            if cx.leads() {
+                cx.refuse_request(id, Rejection::StillLeads);
             } else {
-                self.reply_handed_over(id);
+                reply_handed_over(cx, id);
             }
         }
     }
 
-    /// Ends a leadership transfer when another node has become the leader.
-    pub(in crate::node) fn note_new_leader(&mut self) {
-        let leader = self.standing().and_then(|standing| standing.leader);
-        if leader.is_some_and(|leader| leader != self.config.id) {
-            self.end_hand_over();
-        }
-    }
-
-    fn reply_handed_over(&mut self, id: RequestId) {
-        let leader = self.standing().and_then(|standing| standing.leader);
-        self.outputs.push_back(Output::Reply { id, reply: Reply::HandedOver { leader } });
-    }
-
     /// Returns the status of all members. Only a leader knows their progress and the time since their last message.
-    pub(in crate::node) fn members(&self) -> Option<Members> {
-        let raft = self.raft.as_ref()?;
+    pub(in crate::node) fn members(&self, cx: &Context) -> Option<Members> {
+        let raft = cx.raft.as_ref()?;
         let membership = raft.membership();
         let progress = raft.progress();
         let status = |node: NodeId| MemberStatus {
             node,
             part: if membership.voters().contains(&node) {
-                Part::Voter
+                api::Part::Voter
             } else if membership.outgoing().contains(&node) {
-                Part::Outgoing
+                api::Part::Outgoing
             } else {
-                Part::Learner
+                api::Part::Learner
             },
-            address: self.address_of(node),
+            address: cx.address_of(node),
             matched: progress.iter().find(|progress| progress.node == node).map(|found| found.matched),
-            silent: (node != self.config.id)
-                .then(|| self.member_tracker.heard.get(&node).map(|last| self.now.saturating_since(*last)))
+            silent: (node != cx.config.id)
+                .then(|| self.heard.get(&node).map(|last| cx.now.saturating_since(*last)))
                 .flatten(),
         };
         Some(Members {
@@ -472,6 +339,143 @@ impl<S: StateMachine> Node<S> {
             removed: membership.removed().iter().copied().collect(),
         })
     }
+
+    /// Returns the change that retires a member whose successor has caught up.
+    fn retirement(&self, cx: &Context) -> Option<Change> {
+        let membership = cx.membership()?;
+        cx.cluster_state.enrollment().admissions.iter().find_map(|(node, open)| {
+            let former = open.newcomer.replaces.filter(|former| *former != cx.config.id)?;
+            let has_arrived = membership.is_voter(*node) || self.caught_up.contains(node);
+            if !has_arrived || cx.now < *self.heard.get(&former)? + SILENCE {
+                return None;
+            }
+            let step = if has_last_copy(cx, former) {
+                membership.is_voter(former).then_some(Step::Demote(former))?
+            } else {
+                Step::Remove(former)
+            };
+            Some(Change::one(step)).filter(|change| self.preserves_quorum(cx, change))
+        })
+    }
+}
+
+impl Part for MemberTracker {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        let hand_over = self.hand_over.as_ref().map(|(_, until)| *until);
+        self.reviews_at.into_iter().chain(hand_over).min()
+    }
+
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.hand_over.as_ref().is_some_and(|(_, until)| *until <= cx.now) {
+            self.end_hand_over(cx);
+        }
+        if self.reviews_at.is_some_and(|at| at <= cx.now) {
+            self.reviews_at = None;
+            self.note_rounds(cx);
+            invite_newcomers(cx);
+            let change = self.promotion(cx).or_else(|| self.replacement(cx)).or_else(|| self.retirement(cx));
+            if let Some(change) = change {
+                cx.handle_raft(raft::Input::Change { id: None, change });
+            }
+            tend_enrollment(cx);
+            self.plan_review(cx);
+        }
+    }
+
+    /// Resets the state after a change of role or leader. A new leader treats every member as active at first. A leadership
+    /// transfer ends when another node leads.
+    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+        *self = MemberTracker { hand_over: self.hand_over, ..MemberTracker::default() };
+        // Earlier leaders may have written listings that are not applied here yet.
+        cx.decided_at = if cx.leads() { cx.last_index() } else { LogIndex::default() };
+        self.handle_membership(cx);
+        if cx.leader().is_some_and(|leader| leader != cx.config.id) {
+            self.end_hand_over(cx);
+        }
+    }
+
+    /// Adapts the state to a changed membership.
+    fn handle_membership(&mut self, cx: &mut Context) {
+        if let (true, Some(raft)) = (cx.leads(), &cx.raft) {
+            let members: BTreeSet<NodeId> = raft.membership().members().collect();
+            self.heard.retain(|node, _| members.contains(node));
+            let learners = raft.membership().learners();
+            self.rounds.retain(|node, _| learners.contains(node));
+            self.caught_up.retain(|node| learners.contains(node));
+            for node in members {
+                self.heard.entry(node).or_insert(cx.now);
+            }
+        }
+        self.plan_review(cx);
+    }
+
+    fn handle_halt(&mut self, cx: &mut Context) {
+        self.end_hand_over(cx);
+    }
+}
+
+fn patience(cx: &Context) -> Duration {
+    cx.config.timing.election_timeout.end * PATIENCE_FACTOR
+}
+
+/// Sends the leader's address to members that an operator has added and that have not announced themselves yet.
+fn invite_newcomers(cx: &mut Context) {
+    let listings = cx.cluster_state.directory().iter();
+    let awaited = listings.filter(|(_, listing)| listing.token == UNCLAIMED).map(|(node, _)| node);
+    for to in awaited.collect::<Vec<NodeId>>() {
+        let (leader, address) = (cx.config.id, cx.config.address.clone());
+        let notice = Notice::Ask { leader, address };
+        cx.send_to(to, Message::Notice { to, token: UNCLAIMED, notice });
+    }
+}
+
+/// Writes to the directory whether these members vote, where it differs. A member that is not listed yet is
+/// listed when it announces itself, according to its role at that time.
+fn decide_votes(cx: &mut Context, nodes: impl Iterator<Item = NodeId>, votes: bool) -> Result<(), Rejection> {
+    for node in nodes {
+        if let Some(known) = cx.cluster_state.directory().find(node) {
+            let listing = Listing { votes, ..known.clone() };
+            decide(cx, node, listing)?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes an operator's decision to the log. Returns [`Rejection::Busy`] if the log does not accept it.
+fn decide(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Rejection> {
+    if cx.has_applied_decisions() && cx.cluster_state.directory().find(node) == Some(&listing) {
+        return Ok(());
+    }
+    let before = cx.last_index();
+    let entry = seal_listing(cx.cluster_time(), node, listing);
+    cx.handle_raft(raft::Input::Note(entry));
+    let last = cx.last_index();
+    if last == before {
+        return Err(Rejection::Busy);
+    }
+    cx.decided_at = last;
+    Ok(())
+}
+
+/// Returns the listing of a node that announces itself. It equals the announcement, except that operators decide
+/// whether a member votes.
+pub(super) fn listing_of(cx: &Context, node: NodeId, announced: &Listing) -> Listing {
+    let membership = cx.membership();
+    let is_member = membership.is_some_and(|membership| membership.contains(node));
+    let votes = match cx.cluster_state.directory().find(node) {
+        // An operator has added the node before it announced itself. It votes only if both agree.
+        Some(known) if known.token == UNCLAIMED => known.votes && announced.votes,
+        Some(known) if is_member => known.votes,
+        // A founding member that was demoted before it was ever listed.
+        None if membership.is_some_and(|membership| membership.learners().contains(&node)) => false,
+        Some(_) | None => announced.votes,
+    };
+    Listing { votes, ..announced.clone() }
+}
+
+fn reply_handed_over(cx: &mut Context, id: RequestId) {
+    let leader = cx.leader();
+    cx.outputs.push_back(Output::Reply { id, reply: Reply::HandedOver { leader } });
 }
 
 #[cfg(test)]

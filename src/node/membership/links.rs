@@ -14,12 +14,12 @@
 //! directory.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::{LinkState, Node, NodeId, Output, PeerName, PeerStatus};
-use crate::state_machine::StateMachine;
+use crate::id::{NodeId, PeerName};
+use crate::node::{LinkState, Output, PeerStatus};
 use crate::time::Instant;
 
 /// Time after which the link to a silent temporary peer is closed.
@@ -106,8 +106,59 @@ impl Links {
         true
     }
 
+    /// Dials the wanted addresses, and closes all other links.
+    pub(in crate::node) fn update(&mut self, wanted: BTreeSet<PeerName>, outputs: &mut VecDeque<Output>) {
+        let gone: Vec<PeerName> = self.all.keys().filter(|name| !wanted.contains(*name)).cloned().collect();
+        for name in gone {
+            self.all.remove(&name);
+            outputs.push_back(Output::HangUp(name));
+        }
+        for name in wanted {
+            if !self.all.contains_key(&name) {
+                self.all.insert(name.clone(), (None, not_yet()));
+                outputs.push_back(Output::Dial(name));
+            }
+        }
+    }
+
+    /// Adds `node` as a temporary peer at `address`, unless it is connected already or there are too many. Returns whether it
+    /// was added.
+    pub(in crate::node) fn add_temporary_peer(
+        &mut self,
+        node: NodeId,
+        address: &PeerName,
+        now: Instant,
+    ) -> bool {
+        let is_known = self.temporary_peers.contains_key(&node);
+        let is_reached = self.is_reached(node) && !is_known;
+        if is_reached || (!is_known && self.temporary_peers.len() >= TEMPORARY_PEERS_MAX) {
+            return false;
+        }
+        self.temporary_peers.insert(node, (address.clone(), now + TEMPORARY_PEER_TIMEOUT));
+        true
+    }
+
+    /// Keeps the link to a removed member for a while, so that the member can be notified of its removal.
+    pub(in crate::node) fn keep_as_temporary_peer(&mut self, node: NodeId, address: PeerName, now: Instant) {
+        if self.temporary_peers.len() < TEMPORARY_PEERS_MAX {
+            self.temporary_peers.insert(node, (address, now + TEMPORARY_PEER_TIMEOUT));
+        }
+    }
+
+    /// Returns whether a temporary peer has expired.
+    pub(in crate::node) fn expire_temporary_peers(&mut self, now: Instant) -> bool {
+        let before = self.temporary_peers.len();
+        self.temporary_peers.retain(|_, (_, until)| *until > now);
+        self.temporary_peers.len() < before
+    }
+
+    /// Returns the configured addresses, and those of the temporary peers.
+    pub(in crate::node) fn kept(&self) -> BTreeSet<PeerName> {
+        self.listed.iter().chain(self.temporary_peers.values().map(|(address, _)| address)).cloned().collect()
+    }
+
     /// Checks that `node` is connected through a configured address.
-    fn is_listed(&self, node: NodeId) -> bool {
+    pub(in crate::node) fn is_listed(&self, node: NodeId) -> bool {
         self.listed.iter().any(|name| self.leads_to(name, node))
     }
 
@@ -123,69 +174,4 @@ impl Links {
 
 fn not_yet() -> LinkState {
     LinkState::Down { reason: "not yet connected".to_owned() }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Dials nodes that should be connected, and closes links that are not needed.
-    pub(in crate::node) fn update_links(&mut self) {
-        let wanted = self.wanted_links();
-        let gone: Vec<PeerName> =
-            self.links.all.keys().filter(|name| !wanted.contains(*name)).cloned().collect();
-        for name in gone {
-            self.links.all.remove(&name);
-            self.outputs.push_back(Output::HangUp(name));
-        }
-        for name in wanted {
-            if !self.links.all.contains_key(&name) {
-                self.links.all.insert(name.clone(), (None, not_yet()));
-                self.outputs.push_back(Output::Dial(name));
-            }
-        }
-    }
-
-    fn wanted_links(&self) -> BTreeSet<PeerName> {
-        let mut wanted = self.links.listed.clone();
-        wanted.extend(self.links.temporary_peers.values().map(|(address, _)| address.clone()));
-        if let Some(raft) = &self.raft {
-            let others = raft.membership().members().filter(|node| *node != self.config.id);
-            for node in others.filter(|node| !self.links.is_listed(*node)) {
-                wanted
-                    .extend(self.cluster_state.directory().find(node).map(|listing| listing.address.clone()));
-                wanted.extend(self.moved_to(node));
-            }
-        }
-        if self.formation.proves_address() {
-            wanted.insert(self.config.address.clone());
-        } else {
-            wanted.remove(&self.config.address);
-        }
-        wanted
-    }
-
-    /// Adds `node` as a temporary peer at `address`, unless it is connected already or there are too many.
-    pub(in crate::node) fn add_temporary_peer(&mut self, node: NodeId, address: &PeerName) {
-        let is_known = self.links.temporary_peers.contains_key(&node);
-        let is_reached = self.links.is_reached(node) && !is_known;
-        if is_reached || (!is_known && self.links.temporary_peers.len() >= TEMPORARY_PEERS_MAX) {
-            return;
-        }
-        self.links.temporary_peers.insert(node, (address.clone(), self.now + TEMPORARY_PEER_TIMEOUT));
-        self.update_links();
-    }
-
-    /// Keeps the link to a removed member for a while, so that the member can be notified of its removal.
-    pub(in crate::node) fn keep_as_temporary_peer(&mut self, node: NodeId, address: PeerName) {
-        if self.links.temporary_peers.len() < TEMPORARY_PEERS_MAX {
-            self.links.temporary_peers.insert(node, (address, self.now + TEMPORARY_PEER_TIMEOUT));
-        }
-    }
-
-    pub(in crate::node) fn expire_temporary_peers(&mut self) {
-        let before = self.links.temporary_peers.len();
-        let now = self.now;
-        self.links.temporary_peers.retain(|_, (_, until)| *until > now);
-        if self.links.temporary_peers.len() < before {
-            self.update_links();
-        }
-    }
 }

@@ -7,12 +7,12 @@ use super::*;
 use crate::id::{LogIndex, RequestId, Term};
 use crate::kv::KeyValue;
 use crate::machine::Machine as _;
-use crate::node::{CallId, Caller, Input, Peer, Request};
+use crate::node::{CallId, Caller, Input, Node, Output, Peer, Request};
 use crate::raft::Message as RaftMessage;
 use crate::session::Proposal;
 
 fn says(node: &mut Node<KeyValue>, from: u64, message: Message) -> Vec<Output> {
-    node.handle(node.now, Input::Message { from: id(from), message });
+    node.handle(node.cx.now, Input::Message { from: id(from), message });
     settle(node)
 }
 
@@ -24,7 +24,7 @@ fn leads(node: &mut Node<KeyValue>, from: u64) -> Vec<Output> {
 
 fn write(node: &mut Node<KeyValue>) -> Vec<(u64, Reply)> {
     let request = Request::Propose(Proposal::Command("x".into()));
-    node.handle(node.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
+    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
     replies(settle(node))
 }
 
@@ -44,7 +44,7 @@ fn follows(node: &mut Node<KeyValue>) {
 
 fn pass(node: &mut Node<KeyValue>, millis: u64) {
     for _ in 0..millis / 50 {
-        node.handle_timeout(node.now + Duration::from_millis(50));
+        node.handle_timeout(node.cx.now + Duration::from_millis(50));
         settle(node);
         follows(node);
     }
@@ -60,7 +60,7 @@ fn answer_of(founders: &[u64]) -> Message {
 fn a_leader_follows_no_leader_that_it_never_knew_and_gives_way_to_its_cluster() {
     let mut node = established();
     leads(&mut node, 9);
-    assert!(node.leads(), "it has a majority, and knows every member");
+    assert!(node.cx.leads(), "it has a majority, and knows every member");
     assert_eq!(write(&mut node), [], "that may be over in a moment");
     pass(&mut node, 5000);
     let told = leads(&mut node, 9);
@@ -116,7 +116,7 @@ fn of_two_clusters_with_other_founders_the_one_that_was_led_for_less_time_accept
         );
         assert_eq!(!write(&mut node).is_empty(), gives_way);
         leads(&mut node, 9);
-        assert!(node.leads(), "the other one's log is none of its business");
+        assert!(node.cx.leads(), "the other one's log is none of its business");
         says(&mut node, 9, answer_of(&[1, 2]));
         assert_eq!(node.status().refusal, None, "node 9 has joined this one");
     }
@@ -136,7 +136,7 @@ fn a_follower_has_its_leader_meet_the_other_cluster() {
     };
     says(&mut node, 9, Message::Formation(greeting));
     let state = crate::node::LinkState::Up { node: id(9) };
-    node.handle(node.now, Input::Link { name: address.clone(), state });
+    node.handle(node.cx.now, Input::Link { name: address.clone(), state });
     settle(&mut node);
     let outputs = says(&mut node, 9, answer_of(&[9]));
     let notice = Notice::Ask { leader: id(9), address };
@@ -149,6 +149,6 @@ fn an_earlier_version_drops_what_tells_the_time() {
     // It compares the question's number with its own, which names itself.
     let mut node = elected(start(formed(), Instant::ORIGIN));
     let Message::Forwarded { call, reply } = time(9, Duration::ZERO) else { unreachable!() };
-    node.forward_answered(id(9), call, *reply);
+    node.state.forwards.handle_answer(&mut node.cx, id(9), call, *reply);
     assert_eq!(settle(&mut node), []);
 }

@@ -9,12 +9,14 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::{Event, Message, Node, Output};
+use crate::node::Message;
+use crate::node::context::Context;
+use crate::node::part::Part;
 use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::command::Registration;
-use crate::partition::metadata::{Command, Delta, NodeState};
+use crate::partition::metadata::{Delta, NodeState};
+use crate::raft::SoftState;
 use crate::session::Ordered;
-use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
 /// Timer of the heartbeats, and reasons to send one at once.
@@ -28,103 +30,94 @@ pub(in crate::node) struct HeartbeatTimer {
 }
 
 impl HeartbeatTimer {
-    pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        self.beats_at
+    /// Requests a heartbeat with the next drain, because the leader or the record of this node has changed, or because
+    /// the node is about to stop.
+    fn beat_soon(&mut self) {
+        self.is_urgent = self.beats_at.is_some();
+    }
+
+    /// Node -> leader: sends a heartbeat if one is due or urgent. Returns it instead if this node is the leader.
+    pub(in crate::node) fn beat_if_urgent(&mut self, cx: &mut Context) -> Option<Heartbeat> {
+        if !core::mem::take(&mut self.is_urgent) || cx.is_stalled() {
+            return None;
+        }
+        let (leader, registration) = (cx.leader()?, registration(cx)?);
+        let beat = Heartbeat { registration, applied: cx.applied, is_leaving: self.is_leaving };
+        if leader == cx.config.id {
+            return Some(beat);
+        }
+        cx.send_to(leader, Message::Beat(Box::new(beat)));
+        None
     }
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Starts the heartbeats, and starts them again after the whole state was replaced.
-    pub(in crate::node) fn start_heartbeats(&mut self) {
-        let Some(partitioning) = &self.config.partitioning else { return };
-        self.heartbeat_timer.beats_at = Some(self.now + partitioning.settings.beat_interval);
-        self.heartbeat_timer.is_urgent = true;
-        self.metadata_was_replaced();
+impl Part for HeartbeatTimer {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        self.beats_at
     }
 
-    /// Requests a heartbeat with the next drain, because the leader or the record of this node has changed, or because
-    /// the node is about to stop.
-    pub(in crate::node) fn beat_soon(&mut self) {
-        self.heartbeat_timer.is_urgent = self.heartbeat_timer.beats_at.is_some();
-    }
-
-    pub(in crate::node) fn beat_if_due(&mut self) {
-        let Some(partitioning) = &self.config.partitioning else { return };
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        let Some(partitioning) = &cx.config.partitioning else { return };
         let interval = partitioning.settings.beat_interval;
-        if self.heartbeat_timer.beats_at.is_some_and(|at| at <= self.now) {
-            self.heartbeat_timer.beats_at = Some(self.now + interval);
-            self.heartbeat_timer.is_urgent = true;
+        if self.beats_at.is_some_and(|at| at <= cx.now) {
+            self.beats_at = Some(cx.now + interval);
+            self.is_urgent = true;
         }
     }
 
-    /// Node -> leader: sends a heartbeat if one is due or urgent.
-    pub(in crate::node) fn beat_if_urgent(&mut self) {
-        if !core::mem::take(&mut self.heartbeat_timer.is_urgent) || self.is_stalled() {
-            return;
-        }
-        let leader = self.standing().and_then(|standing| standing.leader);
-        let (Some(leader), Some(registration)) = (leader, self.registration()) else { return };
-        let beat =
-            Heartbeat { registration, applied: self.applied, is_leaving: self.heartbeat_timer.is_leaving };
-        if leader == self.config.id {
-            self.handle_heartbeat(leader, beat);
-        } else {
-            self.send_to(leader, Message::Beat(Box::new(beat)));
-        }
+    /// Starts the heartbeats, and starts them again after the whole state was replaced.
+    fn handle_raft_started(&mut self, cx: &mut Context) {
+        let Some(partitioning) = &cx.config.partitioning else { return };
+        self.beats_at = Some(cx.now + partitioning.settings.beat_interval);
+        self.is_urgent = true;
     }
 
-    /// Returns the registration of this node: its identity, address, weight and features.
-    fn registration(&self) -> Option<Registration> {
-        let partitioning = self.config.partitioning.as_ref()?;
-        let node = self.config.id;
-        Some(Registration {
-            node,
-            token: self.listing().token,
-            boot: self.boot,
-            address: self.config.address.clone(),
-            known: self.cluster_state.metadata().node(node).map(|record| record.epoch),
-            ended: None,
-            // A follower acknowledges only what is on its disk.
-            is_durable: true,
-            weight: partitioning.weight,
-            rack: partitioning.rack.clone(),
-            features: self.understood(),
-        })
-    }
-
-    /// Passes an executed metadata command to watchers, controller and replicas.
-    pub(in crate::node) fn note_ordered(&mut self, ordered: &Ordered) {
-        self.follow(ordered);
-        self.note_to_controller(ordered);
-        self.note_to_replicas(ordered);
-        let own = self.config.id;
-        if matches!(ordered.command, Command::RegisterNode(_)) {
-            self.report_features();
-        }
-        if ordered.deltas.is_empty() {
-            return;
-        }
-        let is_about_us = |delta: &Delta| *delta == Delta::Node(own) || *delta == Delta::NodeGone(own);
-        if ordered.deltas.iter().any(is_about_us) {
-            self.beat_soon();
-        }
-        let deltas = ordered.deltas.clone();
-        self.outputs.push_back(Output::Event(Event::Metadata { at: ordered.at.index, deltas }));
-        self.halts_if_outdated();
-    }
-
-    /// Prepares the node to stop: asks the controller to let other replicas lead its partitions.
-    pub(in crate::node) fn leave_partitions(&mut self) {
-        self.heartbeat_timer.is_leaving = true;
+    fn handle_standing(&mut self, _: &mut Context, _: SoftState) {
         self.beat_soon();
     }
 
-    /// Returns whether this node leads no partitions any more, or no controller is available to arrange that.
-    pub(in crate::node) fn has_left_partitions(&self) -> bool {
-        let record = self.cluster_state.metadata().node(self.config.id);
-        let leader = self.standing().and_then(|standing| standing.leader);
-        leader.is_none() || record.is_none_or(|record| record.state != NodeState::Active)
+    fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
+        let own = cx.config.id;
+        if ordered.deltas.iter().any(|delta| *delta == Delta::Node(own) || *delta == Delta::NodeGone(own)) {
+            self.beat_soon();
+        }
     }
+
+    fn handle_restored(&mut self, cx: &mut Context) {
+        self.handle_raft_started(cx);
+    }
+
+    /// Prepares the node to stop: asks the controller to let other replicas lead its partitions.
+    fn handle_leave(&mut self, _: &mut Context) {
+        self.is_leaving = true;
+        self.beat_soon();
+    }
+}
+
+/// Returns the registration of this node: its identity, address, weight and features.
+fn registration(cx: &Context) -> Option<Registration> {
+    let partitioning = cx.config.partitioning.as_ref()?;
+    let node = cx.config.id;
+    Some(Registration {
+        node,
+        token: cx.listing().token,
+        boot: cx.boot,
+        address: cx.config.address.clone(),
+        known: cx.cluster_state.metadata().node(node).map(|record| record.epoch),
+        ended: None,
+        // A follower acknowledges only what is on its disk.
+        is_durable: true,
+        weight: partitioning.weight,
+        rack: partitioning.rack.clone(),
+        features: cx.understood(),
+    })
+}
+
+/// Returns whether this node leads no partitions any more, or no controller is available to arrange that.
+pub(in crate::node) fn has_left_partitions(cx: &Context) -> bool {
+    let record = cx.cluster_state.metadata().node(cx.config.id);
+    let leader = cx.leader();
+    leader.is_none() || record.is_none_or(|record| record.state != NodeState::Active)
 }
 
 #[cfg(test)]

@@ -12,18 +12,20 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::controller::Control;
 use crate::id::{LeaderEpoch, LogIndex, NodeEpoch, PartitionId, ReadId, RequestId};
+use crate::node::context::Context;
 use crate::node::gate::OutboundMessage;
+use crate::node::part::Part;
 use crate::node::requests::replies::Question;
-use crate::node::snapshots::SnapshotTask;
-use crate::node::{Config, Event, Halt, Message, Node, Output, Partitioning, Peer, Rejection, Reply};
+use crate::node::snapshots::{SnapshotTask, Snapshots};
+use crate::node::{Config, Event, Halt, Message, Output, Partitioning, Peer, Rejection, Reply};
 use crate::partition::log::Logs;
 use crate::partition::metadata::{Alteration, Command, Delta, Outcome};
 use crate::partition::replica::io::Batch;
+use crate::partition::replicas::Replicas;
 use crate::partition::replicas::io::{Answer, Output as Wanted, PartitionRequest, PartitionRequestError};
-use crate::partition::replicas::{Marks, Replicas};
 use crate::session::Ordered;
-use crate::state_machine::StateMachine;
 use crate::time::{Instant, WallSeconds};
 
 /// Maximum number of changed partitions that are passed to the replicas in one turn.
@@ -67,14 +69,14 @@ impl ReplicaHost {
         ReplicaHost { replicas, missing_room, ..ReplicaHost::default() }
     }
 
+    /// Checks whether enough was deleted from a full disk, so that a snapshot frees the space.
+    pub(in crate::node) fn waits_for_snapshot(&self) -> bool {
+        self.missing_room == Some(0)
+    }
+
     /// Checks whether replicas wait until enough was deleted from a full disk.
     pub(in crate::node) fn waits_for_room(&self) -> bool {
         self.replicas.is_some() && self.missing_room.is_some()
-    }
-
-    /// Begins a turn: the limits on partitions and replicas start again from zero.
-    pub(in crate::node) fn begin_turn(&mut self) {
-        (self.passed_on, self.settled) = (0, 0);
     }
 
     /// Checks whether replicas have more work than fits into one turn.
@@ -98,73 +100,25 @@ impl ReplicaHost {
         }
     }
 
-    pub(in crate::node) fn handle_timeout(&mut self, now: Instant) {
-        if let Some(replicas) = &mut self.replicas {
-            replicas.handle_timeout(now);
-        }
-    }
-
-    pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        self.replicas.as_ref().and_then(Replicas::deadline)
-    }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Returns the replicas of this node, if it takes part in partitioning.
-    #[must_use]
-    pub fn replicas(&self) -> Option<&Replicas> {
-        self.replica_host.replicas.as_ref()
-    }
-
-    /// Records that the whole metadata was replaced.
-    pub(in crate::node) fn metadata_was_replaced(&mut self) {
-        self.replica_host.is_replaced = true;
-    }
-
-    /// Records the partitions that an executed metadata command has changed. They are passed on before the node waits
-    /// for input.
-    pub(in crate::node) fn note_to_replicas(&mut self, ordered: &Ordered) {
-        if self.replica_host.replicas.is_none() {
-            return;
-        }
-        for delta in &ordered.deltas {
-            self.note_changed(delta);
-        }
-        if let (Command::AlterPartitions(all), Ok(Outcome::Each(answers))) =
-            (&ordered.command, &ordered.answer)
-        {
-            let own = self.config.id;
-            let refused = all.iter().zip(answers).filter(|(alteration, _)| alteration.leader == own);
-            let (now, replicas) = (self.now, &mut self.replica_host.replicas);
-            for (alteration, answer) in refused {
-                if let (Some(replicas), Err(refusal)) = (replicas.as_mut(), answer) {
-                    replicas.refused(now, alteration, refusal);
-                }
-            }
-        }
-    }
-
-    fn note_changed(&mut self, delta: &Delta) {
-        let (own, metadata) = (self.config.id, self.cluster_state.metadata());
-        let changed = &mut self.replica_host.changed;
+    fn note_changed(&mut self, cx: &Context, delta: &Delta) {
+        let (own, metadata) = (cx.config.id, cx.cluster_state.metadata());
+        let changed = &mut self.changed;
         let is_ours = |id: &PartitionId| {
             metadata.partition(*id).is_some_and(|partition| partition.replicas.contains(&own))
         };
         match delta {
             Delta::Partition(id) => {
-                let is_here =
-                    self.replica_host.replicas.as_ref().is_some_and(|replicas| replicas.has_log(*id));
+                let is_here = self.replicas.as_ref().is_some_and(|replicas| replicas.has_log(*id));
                 if is_here || is_ours(id) {
                     changed.insert(*id);
                 }
             }
-            Delta::Node(node) if *node == own => self.replica_host.is_replaced = true,
+            Delta::Node(node) if *node == own => self.is_replaced = true,
             Delta::Node(node) | Delta::NodeGone(node) => {
                 changed.extend(metadata.partitions_of(*node).filter(is_ours));
             }
             Delta::Topic(topic) | Delta::TopicGone(topic) => {
-                changed
-                    .extend(self.replica_host.replicas.iter().flat_map(|replicas| replicas.of_topic(*topic)));
+                changed.extend(self.replicas.iter().flat_map(|replicas| replicas.of_topic(*topic)));
                 let count = metadata.topic(*topic).map_or(0, |topic| topic.partitions.len());
                 let all = (0..).take(count).map(|number| PartitionId { topic: *topic, number });
                 changed.extend(all.filter(is_ours));
@@ -173,25 +127,23 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Metadata -> replicas -> gate, peers, controller, driver. Returns whether the Raft log may have new entries.
-    pub(in crate::node) fn route_records(&mut self) -> bool {
-        self.tell_replicas();
-        self.release_deleted();
-        let ReplicaHost { replicas: Some(replicas), settled, .. } = &mut self.replica_host else {
+    /// Replicas -> gate, peers, controller, driver. Returns whether the Raft log may have new entries.
+    pub(in crate::node) fn drain(&mut self, cx: &mut Context, control: &Control) -> bool {
+        let ReplicaHost { replicas: Some(replicas), settled, .. } = self else {
             return false;
         };
-        *settled += replicas.settle_some(self.now, SETTLED_PER_TURN - *settled);
+        *settled += replicas.settle_some(cx.now, SETTLED_PER_TURN - *settled);
         let mut has_news = false;
-        while let Some(wanted) = self.replica_host.replicas.as_mut().and_then(Replicas::poll) {
+        while let Some(wanted) = self.replicas.as_mut().and_then(Replicas::poll) {
             match wanted {
-                Wanted::Change(change) => self.gate.change_log(change),
+                Wanted::Change(change) => cx.gate.change_log(change),
                 Wanted::Send { to, message } => {
                     let message = Message::Records(message);
-                    self.send_when_durable(OutboundMessage { to: Peer::Node(to), message }, None);
+                    cx.send_when_durable(OutboundMessage { to: Peer::Node(to), message }, None);
                 }
-                Wanted::Propose(alterations) => has_news |= self.propose_alterations(alterations),
-                Wanted::Reply { request, answer } => self.answer_ask(request, answer),
-                Wanted::Read { id, read } => self.outputs.push_back(Output::Read { id, read }),
+                Wanted::Propose(alterations) => has_news |= propose_alterations(cx, control, alterations),
+                Wanted::Reply { request, answer } => answer_ask(cx, request, answer),
+                Wanted::Read { id, read } => cx.outputs.push_back(Output::Read { id, read }),
             }
         }
         has_news
@@ -200,165 +152,200 @@ impl<S: StateMachine> Node<S> {
     /// Frees the space of deleted records, which stay on the disk until there is a later snapshot.
     ///
     /// So deleted bytes count towards the next snapshot. On a full disk, a snapshot begins as soon as enough was
-    /// deleted, and the replicas accept records again after it.
-    fn release_deleted(&mut self) {
-        let ReplicaHost { replicas: Some(replicas), missing_room, released_at, .. } = &mut self.replica_host
-        else {
-            return;
+    /// deleted, and the replicas accept records again after it. Returns whether a snapshot may be due.
+    pub(in crate::node) fn release_deleted(&mut self, cx: &mut Context, snapshots: &Snapshots) -> bool {
+        let ReplicaHost { replicas: Some(replicas), missing_room, released_at, .. } = self else {
+            return false;
         };
         let deleted = replicas.take_deleted();
-        self.applied_bytes = self.applied_bytes.saturating_add(deleted);
+        cx.applied_bytes = cx.applied_bytes.saturating_add(deleted);
         *missing_room = missing_room.map(|missing| missing.saturating_sub(deleted));
         if *missing_room == Some(0) {
-            let until = *released_at.get_or_insert(self.applied);
-            let is_recorded = !matches!(self.snapshots.task, Some(SnapshotTask::Recording));
-            if is_recorded
-                && self.snapshots.latest.as_ref().is_some_and(|snapshot| until <= snapshot.at.index)
-            {
+            let until = *released_at.get_or_insert(cx.applied);
+            let is_recorded = !matches!(snapshots.task, Some(SnapshotTask::Recording));
+            if is_recorded && cx.snapshot.as_ref().is_some_and(|snapshot| until <= snapshot.at.index) {
                 (*missing_room, *released_at) = (None, None);
-                return replicas.note_disk(false);
+                replicas.note_disk(false);
+                return false;
             }
-            self.snapshots.is_wanted = true;
-        } else if deleted == 0 {
-            return;
         }
-        self.consider_snapshot();
+        deleted > 0 || self.waits_for_snapshot()
     }
 
-    fn tell_replicas(&mut self) {
-        let session = self.own_session();
-        let ReplicaHost { replicas: Some(replicas), changed, is_replaced, .. } = &mut self.replica_host
-        else {
+    pub(in crate::node) fn pass_on_changes(&mut self, cx: &Context) {
+        let session = own_session(cx);
+        let ReplicaHost { replicas: Some(replicas), changed, is_replaced, .. } = self else {
             return;
         };
-        let metadata = self.cluster_state.metadata();
+        let metadata = cx.cluster_state.metadata();
         if let Some(session) = session.filter(|session| replicas.session() != Some(*session)) {
             changed.extend(replicas.begin(session, metadata));
         } else if *is_replaced {
             changed.extend(replicas.all(metadata));
         }
         *is_replaced = false;
-        let changed = self.replica_host.next_changed();
-        if let (false, Some(replicas)) = (changed.is_empty(), &mut self.replica_host.replicas) {
-            replicas.observe(self.now, self.cluster_state.metadata(), &changed);
+        let changed = self.next_changed();
+        if let (false, Some(replicas)) = (changed.is_empty(), &mut self.replicas) {
+            replicas.observe(cx.now, cx.cluster_state.metadata(), &changed);
         }
-    }
-
-    /// Returns the epoch under which this process is registered in the metadata, if it is.
-    fn own_session(&self) -> Option<NodeEpoch> {
-        let record = self.cluster_state.metadata().node(self.config.id)?;
-        ((record.token, record.boot) == (self.listing().token, self.boot)).then_some(record.epoch)
-    }
-
-    /// Replicas -> controller: proposes ISR changes. Replicas propose a change again if it is lost.
-    fn propose_alterations(&mut self, alterations: Vec<Alteration>) -> bool {
-        let own = self.config.id;
-        match self.standing().and_then(|standing| standing.leader) {
-            Some(leader) if leader == own => self.take_alterations(own, alterations),
-            Some(leader) => self.send_to(leader, Message::Alterations(alterations)),
-            None => return false,
-        }
-        true
     }
 
     /// Handles a request of a producer or consumer for a partition.
     pub(in crate::node) fn handle_ask(
         &mut self,
+        cx: &mut Context,
         id: RequestId,
         (partition, epoch): (PartitionId, Option<LeaderEpoch>),
         ask: PartitionRequest,
     ) {
-        let now = self.now;
-        match &mut self.replica_host.replicas {
+        let now = cx.now;
+        match &mut self.replicas {
             Some(replicas) if replicas.replica(partition).is_some() => {
                 replicas.handle_ask(now, id, (partition, epoch), ask);
             }
-            Some(_) if self.raft.is_some() => {
-                let answer = Err(self.partition_leader_error(partition));
-                self.answer_ask(id, answer);
+            Some(_) if cx.raft.is_some() => {
+                let answer = Err(partition_leader_error(cx, partition));
+                answer_ask(cx, id, answer);
             }
-            Some(_) => self.refuse_request(id, Rejection::NotFormed),
-            None => self.refuse_request(id, Rejection::NoPartitions),
-        }
-    }
-
-    fn partition_leader_error(&self, id: PartitionId) -> PartitionRequestError {
-        match self.cluster_state.metadata().partition(id) {
-            None => PartitionRequestError::PartitionUnknown(id),
-            Some(record) => PartitionRequestError::NotLeader {
-                leader: record.leader,
-                address: None,
-                epoch: record.leader_epoch,
-            },
-        }
-    }
-
-    /// Replicas -> callers: adds the leader's address to an answer, and sends it.
-    fn answer_ask(&mut self, id: RequestId, mut answer: Result<Answer, PartitionRequestError>) {
-        if let Err(PartitionRequestError::NotLeader { leader: Some(leader), address, .. }) = &mut answer {
-            let known = self.cluster_state.metadata().node(*leader).map(|record| record.address.clone());
-            *address = known.or_else(|| self.address_of(*leader));
-        }
-        let reply = Reply::Told(answer);
-        if reply.bulk() > 0 {
-            return self.answer_soon(id, Question::Answered(Box::new(reply)));
-        }
-        self.outputs.push_back(Output::Reply { id, reply });
-    }
-
-    /// Gate -> replicas: reports that the writes of a batch are durable.
-    ///
-    /// Records and Raft entries share the segments on the disk. A segment is kept as long as one of its Raft entries
-    /// is needed, so the bytes of records count towards the next snapshot.
-    pub(in crate::node) fn records_written(&mut self, marks: Marks) {
-        let Some(replicas) = &mut self.replica_host.replicas else { return };
-        let bytes = u64::try_from(marks.bytes()).unwrap_or(u64::MAX);
-        replicas.written(marks);
-        if bytes > 0 {
-            self.applied_bytes = self.applied_bytes.saturating_add(bytes);
-            self.consider_snapshot();
+            Some(_) => cx.refuse_request(id, Rejection::NotFormed),
+            None => cx.refuse_request(id, Rejection::NoPartitions),
         }
     }
 
     /// Disk -> replicas: passes on the result of a read.
-    pub(in crate::node) fn records_read(&mut self, id: ReadId, batches: Vec<Batch>) {
-        if let Some(replicas) = &mut self.replica_host.replicas {
+    pub(in crate::node) fn handle_read(&mut self, id: ReadId, batches: Vec<Batch>) {
+        if let Some(replicas) = &mut self.replicas {
             replicas.handle_read(id, batches);
         }
     }
 
     /// Halts the node, so that its cluster replaces all that it has stored. A node with the only copy of a partition goes on
     /// instead: it would lose more than the disk did.
-    pub(in crate::node) fn records_unreadable(&mut self, id: ReadId, reason: String) {
-        let ReplicaHost { replicas, keeps_damage_until, .. } = &mut self.replica_host;
-        let is_decided = keeps_damage_until.is_some_and(|until| self.now < until);
+    pub(in crate::node) fn handle_unreadable(
+        &mut self,
+        cx: &mut Context,
+        id: ReadId,
+        reason: String,
+    ) -> Result<(), Halt> {
+        let ReplicaHost { replicas, keeps_damage_until, .. } = self;
+        let is_decided = keeps_damage_until.is_some_and(|until| cx.now < until);
         let Some(replicas) = replicas.as_mut().filter(|replicas| is_decided || replicas.has_only_copy())
         else {
-            return self.halt(Halt::ReadFailed { reason });
+            return Err(Halt::ReadFailed { reason });
         };
         replicas.handle_unreadable(id);
         if !is_decided {
-            *keeps_damage_until = Some(self.now + DAMAGE_INTERVAL);
-            self.outputs.push_back(Output::Event(Event::RecordsUnreadable { reason }));
+            *keeps_damage_until = Some(cx.now + DAMAGE_INTERVAL);
+            cx.event(Event::RecordsUnreadable { reason });
+        }
+        Ok(())
+    }
+}
+
+impl Part for ReplicaHost {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        self.replicas.as_ref().and_then(Replicas::deadline)
+    }
+
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if let Some(replicas) = &mut self.replicas {
+            replicas.handle_timeout(cx.now);
         }
     }
 
-    /// Accepts records and commands again, because space was freed outside of the node.
-    pub(in crate::node) fn disk_has_room(&mut self) {
-        let ReplicaHost { replicas, missing_room, released_at, .. } = &mut self.replica_host;
-        (*missing_room, *released_at) = (None, None);
-        replicas.iter_mut().for_each(|replicas| replicas.note_disk(false));
-        self.snapshots.note_room(self.now);
+    /// Begins a turn: the limits on partitions and replicas start again from zero.
+    fn begin_turn(&mut self, _: &mut Context) {
+        (self.passed_on, self.settled) = (0, 0);
     }
 
-    /// Answers waiting producers and consumers when the node halts.
-    pub(in crate::node) fn abandon_records(&mut self) {
-        let Some(mut replicas) = self.replica_host.replicas.take() else { return };
-        replicas.abandon();
-        while let Some(wanted) = replicas.poll() {
-            if let Wanted::Reply { request, answer } = wanted {
-                self.answer_ask(request, answer);
+    fn handle_raft_started(&mut self, _: &mut Context) {
+        self.is_replaced = true;
+    }
+
+    /// Records the partitions that an executed metadata command has changed. They are passed on before the node waits
+    /// for input.
+    fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
+        if self.replicas.is_none() {
+            return;
+        }
+        for delta in &ordered.deltas {
+            self.note_changed(cx, delta);
+        }
+        if let (Command::AlterPartitions(all), Ok(Outcome::Each(answers))) =
+            (&ordered.command, &ordered.answer)
+        {
+            let own = cx.config.id;
+            let refused = all.iter().zip(answers).filter(|(alteration, _)| alteration.leader == own);
+            let (now, replicas) = (cx.now, &mut self.replicas);
+            for (alteration, answer) in refused {
+                if let (Some(replicas), Err(refusal)) = (replicas.as_mut(), answer) {
+                    replicas.refused(now, alteration, refusal);
+                }
             }
         }
     }
+
+    /// Records that the whole metadata was replaced.
+    fn handle_restored(&mut self, _: &mut Context) {
+        self.is_replaced = true;
+    }
+
+    /// Accepts records again, because space was freed outside of the node.
+    fn handle_room(&mut self, _: &mut Context) {
+        let ReplicaHost { replicas, missing_room, released_at, .. } = self;
+        (*missing_room, *released_at) = (None, None);
+        replicas.iter_mut().for_each(|replicas| replicas.note_disk(false));
+    }
+
+    /// Answers waiting producers and consumers when the node halts.
+    fn handle_halt(&mut self, cx: &mut Context) {
+        let Some(mut replicas) = self.replicas.take() else { return };
+        replicas.abandon();
+        while let Some(wanted) = replicas.poll() {
+            if let Wanted::Reply { request, answer } = wanted {
+                answer_ask(cx, request, answer);
+            }
+        }
+    }
+}
+
+/// Returns the epoch under which this process is registered in the metadata, if it is.
+fn own_session(cx: &Context) -> Option<NodeEpoch> {
+    let record = cx.cluster_state.metadata().node(cx.config.id)?;
+    ((record.token, record.boot) == (cx.listing().token, cx.boot)).then_some(record.epoch)
+}
+
+/// Replicas -> controller: proposes ISR changes. Replicas propose a change again if it is lost.
+fn propose_alterations(cx: &mut Context, control: &Control, alterations: Vec<Alteration>) -> bool {
+    let own = cx.config.id;
+    match cx.leader() {
+        Some(leader) if leader == own => control.take_alterations(cx, own, alterations),
+        Some(leader) => cx.send_to(leader, Message::Alterations(alterations)),
+        None => return false,
+    }
+    true
+}
+
+fn partition_leader_error(cx: &Context, id: PartitionId) -> PartitionRequestError {
+    match cx.cluster_state.metadata().partition(id) {
+        None => PartitionRequestError::PartitionUnknown(id),
+        Some(record) => PartitionRequestError::NotLeader {
+            leader: record.leader,
+            address: None,
+            epoch: record.leader_epoch,
+        },
+    }
+}
+
+/// Replicas -> callers: adds the leader's address to an answer, and sends it.
+fn answer_ask(cx: &mut Context, id: RequestId, mut answer: Result<Answer, PartitionRequestError>) {
+    if let Err(PartitionRequestError::NotLeader { leader: Some(leader), address, .. }) = &mut answer {
+        let known = cx.cluster_state.metadata().node(*leader).map(|record| record.address.clone());
+        *address = known.or_else(|| cx.address_of(*leader));
+    }
+    let reply = Reply::Told(answer);
+    if reply.bulk() > 0 {
+        return cx.replies.push(id, Question::Answered(Box::new(reply)));
+    }
+    cx.reply(id, reply);
 }

@@ -8,7 +8,7 @@ use crate::id::{LeaderEpoch, NodeEpoch, RequestId, Token};
 use crate::kv::{self, KeyValue};
 use crate::machine::Machine as _;
 use crate::node::tests::{config, formed, id, replies, settle};
-use crate::node::{Caller, Config, Input, Output, Partitioning, Reply, Request, WriteBatch};
+use crate::node::{Caller, Config, Input, Node, Output, Partitioning, Reply, Request, WriteBatch};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Command, FEATURE_LEVEL, NodeState, Outcome, Recovery, TopicSpec};
 use crate::partition::retention::Retention;
@@ -98,7 +98,7 @@ fn start(disk: Durable) -> Node<KeyValue> {
 fn pass_until(node: &mut Node<KeyValue>, wanted: impl Fn(&Node<KeyValue>) -> bool) {
     settle(node);
     while !wanted(node) {
-        assert!(node.now < Instant::ORIGIN + Duration::from_secs(60), "{node:?}");
+        assert!(node.cx.now < Instant::ORIGIN + Duration::from_secs(60), "{node:?}");
         let next = node.deadline().unwrap();
         node.handle_timeout(next);
         settle(node);
@@ -111,7 +111,7 @@ fn leads_all(node: &Node<KeyValue>) -> bool {
 
 fn ask(node: &mut Node<KeyValue>, proposal: Proposal) -> Reply {
     let (id, from, request) = (RequestId::new(1), Caller::Operator, Request::Propose(proposal));
-    node.handle(node.now, Input::Request { id, from, request });
+    node.handle(node.cx.now, Input::Request { id, from, request });
     let [(_, reply)] = &replies(settle(node))[..] else { panic!("one request, one answer") };
     reply.clone()
 }
@@ -158,7 +158,7 @@ fn a_survivor_serves_what_it_holds_and_names_no_member_that_is_gone() {
     pass_until(&mut node, leads_all);
     let named: Vec<NodeId> = node.metadata().nodes().map(|(node, _)| node).collect();
     assert_eq!(named, [id(1)]);
-    assert_eq!(node.cluster_state.directory().find(id(2)), None);
+    assert_eq!(node.cx.cluster_state.directory().find(id(2)), None);
     for (_, partition) in node.metadata().all_partitions() {
         assert_eq!((&partition.replicas[..], &partition.in_sync[..]), (&[id(1)][..], &[id(1)][..]));
     }

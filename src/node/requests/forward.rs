@@ -10,30 +10,28 @@
 //! copy. Any other node that the proposal reaches cannot know what became of another copy, and answers that the
 //! outcome is unknown.
 
-use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::may_propose;
 use crate::id::{BootId, NodeId, RequestId, Term};
-use crate::node::{CallId, Caller, Message, Node, Output, Rejection, Reply};
-use crate::raft::{Role, SoftState};
+use crate::node::context::Context;
+use crate::node::features::forwards_travel_together;
+use crate::node::part::Part;
+use crate::node::{CallId, Message, Reply};
+use crate::raft::SoftState;
 use crate::session::Proposal;
-use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
 /// Factor of the longest election timeout after which a forwarded proposal expires.
 const PATIENCE_FACTOR: u32 = 4;
-/// Lowest request ID for proposals of other nodes. The driver's IDs are below it.
-const FOREIGN: u64 = 1 << 63;
 /// Maximum number of forwarded proposals that are remembered for each node. Older ones are dropped without an answer.
 const HEARD_MAX: usize = 16_384;
 /// Maximum number of proposal bytes in one message, unless a single proposal is larger.
 const TOGETHER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Proposals that this node has forwarded, and those that other nodes have forwarded to it.
-#[derive(Clone, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Forwards {
     last_call: u64,
     /// Forwarded proposals by call number: request to answer, leader, and deadline.
@@ -41,28 +39,13 @@ pub(in crate::node) struct Forwards {
     /// Proposals to forward with the next drain, to the leader and in the term of `bound_for`.
     leaving: Vec<(CallId, Proposal)>,
     bound_for: Option<(NodeId, Term)>,
-    last_foreign: u64,
-    /// Nodes that wait for an answer, by the request ID that their proposal has here.
-    foreign: BTreeMap<RequestId, (NodeId, CallId)>,
     /// Call numbers that were received in a term, for each node and its last known boot number.
     heard: (Term, BTreeMap<NodeId, (BootId, BTreeSet<u64>)>),
 }
 
 impl Forwards {
-    pub(in crate::node) fn start() -> Forwards {
-        Forwards {
-            last_call: 0,
-            sent: BTreeMap::new(),
-            leaving: Vec::new(),
-            bound_for: None,
-            last_foreign: FOREIGN,
-            foreign: BTreeMap::new(),
-            heard: (Term::default(), BTreeMap::new()),
-        }
-    }
-
     /// Records a forwarded proposal of this term. Returns whether it is the first copy.
-    fn is_new(&mut self, term: Term, from: NodeId, call: CallId) -> bool {
+    pub(in crate::node) fn is_new(&mut self, term: Term, from: NodeId, call: CallId) -> bool {
         if self.heard.0 != term {
             self.heard = (term, BTreeMap::new());
         }
@@ -89,36 +72,35 @@ impl Forwards {
         self.sent.len()
     }
 
-    /// Returns the time at which the next request expires. Requests are sent in the order of their deadlines.
-    pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        self.sent.first_key_value().map(|(_, (_, _, until))| *until)
-    }
-}
-
-impl<S: StateMachine> Node<S> {
     /// Queues a proposal to be forwarded to the leader.
-    pub(in crate::node) fn forward(&mut self, id: RequestId, leader: NodeId, proposal: Proposal) {
-        let Some(SoftState { term, .. }) = self.standing() else { return };
-        self.stats.forwarded += 1;
-        self.requests.forwards.last_call += 1;
-        let number = self.requests.forwards.last_call;
-        let until = self.now + self.forward_patience();
-        self.requests.forwards.sent.insert(number, (id, leader, until));
-        let call = self.call_id(number);
-        if self.requests.forwards.bound_for.is_some_and(|bound_for| bound_for != (leader, term)) {
-            self.send_forwards();
+    pub(in crate::node) fn forward(
+        &mut self,
+        cx: &mut Context,
+        id: RequestId,
+        leader: NodeId,
+        proposal: Proposal,
+    ) {
+        let Some(SoftState { term, .. }) = cx.standing() else { return };
+        cx.stats.forwarded += 1;
+        self.last_call += 1;
+        let number = self.last_call;
+        let until = cx.now + cx.config.timing.election_timeout.end * PATIENCE_FACTOR;
+        self.sent.insert(number, (id, leader, until));
+        let call = cx.call_id(number);
+        if self.bound_for.is_some_and(|bound_for| bound_for != (leader, term)) {
+            self.send(cx);
         }
-        self.requests.forwards.bound_for = Some((leader, term));
-        self.requests.forwards.leaving.push((call, proposal));
+        self.bound_for = Some((leader, term));
+        self.leaving.push((call, proposal));
     }
 
     /// Sends the proposals that were queued since the last drain: in one message, once all nodes support that.
-    pub(in crate::node) fn send_forwards(&mut self) {
-        let leaving = core::mem::take(&mut self.requests.forwards.leaving);
-        let Some((leader, term)) = self.requests.forwards.bound_for.take() else { return };
-        if !self.forwards_travel_together() {
+    pub(in crate::node) fn send(&mut self, cx: &mut Context) {
+        let leaving = core::mem::take(&mut self.leaving);
+        let Some((leader, term)) = self.bound_for.take() else { return };
+        if !forwards_travel_together(cx) {
             for (call, proposal) in leaving {
-                self.send_to(leader, Message::Forward { call, term, proposal });
+                cx.send_to(leader, Message::Forward { call, term, proposal });
             }
             return;
         }
@@ -127,60 +109,30 @@ impl<S: StateMachine> Node<S> {
         for (call, proposal) in leaving {
             if bytes + proposal.length() > TOGETHER_BYTES_MAX && !wanted.is_empty() {
                 let wanted = core::mem::take(&mut wanted);
-                self.send_to(leader, Message::Forwards { term, wanted });
+                cx.send_to(leader, Message::Forwards { term, wanted });
                 bytes = 0;
             }
             bytes += proposal.length();
             wanted.push((call, proposal));
         }
         if !wanted.is_empty() {
-            self.send_to(leader, Message::Forwards { term, wanted });
-        }
-    }
-
-    fn forward_patience(&self) -> Duration {
-        self.config.timing.election_timeout.end * PATIENCE_FACTOR
-    }
-
-    /// Handles a proposal that another node has forwarded to the leader of `term`.
-    pub(in crate::node) fn forwarded_to_us(
-        &mut self,
-        from: NodeId,
-        call: CallId,
-        term: Term,
-        proposal: Proposal,
-    ) {
-        let leads = |standing: SoftState| standing.role == Role::Leader && standing.term == term;
-        if !self.standing().is_some_and(leads) {
-            let reply = Box::new(Reply::Unknown);
-            return self.send_to(from, Message::Forwarded { call, reply });
-        }
-        if !self.requests.forwards.is_new(term, from, call) {
-            return;
-        }
-        self.requests.forwards.last_foreign += 1;
-        let id = RequestId::new(self.requests.forwards.last_foreign);
-        self.requests.forwards.foreign.insert(id, (from, call));
-        // A correct node never forwards a proposal that operators may not make.
-        let allowed = may_propose(Caller::Operator, &proposal).then_some(()).ok_or(Rejection::Forbidden);
-        match allowed.and_then(|()| self.admit(&proposal)) {
-            Ok(()) => self.requests.queued.push(self.now, id, proposal),
-            Err(rejection) => {
-                let rejection = self.collect_registrations(rejection);
-                let reply = self.reject(rejection);
-                self.answer(id, reply);
-            }
+            cx.send_to(leader, Message::Forwards { term, wanted });
         }
     }
 
     /// Passes the leader's answer to the caller that waits for it.
-    pub(in crate::node) fn forward_answered(&mut self, from: NodeId, call: CallId, reply: Reply) {
-        if call != self.call_id(call.number) {
+    pub(in crate::node) fn handle_answer(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        call: CallId,
+        reply: Reply,
+    ) {
+        if call != cx.call_id(call.number) {
             return;
         }
-        let is_asked =
-            self.requests.forwards.sent.get(&call.number).is_some_and(|(_, leader, _)| *leader == from);
-        let (true, Some((id, ..))) = (is_asked, self.requests.forwards.sent.remove(&call.number)) else {
+        let is_asked = self.sent.get(&call.number).is_some_and(|(_, leader, _)| *leader == from);
+        let (true, Some((id, ..))) = (is_asked, self.sent.remove(&call.number)) else {
             return;
         };
         let reply = match reply {
@@ -199,54 +151,45 @@ impl<S: StateMachine> Node<S> {
             | Reply::Entries(_)
             | Reply::Members(_)
             | Reply::HandedOver { .. }
-            | Reply::Recorded { .. } => self.unknown(),
+            | Reply::Recorded { .. } => cx.unknown(),
         };
-        self.outputs.push_back(Output::Reply { id, reply });
+        cx.reply(id, reply);
     }
+}
 
-    /// Answers a request of a caller of this node, or of another node that has forwarded it.
-    pub(in crate::node) fn answer(&mut self, id: RequestId, reply: Reply) {
-        match self.requests.forwards.foreign.remove(&id) {
-            Some((node, call)) => {
-                self.send_to(node, Message::Forwarded { call, reply: Box::new(reply) });
-            }
-            None => self.outputs.push_back(Output::Reply { id, reply }),
-        }
+impl Part for Forwards {
+    /// Returns the time at which the next request expires. Requests are sent in the order of their deadlines.
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        self.sent.first_key_value().map(|(_, (_, _, until))| *until)
     }
 
     /// Answers forwarded proposals that have timed out: their outcome is unknown.
-    pub(in crate::node) fn expire_forwards(&mut self) {
-        while self.requests.forwards.deadline().is_some_and(|until| until <= self.now) {
-            let Some((_, (id, ..))) = self.requests.forwards.sent.pop_first() else { return };
-            let reply = self.unknown();
-            self.outputs.push_back(Output::Reply { id, reply });
-        }
-    }
-
-    /// Answers proposals that were forwarded to `node`, because a message to it was lost: their outcome is unknown.
-    pub(in crate::node) fn lose_forwards_to(&mut self, node: NodeId) {
-        let lost: Vec<u64> = self
-            .requests
-            .forwards
-            .sent
-            .iter()
-            .filter(|(_, (_, leader, _))| *leader == node)
-            .map(|(n, _)| *n)
-            .collect();
-        for number in lost {
-            let Some((id, ..)) = self.requests.forwards.sent.remove(&number) else { continue };
-            let reply = self.unknown();
-            self.outputs.push_back(Output::Reply { id, reply });
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        while self.deadline(cx).is_some_and(|until| until <= cx.now) {
+            let Some((_, (id, ..))) = self.sent.pop_first() else { return };
+            let reply = cx.unknown();
+            cx.reply(id, reply);
         }
     }
 
     /// Answers all forwarded proposals with an unknown outcome, because their leader may be gone.
-    pub(in crate::node) fn give_up_forwards(&mut self) {
-        self.requests.forwards.leaving.clear();
-        self.requests.forwards.bound_for = None;
-        for (id, ..) in core::mem::take(&mut self.requests.forwards.sent).into_values() {
-            let reply = self.unknown();
-            self.outputs.push_back(Output::Reply { id, reply });
+    fn handle_leader_lost(&mut self, cx: &mut Context) {
+        self.leaving.clear();
+        self.bound_for = None;
+        for (id, ..) in core::mem::take(&mut self.sent).into_values() {
+            let reply = cx.unknown();
+            cx.reply(id, reply);
+        }
+    }
+
+    /// Answers proposals that were forwarded to `node`, because a message to it was lost: their outcome is unknown.
+    fn handle_unreachable(&mut self, cx: &mut Context, node: NodeId) {
+        let all = core::mem::take(&mut self.sent).into_iter();
+        let (lost, left) = all.partition(|(_, (_, leader, _))| *leader == node);
+        self.sent = left;
+        for (id, ..) in lost.into_values() {
+            let reply = cx.unknown();
+            cx.reply(id, reply);
         }
     }
 }

@@ -1,6 +1,9 @@
 //! A step that applies committed entries ends when it has done enough, however short the entries are.
 
+use bytes::Bytes;
+
 use super::*;
+use crate::effort;
 use crate::id::{BootId, LogIndex, NodeEpoch, Token};
 use crate::kv::KeyValue;
 use crate::node::Durable;
@@ -8,7 +11,7 @@ use crate::node::tests::{formed, hear, id, parts_at, settle, start, told_by_2};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Command, FenceReason, Recovery, TopicSpec};
 use crate::partition::retention::Retention;
-use crate::raft::Body;
+use crate::raft::{Body, Entry, Position};
 use crate::session::{ClusterTime, Proposal};
 use crate::time::Instant;
 
@@ -55,7 +58,7 @@ fn disk() -> Durable {
 fn started() -> Node<KeyValue> {
     let mut node = start(disk(), Instant::ORIGIN);
     settle(&mut node);
-    assert!(node.applied < LAST);
+    assert!(node.cx.applied < LAST);
     node
 }
 
@@ -63,15 +66,15 @@ fn started() -> Node<KeyValue> {
 fn short_entries_that_change_thousands_of_partitions_are_applied_in_several_steps() {
     let mut node = start(disk(), Instant::ORIGIN);
     let mut steps = 0;
-    while node.applied < LAST {
+    while node.cx.applied < LAST {
         let _ = effort::take();
         settle(&mut node);
         let work = effort::take();
-        assert!(work < WORK_MAX, "{work} units of work in the step that ends at {}", node.applied);
-        assert_eq!(node.indexes().unwrap().applied, node.applied);
-        if node.applied < LAST {
-            assert_eq!(node.deadline(), Some(node.now), "the rest is due at once");
-            node.handle_timeout(node.now);
+        assert!(work < WORK_MAX, "{work} units of work in the step that ends at {}", node.cx.applied);
+        assert_eq!(node.indexes().unwrap().applied, node.cx.applied);
+        if node.cx.applied < LAST {
+            assert_eq!(node.deadline(), Some(node.cx.now), "the rest is due at once");
+            node.handle_timeout(node.cx.now);
         }
         steps += 1;
     }
@@ -88,9 +91,9 @@ fn entries_that_wait_for_the_next_step_are_not_applied_after_a_snapshot_that_con
     for part in parts {
         told_by_2(&mut node, part);
     }
-    assert_eq!(node.applied, snapshot.at.index);
-    node.handle_timeout(node.now);
+    assert_eq!(node.cx.applied, snapshot.at.index);
+    node.handle_timeout(node.cx.now);
     settle(&mut node);
-    assert_eq!((node.applied, node.metadata().partitions()), (snapshot.at.index, 0));
+    assert_eq!((node.cx.applied, node.metadata().partitions()), (snapshot.at.index, 0));
     node.assert_invariants();
 }

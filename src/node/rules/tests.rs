@@ -6,8 +6,9 @@ use super::*;
 use crate::about::About;
 use crate::id::LogIndex;
 use crate::node::tests::cluster::Cluster;
-use crate::node::{Caller, Request, StartError};
+use crate::node::{Caller, Halt, Request, StartError};
 use crate::raft::Role;
+use crate::state_machine::{Context, RestoreError, StateMachine};
 
 /// A list of commands, each with the version by which it was executed.
 #[derive(Clone, Debug)]

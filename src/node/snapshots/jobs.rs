@@ -18,7 +18,7 @@ const HASHED_PER_UNIT: usize = 500;
 const DECODED_PER_UNIT: usize = 20;
 
 /// The state of the cluster, and that of the state machine.
-pub(super) type Restored = (ClusterState, Decoded);
+pub(in crate::node) type Restored = (ClusterState, Decoded);
 
 /// The job that waits for the driver, and the by-products of earlier ones. No image contains them.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub(in crate::node) struct Jobs {
 }
 
 impl Jobs {
-    pub(super) fn begin(&mut self, work: impl FnOnce() -> Bytes + Send + 'static) {
+    pub(in crate::node) fn begin(&mut self, work: impl FnOnce() -> Bytes + Send + 'static) {
         let garbage = core::mem::take(&mut self.garbage);
         self.waiting = Some(Frozen::new(move || {
             drop(garbage);
@@ -41,7 +41,7 @@ impl Jobs {
         }));
     }
 
-    pub(super) fn begin_to_build(&mut self, encode: impl FnOnce() -> Bytes + Send + 'static) {
+    pub(in crate::node) fn begin_to_build(&mut self, encode: impl FnOnce() -> Bytes + Send + 'static) {
         self.next_checksum = Arc::default();
         let checksum = Arc::clone(&self.next_checksum);
         self.begin(move || {
@@ -52,7 +52,7 @@ impl Jobs {
     }
 
     /// Begins a job that joins and decodes a state. It returns no bytes if the checksum is wrong.
-    pub(super) fn begin_to_join(
+    pub(in crate::node) fn begin_to_join(
         &mut self,
         parts: Vec<Bytes>,
         checksum: u64,
@@ -69,26 +69,26 @@ impl Jobs {
         });
     }
 
-    pub(super) fn take_restored(&mut self) -> Option<Restored> {
+    pub(in crate::node) fn take_restored(&mut self) -> Option<Restored> {
         self.restored.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    pub(super) fn discard(&mut self, value: impl Send + 'static) {
+    pub(in crate::node) fn discard(&mut self, value: impl Send + 'static) {
         self.garbage.push(Box::new(value));
     }
 
     /// Notes the checksum of a snapshot that was received.
-    pub(super) fn expect_checksum(&mut self, checksum: u64) {
+    pub(in crate::node) fn expect_checksum(&mut self, checksum: u64) {
         self.next_checksum = Arc::new(checksum.into());
     }
 
     /// Notes that the snapshot in progress is the latest one now.
-    pub(super) fn note_latest(&mut self) {
+    pub(in crate::node) fn note_latest(&mut self) {
         self.checksum = core::mem::take(&mut self.next_checksum).get().copied();
     }
 
     /// Returns the checksum of the latest snapshot, which has this state.
-    pub(super) fn checksum(&mut self, state: &[u8]) -> u64 {
+    pub(in crate::node) fn checksum(&mut self, state: &[u8]) -> u64 {
         *self.checksum.get_or_insert_with(|| {
             effort::spend(u64::try_from(state.len() / HASHED_PER_UNIT).unwrap_or(u64::MAX));
             xxh3_64(state)
@@ -97,7 +97,7 @@ impl Jobs {
 }
 
 /// Joins the parts of a state, if it has this checksum. Each part is freed as soon as it is copied.
-pub(super) fn join(parts: Vec<Bytes>, checksum: u64) -> Option<Bytes> {
+pub(in crate::node) fn join(parts: Vec<Bytes>, checksum: u64) -> Option<Bytes> {
     let mut whole = BytesMut::with_capacity(parts.iter().map(Bytes::len).sum());
     parts.into_iter().for_each(|part| whole.extend_from_slice(&part));
     (xxh3_64(&whole) == checksum).then(|| whole.freeze())
@@ -114,6 +114,6 @@ fn decode(snapshot: &[u8], decoder: Decoder, rules: &Rules) -> Option<Restored> 
 }
 
 /// Counts the effort to decode a state in a step of the node.
-pub(super) fn note_decoding(state: &[u8]) {
+pub(in crate::node) fn note_decoding(state: &[u8]) {
     effort::spend(u64::try_from(state.len() / DECODED_PER_UNIT).unwrap_or(u64::MAX));
 }

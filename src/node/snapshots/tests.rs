@@ -11,6 +11,7 @@ use super::first_limit;
 use crate::id::{LogIndex, NodeId, RequestId, Term};
 use crate::kv::{self, KeyValue, Operation, Transaction};
 use crate::machine::Machine as _;
+use crate::node::part::Part as _;
 use crate::node::{
     Caller, Config, Halt, Input, Limits, Message, Node, Output, Rejection, Reply, Request, SnapshotMessage,
 };
@@ -33,8 +34,8 @@ fn what_stays_in_memory_behind_a_snapshot_is_bounded_in_bytes() {
         let last = node.indexes().unwrap().last;
         hear(&mut node, 2, Body::AppendAccepted { index: last, commit: LogIndex::new(1) });
         settle(&mut node);
-        while node.deadline().is_some_and(|due| due <= node.now) {
-            node.handle_timeout(node.now);
+        while node.deadline().is_some_and(|due| due <= node.cx.now) {
+            node.handle_timeout(node.cx.now);
             settle(&mut node);
         }
         most = most.max(node.log_bytes());
@@ -79,7 +80,7 @@ fn node_2_has_all(node: &mut Node<KeyValue>) {
 }
 
 fn told_by_learner(node: &mut Node<KeyValue>, message: Message) -> Vec<Output> {
-    node.handle(node.now, Input::Message { from: id(3), message });
+    node.handle(node.cx.now, Input::Message { from: id(3), message });
     settle(node)
 }
 
@@ -103,7 +104,7 @@ fn sent_to_learner(outputs: &[Output]) -> Vec<LogIndex> {
 #[test]
 fn entries_after_a_snapshot_stay_until_the_follower_that_receives_it_has_them() {
     let mut node = leader_with_learner();
-    while node.now < Instant::ORIGIN + Duration::from_secs(10) {
+    while node.cx.now < Instant::ORIGIN + Duration::from_secs(10) {
         node.handle_timeout(node.deadline().unwrap());
         settle(&mut node);
         node_2_has_all(&mut node);
@@ -144,7 +145,7 @@ fn on_full_disk() -> Node<KeyValue> {
 
 fn execute(node: &mut Node<KeyValue>, command: Bytes) -> Option<Reply> {
     let request = Request::Propose(Proposal::Command(command));
-    node.handle(node.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
+    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Client, request });
     let mut outputs = settle_without_room(node);
     let last = node.indexes().unwrap().last;
     hear(node, 2, Body::AppendAccepted { index: last, commit: LogIndex::new(1) });
@@ -165,13 +166,13 @@ fn a_node_whose_disk_was_full_accepts_only_what_makes_its_state_smaller() {
     assert_eq!(execute(&mut node, put.clone()), Some(Reply::Rejected(Rejection::DiskFull)));
     assert!(matches!(execute(&mut node, delete.clone()), Some(Reply::Done { .. })));
     assert_eq!(node.halted(), None, "it does without a snapshot that fails");
-    assert!(node.snapshots.deadline().is_some(), "it tries again");
+    assert!(node.state.snapshots.deadline(&node.cx).is_some(), "it tries again");
     // As if it was time for that, and the state had been longer before.
-    (node.snapshots.waits_until, node.snapshots.too_long) = (None, 0);
+    (node.state.snapshots.waits_until, node.state.snapshots.too_long) = (None, 0);
     node.consider_snapshot();
     settle(&mut node);
     assert!(matches!(execute(&mut node, put), Some(Reply::Done { .. })), "there was room for a snapshot");
-    node.snapshots.is_wanted = true;
+    node.state.snapshots.is_wanted = true;
     execute(&mut node, delete);
     assert!(matches!(node.halted(), Some(Halt::SnapshotFailed { .. })), "the disk is full again");
 }

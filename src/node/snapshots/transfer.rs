@@ -16,19 +16,20 @@
 //! the parts when its log has passed the snapshot.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{SnapshotTask, jobs};
+use super::{SnapshotTask, Snapshots};
 use crate::formation::FormationState;
 use crate::id::{LogIndex, NodeId, Term};
-use crate::node::gate::OutboundMessage;
-use crate::node::{Message, Node, Peer, SnapshotMessage, SnapshotMeta};
+use crate::node::context::Context;
+use crate::node::membership::join::JoinState;
+use crate::node::part::Part;
+use crate::node::{Message, SnapshotMessage, SnapshotMeta};
 use crate::payload;
 use crate::raft::{self, Position, Refusal, Snapshot};
-use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
 /// Number of parts in flight to one follower.
@@ -95,94 +96,68 @@ pub(in crate::node) struct Transfers {
 }
 
 impl Transfers {
-    /// Removes nodes that are not members. One that joins again is admitted again, and gets another snapshot.
-    pub(in crate::node) fn forget_leavers(&mut self, members: &BTreeSet<NodeId>) {
-        self.admitted.retain(|node, _| members.contains(node));
-        self.outgoing.retain(|node, _| members.contains(node));
-    }
-
     /// Returns the lowest index of a snapshot with which a joining node may begin.
     pub(in crate::node) fn admission_of(&self, node: NodeId) -> Option<LogIndex> {
         self.admitted.get(&node).copied()
     }
 
     /// Iterates over the nodes to which a snapshot is being sent.
-    pub(super) fn receivers(&self) -> impl Iterator<Item = NodeId> {
+    pub(in crate::node) fn receivers(&self) -> impl Iterator<Item = NodeId> {
         self.outgoing.keys().copied()
     }
 
-    /// Returns the time at which parts are sent again.
-    pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        self.outgoing
-            .values()
-            .flat_map(|outgoing| outgoing.asks_at.into_iter().chain([outgoing.again_at]))
-            .min()
-    }
-}
-
-impl<S: StateMachine> Node<S> {
-    /// Begins to send the latest snapshot to `to`, as Raft has requested, or builds a later one if `to` is not in it.
-    pub(in crate::node) fn begin_transfer(&mut self, to: NodeId) {
-        if self.is_in_snapshot(to) {
-            return self.transfer(to);
+    /// Begins to send the latest snapshot to `to`, as Raft has requested. Returns false if a later one is needed, because `to`
+    /// is not in it.
+    pub(in crate::node) fn begin(&mut self, cx: &mut Context, to: NodeId) -> bool {
+        let is_in_it = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.membership.contains(to));
+        if is_in_it {
+            self.transfer(cx, to);
+        } else {
+            cx.handle_raft(raft::Input::SnapshotSent { to, arrived: false });
         }
-        self.handle_raft(raft::Input::SnapshotSent { to, arrived: false });
-        self.want_snapshot();
+        is_in_it
     }
 
-    /// Begins to send the first snapshot to a joining node.
+    /// Begins to send the first snapshot to a joining node. Returns false if a later one is needed.
     ///
     /// That node does not take part in consensus yet, so Raft cannot know what it lacks. The snapshot must not be
     /// older than its admission: an older one may list it as the voter that it was before its disk was damaged.
-    pub(in crate::node) fn begin_first_transfer(&mut self, to: NodeId) {
-        if self.transfers.outgoing.contains_key(&to) {
-            return;
+    pub(in crate::node) fn begin_first(&mut self, cx: &mut Context, to: NodeId) -> bool {
+        if self.outgoing.contains_key(&to) {
+            return true;
         }
-        let admitted = *self.transfers.admitted.entry(to).or_insert(self.applied);
-        if self.snapshots.latest.as_ref().is_some_and(|snapshot| snapshot.at.index >= admitted) {
-            return self.transfer(to);
+        let admitted = *self.admitted.entry(to).or_insert(cx.applied);
+        let is_recent = cx.snapshot.as_ref().is_some_and(|snapshot| snapshot.at.index >= admitted);
+        if is_recent {
+            self.transfer(cx, to);
         }
-        self.want_snapshot();
+        is_recent
     }
 
-    fn is_in_snapshot(&self, node: NodeId) -> bool {
-        self.snapshots.latest.as_ref().is_some_and(|snapshot| snapshot.membership.contains(node))
-    }
-
-    fn want_snapshot(&mut self) {
-        self.snapshots.is_wanted = true;
-        self.consider_snapshot();
-    }
-
-    fn transfer(&mut self, to: NodeId) {
-        let (Some(snapshot), Some(standing)) = (&self.snapshots.latest, self.standing()) else { return };
+    fn transfer(&mut self, cx: &mut Context, to: NodeId) {
+        let (Some(snapshot), Some(standing)) = (&cx.snapshot, cx.standing()) else { return };
         let parcel = SnapshotMeta {
             term: standing.term,
             at: snapshot.at,
             membership: snapshot.membership.clone(),
             length: u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX),
-            checksum: self.jobs.checksum(&snapshot.state),
+            checksum: cx.jobs.checksum(&snapshot.state),
         };
         let state = snapshot.state.clone();
-        let again_at = self.now + self.transfer_patience();
+        let again_at = cx.now + transfer_patience(cx);
         let outgoing =
             Outgoing { parcel, state, acknowledged: 0, sent: 0, again_at, retries: 0, asks_at: None };
-        if let Some(earlier) = self.transfers.outgoing.insert(to, outgoing) {
-            self.discard_outgoing(earlier);
+        if let Some(earlier) = self.outgoing.insert(to, outgoing) {
+            discard_outgoing(cx, earlier);
         }
-        self.stats.snapshots_sent += 1;
-        self.send_parts(to);
-    }
-
-    fn transfer_patience(&self) -> Duration {
-        self.config.timing.election_timeout.end * PATIENCE_FACTOR
+        cx.stats.snapshots_sent += 1;
+        self.send_parts(cx, to);
     }
 
     /// Sends parts up to the limit of parts in flight. An empty state is sent as one empty part.
-    fn send_parts(&mut self, to: NodeId) {
-        let part_bytes = self.config.limits.snapshot_part_bytes.max(1);
-        let Some(outgoing) = self.transfers.outgoing.get_mut(&to) else { return };
-        let mut outbound_messages = Vec::new();
+    fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
+        let part_bytes = cx.config.limits.snapshot_part_bytes.max(1);
+        let Some(outgoing) = self.outgoing.get_mut(&to) else { return };
         let window = outgoing.acknowledged + PARTS_UNDER_WAY * part_bytes;
         let is_first = |outgoing: &Outgoing| outgoing.parcel.length == 0 && outgoing.sent == 0;
         while outgoing.sent < outgoing.parcel.length.min(window) || is_first(outgoing) {
@@ -190,37 +165,48 @@ impl<S: StateMachine> Node<S> {
             let end = outgoing.parcel.length.min(offset + part_bytes);
             let bytes = outgoing.state.slice(in_memory(offset)..in_memory(end));
             let parcel = outgoing.parcel.clone();
-            let message = Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes });
-            outbound_messages.push(OutboundMessage { to: Peer::Node(to), message });
+            cx.send_to(to, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes }));
             outgoing.sent = end;
             if end == offset {
                 break;
             }
         }
-        for outbound in outbound_messages {
-            self.send_when_durable(outbound, None);
-        }
     }
 
-    pub(in crate::node) fn handle_transfer(&mut self, from: NodeId, message: SnapshotMessage) {
+    pub(in crate::node) fn handle_message(
+        &mut self,
+        cx: &mut Context,
+        join: &JoinState,
+        snapshots: &Snapshots,
+        from: NodeId,
+        message: SnapshotMessage,
+    ) {
         match message {
             SnapshotMessage::Part { parcel, offset, bytes } => {
-                self.part_arrives(from, parcel, offset, &bytes)
+                self.part_arrives(cx, join, snapshots, from, parcel, (offset, &bytes))
             }
             SnapshotMessage::Received { term, at, until, is_done } => {
-                self.part_acknowledged(from, term, at, until, is_done);
+                self.part_acknowledged(cx, from, term, at, until, is_done);
             }
         }
     }
 
-    fn part_acknowledged(&mut self, from: NodeId, term: Term, at: Position, until: u64, is_done: bool) {
-        let again_at = self.now + self.transfer_patience();
-        let Some(outgoing) = self.transfers.outgoing.get_mut(&from) else { return };
+    fn part_acknowledged(
+        &mut self,
+        cx: &mut Context,
+        from: NodeId,
+        term: Term,
+        at: Position,
+        until: u64,
+        is_done: bool,
+    ) {
+        let again_at = cx.now + transfer_patience(cx);
+        let Some(outgoing) = self.outgoing.get_mut(&from) else { return };
         if (outgoing.parcel.term, outgoing.parcel.at) != (term, at) || until > outgoing.parcel.length {
             return;
         }
         if is_done {
-            return self.end_transfer(from, true);
+            return self.end_transfer(cx, from, true);
         }
         if until == 0 && outgoing.acknowledged > 0 {
             // The follower has restarted. If this answer is only late, its next one moves the transfer forward again.
@@ -231,93 +217,45 @@ impl<S: StateMachine> Node<S> {
             outgoing.sent = outgoing.sent.max(until);
             (outgoing.again_at, outgoing.retries) = (again_at, 0);
         }
-        self.send_parts(from);
+        self.send_parts(cx, from);
     }
 
-    fn end_transfer(&mut self, to: NodeId, arrived: bool) {
-        if let Some(outgoing) = self.transfers.outgoing.remove(&to) {
-            self.discard_outgoing(outgoing);
-            self.handle_raft(raft::Input::SnapshotSent { to, arrived });
+    fn end_transfer(&mut self, cx: &mut Context, to: NodeId, arrived: bool) {
+        if let Some(outgoing) = self.outgoing.remove(&to) {
+            discard_outgoing(cx, outgoing);
+            cx.handle_raft(raft::Input::SnapshotSent { to, arrived });
         }
     }
 
-    fn discard_outgoing(&mut self, outgoing: Outgoing) {
-        if self.snapshots.latest.as_ref().is_none_or(|latest| latest.at != outgoing.parcel.at) {
-            self.discard(outgoing.parcel.length, outgoing.state);
-        }
-    }
-
-    fn discard_incoming(&mut self) {
-        if let Some(incoming) = self.transfers.incoming.take() {
-            self.discard(incoming.state.length, incoming.state);
-        }
-    }
-
-    /// Returns the number of bytes that this node holds of a snapshot that it has not received completely.
-    #[must_use]
-    pub fn snapshot_bytes_received(&self) -> u64 {
-        self.transfers.incoming.as_ref().map_or(0, |incoming| incoming.state.length)
-    }
-
-    /// Asks a follower what it has, as soon as it would know its leader again after a restart.
-    pub(in crate::node) fn note_lost_parts(&mut self, to: NodeId) {
-        if let Some(outgoing) = self.transfers.outgoing.get_mut(&to) {
-            outgoing.asks_at = Some(self.now + self.config.timing.heartbeat_interval * 2);
-        }
-    }
-
-    /// Sends parts again that were not acknowledged in time, or gives the transfer up after too many retries.
-    pub(in crate::node) fn expire_transfers(&mut self) {
-        let (now, again_at) = (self.now, self.now + self.transfer_patience());
-        let is_due = |(node, outgoing): (&NodeId, &mut Outgoing)| {
-            outgoing.asks_at.take_if(|at| *at <= now).map(|_| *node)
-        };
-        let asked: Vec<NodeId> = self.transfers.outgoing.iter_mut().filter_map(is_due).collect();
-        asked.into_iter().for_each(|node| self.ask_whether_done(node));
-        let late: Vec<NodeId> = (self.transfers.outgoing.iter())
-            .filter(|(_, outgoing)| outgoing.again_at <= now)
-            .map(|(node, _)| *node)
-            .collect();
-        for node in late {
-            let Some(outgoing) = self.transfers.outgoing.get_mut(&node) else { continue };
-            if outgoing.retries >= RETRIES_MAX {
-                self.end_transfer(node, false);
-                continue;
-            }
-            outgoing.retries += 1;
-            outgoing.again_at = again_at;
-            outgoing.sent = outgoing.acknowledged;
-            if outgoing.acknowledged == outgoing.parcel.length {
-                self.ask_whether_done(node);
-            } else {
-                self.send_parts(node);
-            }
+    fn discard_incoming(&mut self, cx: &mut Context) {
+        if let Some(incoming) = self.incoming.take() {
+            cx.discard(incoming.state.length, incoming.state);
         }
     }
 
     /// Sends an empty part after the last one, to ask a silent follower for an acknowledgement.
-    fn ask_whether_done(&mut self, to: NodeId) {
-        let Some(outgoing) = self.transfers.outgoing.get(&to) else { return };
+    fn ask_whether_done(&self, cx: &mut Context, to: NodeId) {
+        let Some(outgoing) = self.outgoing.get(&to) else { return };
         let (parcel, offset) = (outgoing.parcel.clone(), outgoing.parcel.length);
-        self.send_to(to, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes: Bytes::new() }));
+        cx.send_to(to, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes: Bytes::new() }));
     }
 
-    /// Ends all transfers when this node is not the leader any more. The next leader can continue them.
-    pub(in crate::node) fn give_up_transfers(&mut self) {
-        core::mem::take(&mut self.transfers.outgoing)
-            .into_values()
-            .for_each(|outgoing| self.discard_outgoing(outgoing));
-        self.transfers.admitted.clear();
-    }
-
-    fn part_arrives(&mut self, from: NodeId, parcel: SnapshotMeta, offset: u64, bytes: &[u8]) {
-        if parcel.length > self.config.limits.snapshot_state_bytes_max {
-            return self.refuse(from, Refusal::MalformedSnapshot);
+    fn part_arrives(
+        &mut self,
+        cx: &mut Context,
+        join: &JoinState,
+        snapshots: &Snapshots,
+        from: NodeId,
+        parcel: SnapshotMeta,
+        (offset, bytes): (u64, &[u8]),
+    ) {
+        if parcel.length > cx.config.limits.snapshot_state_bytes_max {
+            return cx.count_refusal(from, Refusal::MalformedSnapshot);
         }
-        match self.admit_parcel(from, &parcel) {
+        match admit_parcel(cx, join, snapshots, from, &parcel) {
             Ok(()) => {}
-            Err(Refusal::SnapshotBehind) => return self.acknowledge(from, &parcel, 0, true),
-            Err(refusal) => return self.refuse(from, refusal),
+            Err(Refusal::SnapshotBehind) => return acknowledge(cx, from, &parcel, 0, true),
+            Err(refusal) => return cx.count_refusal(from, refusal),
         }
         let is_saved = |work: &SnapshotTask| match work {
             SnapshotTask::Joining(_, SnapshotMeta { at, .. })
@@ -327,16 +265,16 @@ impl<S: StateMachine> Node<S> {
             | SnapshotTask::Freeing
             | SnapshotTask::Recording => false,
         };
-        if self.snapshots.task.as_ref().is_some_and(is_saved) {
-            return self.acknowledge(from, &parcel, parcel.length, false);
+        if snapshots.task.as_ref().is_some_and(is_saved) {
+            return acknowledge(cx, from, &parcel, parcel.length, false);
         }
         let same = |incoming: &mut Incoming| incoming.parcel.is_same_state(&parcel);
-        let mut incoming = self.transfers.incoming.take_if(same).unwrap_or_else(|| Incoming {
+        let mut incoming = self.incoming.take_if(same).unwrap_or_else(|| Incoming {
             from,
             parcel: parcel.clone(),
             state: Received::default(),
         });
-        self.discard_incoming();
+        self.discard_incoming(cx);
         // A new leader may continue the transfer of the previous one: equal states have equal bytes.
         (incoming.from, incoming.parcel.term) = (from, parcel.term);
         let have = incoming.state.length;
@@ -345,84 +283,142 @@ impl<S: StateMachine> Node<S> {
             incoming.state.push(bytes);
         }
         let have = incoming.state.length;
-        self.transfers.incoming = Some(incoming);
-        self.acknowledge(from, &parcel, have, false);
-        self.finish_incoming_snapshot();
+        self.incoming = Some(incoming);
+        acknowledge(cx, from, &parcel, have, false);
     }
 
-    /// Checks that a snapshot can be accepted: by consensus, or by a node that is joining the cluster.
-    fn admit_parcel(&self, from: NodeId, parcel: &SnapshotMeta) -> Result<(), Refusal> {
-        let SnapshotMeta { term, at, membership, .. } = parcel;
-        if let Some(raft) = &self.raft {
-            return raft.admit_snapshot(from, *term, *at, membership);
-        }
-        let is_joining = matches!(self.formation.standing(), FormationState::Joining { .. });
-        if !is_joining || !self.join_state.is_host(from, at.index) || self.snapshots.first.is_some() {
-            return Err(Refusal::NotFromLeader);
-        }
-        raft::admit_first_snapshot(self.config.id, *term, *at, membership)
+    pub(in crate::node) fn bytes_received(&self) -> u64 {
+        self.incoming.as_ref().map_or(0, |incoming| incoming.state.length)
     }
 
-    /// Verifies and saves a snapshot that is received completely, unless another one is in progress. Drops the parts of one that
+    /// Takes a snapshot that is received completely, unless another one is in progress. Drops the parts of one that
     /// is not needed any more.
-    pub(in crate::node) fn finish_incoming_snapshot(&mut self) {
-        let Some(Incoming { from, parcel, state }) = &self.transfers.incoming else { return };
+    pub(in crate::node) fn take_complete(
+        &mut self,
+        cx: &mut Context,
+        join: &JoinState,
+        snapshots: &Snapshots,
+    ) -> Option<(NodeId, SnapshotMeta, Vec<Bytes>)> {
+        let Incoming { from, parcel, state } = self.incoming.as_ref()?;
         if state.length < parcel.length {
-            if self.indexes().is_some_and(|indexes| parcel.at.index <= indexes.commit) {
-                self.discard_incoming();
+            if cx.indexes().is_some_and(|indexes| parcel.at.index <= indexes.commit) {
+                self.discard_incoming(cx);
             }
-            return;
+            return None;
         }
-        if self.snapshots.task.is_some() {
-            return;
+        if snapshots.task.is_some() {
+            return None;
         }
         let (from, parcel) = (*from, parcel.clone());
-        if let Err(refusal) = self.admit_parcel(from, &parcel) {
+        if let Err(refusal) = admit_parcel(cx, join, snapshots, from, &parcel) {
             if refusal == Refusal::SnapshotBehind {
-                self.acknowledge(from, &parcel, parcel.length, true);
+                acknowledge(cx, from, &parcel, parcel.length, true);
             }
-            return self.discard_incoming();
+            self.discard_incoming(cx);
+            return None;
         }
-        let parts =
-            self.transfers.incoming.take().map(|incoming| incoming.state.into_parts()).unwrap_or_default();
-        if self.is_large(parcel.length) {
-            self.jobs.begin_to_join(
-                parts,
-                parcel.checksum,
-                self.state_machine.decoder(),
-                self.state_machine.rules(),
-            );
-            return self.hand_out(SnapshotTask::Joining(from, parcel));
+        Some((from, parcel, self.incoming.take()?.state.into_parts()))
+    }
+}
+
+impl Part for Transfers {
+    /// Returns the time at which parts are sent again.
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        self.outgoing
+            .values()
+            .flat_map(|outgoing| outgoing.asks_at.into_iter().chain([outgoing.again_at]))
+            .min()
+    }
+
+    /// Sends parts again that were not acknowledged in time, or gives the transfer up after too many retries.
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        let (now, again_at) = (cx.now, cx.now + transfer_patience(cx));
+        let is_due = |(node, outgoing): (&NodeId, &mut Outgoing)| {
+            outgoing.asks_at.take_if(|at| *at <= now).map(|_| *node)
+        };
+        let asked: Vec<NodeId> = self.outgoing.iter_mut().filter_map(is_due).collect();
+        asked.into_iter().for_each(|node| self.ask_whether_done(cx, node));
+        let late: Vec<NodeId> = (self.outgoing.iter())
+            .filter(|(_, outgoing)| outgoing.again_at <= now)
+            .map(|(node, _)| *node)
+            .collect();
+        for node in late {
+            let Some(outgoing) = self.outgoing.get_mut(&node) else { continue };
+            if outgoing.retries >= RETRIES_MAX {
+                self.end_transfer(cx, node, false);
+                continue;
+            }
+            outgoing.retries += 1;
+            outgoing.again_at = again_at;
+            outgoing.sent = outgoing.acknowledged;
+            if outgoing.acknowledged == outgoing.parcel.length {
+                self.ask_whether_done(cx, node);
+            } else {
+                self.send_parts(cx, node);
+            }
         }
-        let state = jobs::join(parts, parcel.checksum);
-        self.snapshot_joined(from, parcel, state);
     }
 
-    /// Saves a received snapshot. There is no state if its checksum was wrong.
-    pub(super) fn snapshot_joined(&mut self, from: NodeId, parcel: SnapshotMeta, state: Option<Bytes>) {
-        let Some(state) = state else { return self.refuse(from, Refusal::MalformedSnapshot) };
-        self.jobs.expect_checksum(parcel.checksum);
-        let snapshot = Snapshot { at: parcel.at, membership: parcel.membership, state };
-        self.snapshot_received(from, parcel.term, snapshot);
+    /// Ends all transfers when this node is not the leader any more. The next leader can continue them.
+    fn handle_not_leading(&mut self, cx: &mut Context) {
+        core::mem::take(&mut self.outgoing).into_values().for_each(|outgoing| discard_outgoing(cx, outgoing));
+        self.admitted.clear();
     }
 
-    /// Reports to the leader that its snapshot is restored or not needed.
-    pub(in crate::node) fn transfer_done(&mut self, to: NodeId, term: Term, snapshot: &Snapshot) {
-        let until = u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX);
-        let at = snapshot.at;
-        self.send_to(to, Message::Transfer(SnapshotMessage::Received { term, at, until, is_done: true }));
+    /// Removes nodes that are not members. One that joins again is admitted again, and gets another snapshot.
+    fn handle_membership(&mut self, cx: &mut Context) {
+        let Some(members) = cx.membership().filter(|_| cx.leads()) else { return };
+        self.admitted.retain(|node, _| members.contains(*node));
+        self.outgoing.retain(|node, _| members.contains(*node));
     }
 
-    fn acknowledge(&mut self, to: NodeId, parcel: &SnapshotMeta, until: u64, is_done: bool) {
-        let SnapshotMeta { term, at, .. } = *parcel;
-        self.send_to(to, Message::Transfer(SnapshotMessage::Received { term, at, until, is_done }));
-    }
-
-    fn refuse(&mut self, from: NodeId, refusal: Refusal) {
-        if let Some(raft) = &mut self.raft {
-            raft.count_refusal(from, refusal);
+    /// Asks a follower what it has, as soon as it would know its leader again after a restart.
+    fn handle_unreachable(&mut self, cx: &mut Context, to: NodeId) {
+        if let Some(outgoing) = self.outgoing.get_mut(&to) {
+            outgoing.asks_at = Some(cx.now + cx.config.timing.heartbeat_interval * 2);
         }
     }
+}
+
+fn transfer_patience(cx: &Context) -> Duration {
+    cx.config.timing.election_timeout.end * PATIENCE_FACTOR
+}
+
+fn discard_outgoing(cx: &mut Context, outgoing: Outgoing) {
+    if cx.snapshot.as_ref().is_none_or(|latest| latest.at != outgoing.parcel.at) {
+        cx.discard(outgoing.parcel.length, outgoing.state);
+    }
+}
+
+/// Checks that a snapshot can be accepted: by consensus, or by a node that is joining the cluster.
+fn admit_parcel(
+    cx: &Context,
+    join: &JoinState,
+    snapshots: &Snapshots,
+    from: NodeId,
+    parcel: &SnapshotMeta,
+) -> Result<(), Refusal> {
+    let SnapshotMeta { term, at, membership, .. } = parcel;
+    if let Some(raft) = &cx.raft {
+        return raft.admit_snapshot(from, *term, *at, membership);
+    }
+    let is_joining = matches!(cx.formation.standing(), FormationState::Joining { .. });
+    if !is_joining || !join.is_host(from, at.index) || snapshots.first.is_some() {
+        return Err(Refusal::NotFromLeader);
+    }
+    raft::admit_first_snapshot(cx.config.id, *term, *at, membership)
+}
+
+/// Reports to the leader that its snapshot is restored or not needed.
+pub(in crate::node) fn transfer_done(cx: &mut Context, to: NodeId, term: Term, snapshot: &Snapshot) {
+    let until = u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX);
+    let at = snapshot.at;
+    cx.send_to(to, Message::Transfer(SnapshotMessage::Received { term, at, until, is_done: true }));
+}
+
+fn acknowledge(cx: &mut Context, to: NodeId, parcel: &SnapshotMeta, until: u64, is_done: bool) {
+    let SnapshotMeta { term, at, .. } = *parcel;
+    cx.send_to(to, Message::Transfer(SnapshotMessage::Received { term, at, until, is_done }));
 }
 
 fn in_memory(offset: u64) -> usize {

@@ -5,149 +5,132 @@
 //! [`SILENCE`]. The controller then moves its replicas. If it has the only complete copy of a partition, it only loses its vote.
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 
 use crate::about;
 use crate::enrollment::{Answer, Change, JoinRefusal, Newcomer, Order};
 use crate::id::NodeId;
-use crate::node::{Caller, Node, Rejection, Reply};
-use crate::raft::{self, MEMBERS_MAX, Step};
+use crate::node::context::Context;
+use crate::node::{Caller, Rejection, Reply};
+use crate::raft::{self, MEMBERS_MAX};
 use crate::session::Note;
-use crate::state_machine::StateMachine;
 
 /// Feature level from which all members understand the entries.
 const ENROLLMENT: u16 = 4;
 /// Time for which this leader must not have heard a member that is to be retired.
-const SILENCE: Duration = Duration::from_secs(30);
+pub(super) const SILENCE: Duration = Duration::from_secs(30);
 /// Maximum age of the last time in the log while a token is valid. A restart of all nodes prolongs it by this at most.
 const TICK: Duration = Duration::from_secs(60);
 /// Maximum length of a certificate, in bytes.
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
 
-impl<S: StateMachine> Node<S> {
-    /// Answers a node or an operator.
-    pub(in crate::node) fn handle_order(&mut self, from: Caller, order: Order) -> Reply {
-        let may = match &order {
-            Order::Change(Change::Create { .. } | Change::Revoke(_)) | Order::Tokens => {
-                from == Caller::Operator
-            }
-            Order::Change(Change::Admit(..) | Change::Close(_) | Change::Tick) => false,
-            Order::Change(Change::Certify(_, certificate)) => certificate.len() <= CERTIFICATE_BYTES_MAX,
-            Order::Admit(_) | Order::Uncertified => true,
-        };
-        let answer = match order {
-            _ if !may => return self.reject(Rejection::Forbidden),
-            Order::Uncertified => {
-                let open = self
-                    .cluster_state
-                    .enrollment()
-                    .admissions
-                    .iter()
-                    .filter(|(_, open)| open.certificate.is_none());
-                Ok(Answer::Uncertified(open.map(|(node, open)| (*node, open.clone())).collect()))
-            }
-            _ if !self.leads() => return self.reject(self.not_leader()),
-            _ if !self.has_applied_decisions() => Ok(Answer::Pending),
-            _ if self.metadata().feature_level() < ENROLLMENT => Err(JoinRefusal::FeatureLevel),
-            Order::Tokens => {
-                let now = self.cluster_time().elapsed();
-                Ok(Answer::Tokens(self.cluster_state.enrollment().status(now)))
-            }
-            Order::Change(change) => self.enroll(change),
-            Order::Admit(newcomer) => self.admit_newcomer(newcomer),
-        };
-        Reply::Answer { applied: self.applied, answer: about::mark(&answer.unwrap_or_else(Answer::Refused)) }
-    }
-
-    fn admit_newcomer(&mut self, mut newcomer: Newcomer) -> Result<Answer, JoinRefusal> {
-        let now = self.cluster_time().elapsed();
-        let (enrollment, directory) = (self.cluster_state.enrollment(), self.cluster_state.directory());
-        let Some(membership) = self.membership() else { return Ok(Answer::Pending) };
-        if let Some((node, open)) = enrollment.admission_of(&newcomer) {
-            let addresses = membership.members().filter_map(|member| self.address_of(member));
-            return Ok(Answer::Admitted(*node, open.certificate.clone(), addresses.collect()));
+/// Answers a node or an operator. `active` has the members that this leader has heard recently.
+pub(in crate::node) fn answer_enrollment(
+    cx: &mut Context,
+    active: &BTreeSet<NodeId>,
+    from: Caller,
+    order: Order,
+) -> Reply {
+    let may = match &order {
+        Order::Change(Change::Create { .. } | Change::Revoke(_)) | Order::Tokens => from == Caller::Operator,
+        Order::Change(Change::Admit(..) | Change::Close(_) | Change::Tick) => false,
+        Order::Change(Change::Certify(_, certificate)) => certificate.len() <= CERTIFICATE_BYTES_MAX,
+        Order::Admit(_) | Order::Uncertified => true,
+    };
+    let answer = match order {
+        _ if !may => return cx.reject(Rejection::Forbidden),
+        Order::Uncertified => {
+            let open = cx
+                .cluster_state
+                .enrollment()
+                .admissions
+                .iter()
+                .filter(|(_, open)| open.certificate.is_none());
+            Ok(Answer::Uncertified(open.map(|(node, open)| (*node, open.clone())).collect()))
         }
-        enrollment.check_token(now, &newcomer.token)?;
-        let is_former = |member: &NodeId| {
-            newcomer.replaces == Some(*member) || self.address_of(*member).as_ref() == Some(&newcomer.address)
-        };
-        if let Some(running) = self.active_members().into_iter().find(is_former) {
-            return Err(JoinRefusal::StillAnswers(running));
+        _ if !cx.leads() => return cx.reject(cx.not_leader()),
+        _ if !cx.has_applied_decisions() => Ok(Answer::Pending),
+        _ if cx.metadata().feature_level() < ENROLLMENT => Err(JoinRefusal::FeatureLevel),
+        Order::Tokens => {
+            let now = cx.cluster_time().elapsed();
+            Ok(Answer::Tokens(cx.cluster_state.enrollment().status(now)))
         }
-        newcomer.replaces = membership.members().filter(is_former).max();
-        let gone = membership.removed().iter().chain(membership.suspended().keys()).copied();
-        let known = membership
-            .members()
-            .chain(gone)
-            .chain(directory.iter().map(|(node, _)| node))
-            .chain(enrollment.last);
-        let next = known.max().and_then(|last| NodeId::new(last.value().checked_add(1)?));
-        let node = next.filter(|_| membership.members().count() < MEMBERS_MAX).ok_or(JoinRefusal::Full)?;
-        self.enroll(Change::Admit(node, newcomer))
-    }
+        Order::Change(change) => enroll(cx, change),
+        Order::Admit(newcomer) => admit_newcomer(cx, active, newcomer),
+    };
+    Reply::Answer { applied: cx.applied, answer: about::mark(&answer.unwrap_or_else(Answer::Refused)) }
+}
 
-    /// Appends a change, unless the applied log has its effect already.
-    fn enroll(&mut self, change: Change) -> Result<Answer, JoinRefusal> {
-        let now = self.cluster_time();
-        if !self.cluster_state.enrollment().is_needed(now.elapsed(), &change)? {
-            return Ok(Answer::Done);
-        }
-        self.handle_raft(raft::Input::Note(Note::Enroll(Box::new(change)).seal(now)));
-        self.member_tracker.decided_at = self.last_index();
-        Ok(Answer::Pending)
+fn admit_newcomer(
+    cx: &mut Context,
+    active: &BTreeSet<NodeId>,
+    mut newcomer: Newcomer,
+) -> Result<Answer, JoinRefusal> {
+    let now = cx.cluster_time().elapsed();
+    let (enrollment, directory) = (cx.cluster_state.enrollment(), cx.cluster_state.directory());
+    let Some(membership) = cx.membership() else { return Ok(Answer::Pending) };
+    if let Some((node, open)) = enrollment.admission_of(&newcomer) {
+        let addresses = membership.members().filter_map(|member| cx.address_of(member));
+        return Ok(Answer::Admitted(*node, open.certificate.clone(), addresses.collect()));
     }
+    enrollment.check_token(now, &newcomer.token)?;
+    let is_former = |member: &NodeId| {
+        newcomer.replaces == Some(*member) || cx.address_of(*member).as_ref() == Some(&newcomer.address)
+    };
+    if let Some(running) = active.iter().copied().find(is_former) {
+        return Err(JoinRefusal::StillAnswers(running));
+    }
+    newcomer.replaces = membership.members().filter(is_former).max();
+    let gone = membership.removed().iter().chain(membership.suspended().keys()).copied();
+    let known =
+        membership.members().chain(gone).chain(directory.iter().map(|(node, _)| node)).chain(enrollment.last);
+    let next = known.max().and_then(|last| NodeId::new(last.value().checked_add(1)?));
+    let node = next.filter(|_| membership.members().count() < MEMBERS_MAX).ok_or(JoinRefusal::Full)?;
+    enroll(cx, Change::Admit(node, newcomer))
+}
 
-    /// Returns whether the log has a valid token or an open admission.
-    pub(super) fn is_enrolling(&self) -> bool {
-        let enrollment = self.cluster_state.enrollment();
-        !enrollment.admissions.is_empty()
-            || enrollment.expiries(self.cluster_state.time().elapsed()).next().is_some()
+/// Appends a change, unless the applied log has its effect already.
+fn enroll(cx: &mut Context, change: Change) -> Result<Answer, JoinRefusal> {
+    let now = cx.cluster_time();
+    if !cx.cluster_state.enrollment().is_needed(now.elapsed(), &change)? {
+        return Ok(Answer::Done);
     }
+    cx.handle_raft(raft::Input::Note(Note::Enroll(Box::new(change)).seal(now)));
+    cx.decided_at = cx.last_index();
+    Ok(Answer::Pending)
+}
 
-    /// Closes an admission that is complete, or records the time.
-    pub(super) fn tend_enrollment(&mut self) {
-        if !self.is_enrolling() || !self.has_applied_decisions() {
-            return;
-        }
-        let (now, logged) = (self.cluster_time().elapsed(), self.cluster_state.time().elapsed());
-        let (Some(membership), enrollment) = (self.membership(), self.cluster_state.enrollment()) else {
-            return;
-        };
-        let complete = enrollment.admissions.iter().find(|(node, open)| {
-            membership.has_known(**node)
-                && open.newcomer.replaces.is_none_or(|former| !membership.contains(former))
-        });
-        let is_due = enrollment.expiries(logged).fold(logged.saturating_add(TICK), Duration::min) <= now;
-        if let Some(change) =
-            complete.map(|(node, _)| Change::Close(*node)).or(is_due.then_some(Change::Tick))
-        {
-            // Neither is ever refused.
-            let _ = self.enroll(change);
-        }
+/// Closes an admission that is complete, or records the time.
+pub(super) fn tend_enrollment(cx: &mut Context) {
+    if !is_enrolling(cx) || !cx.has_applied_decisions() {
+        return;
     }
+    let (now, logged) = (cx.cluster_time().elapsed(), cx.cluster_state.time().elapsed());
+    let (Some(membership), enrollment) = (cx.membership(), cx.cluster_state.enrollment()) else {
+        return;
+    };
+    let complete = enrollment.admissions.iter().find(|(node, open)| {
+        membership.has_known(**node)
+            && open.newcomer.replaces.is_none_or(|former| !membership.contains(former))
+    });
+    let is_due = enrollment.expiries(logged).fold(logged.saturating_add(TICK), Duration::min) <= now;
+    if let Some(change) = complete.map(|(node, _)| Change::Close(*node)).or(is_due.then_some(Change::Tick)) {
+        // Neither is ever refused.
+        let _ = enroll(cx, change);
+    }
+}
 
-    /// Returns the change that retires a member whose successor has caught up.
-    pub(super) fn retirement(&self) -> Option<raft::Change> {
-        let membership = self.membership()?;
-        self.cluster_state.enrollment().admissions.iter().find_map(|(node, open)| {
-            let former = open.newcomer.replaces.filter(|former| *former != self.config.id)?;
-            let has_arrived = membership.is_voter(*node) || self.member_tracker.caught_up.contains(node);
-            if !has_arrived || self.now < *self.member_tracker.heard.get(&former)? + SILENCE {
-                return None;
-            }
-            let step = if self.has_last_copy(former) {
-                membership.is_voter(former).then_some(Step::Demote(former))?
-            } else {
-                Step::Remove(former)
-            };
-            Some(raft::Change::one(step)).filter(|change| self.preserves_quorum(change))
-        })
-    }
+/// Returns whether a node has a partition of which no other one is in sync.
+pub(super) fn has_last_copy(cx: &Context, node: NodeId) -> bool {
+    let mut held = cx.metadata().partitions_of(node).filter_map(|id| cx.metadata().partition(id));
+    held.any(|partition| partition.in_sync.iter().all(|other| *other == node))
+}
 
-    /// Returns whether a node has a partition of which no other one is in sync.
-    fn has_last_copy(&self, node: NodeId) -> bool {
-        let mut held = self.metadata().partitions_of(node).filter_map(|id| self.metadata().partition(id));
-        held.any(|partition| partition.in_sync.iter().all(|other| *other == node))
-    }
+/// Returns whether the log has a valid token or an open admission.
+pub(super) fn is_enrolling(cx: &Context) -> bool {
+    let enrollment = cx.cluster_state.enrollment();
+    !enrollment.admissions.is_empty()
+        || enrollment.expiries(cx.cluster_state.time().elapsed()).next().is_some()
 }
 
 #[cfg(test)]
@@ -159,6 +142,7 @@ mod tests {
     use crate::ledger::ClusterState;
     use crate::node::Request;
     use crate::node::tests::cluster::Cluster;
+    use crate::raft::Step;
 
     const TOKEN: [u8; 32] = [7; 32];
     const SECOND: Duration = Duration::from_secs(1);
@@ -212,7 +196,7 @@ mod tests {
         cluster.ask(cluster.leader(), Caller::Operator, removal);
         let ids = [1, 1, 2, 3, 2].map(|key| admit(&mut cluster, key, 20));
         assert_eq!(ids, [Ok(10), Ok(10), Ok(11), refused(JoinRefusal::UsedUp), Ok(11)]);
-        let state = &cluster.nodes[&1].cluster_state;
+        let state = &cluster.nodes[&1].cx.cluster_state;
         assert_eq!(ClusterState::restore(&state.snapshot(b"")).unwrap().0, *state);
     }
 
@@ -251,6 +235,6 @@ mod tests {
         assert_eq!(cluster.nodes[&1].membership().unwrap().voters().len(), 4);
         cluster.pass(SILENCE);
         assert!(cluster.nodes[&1].membership().unwrap().removed().contains(&former));
-        assert!(cluster.nodes[&1].cluster_state.enrollment().admissions.is_empty());
+        assert!(cluster.nodes[&1].cx.cluster_state.enrollment().admissions.is_empty());
     }
 }

@@ -7,7 +7,7 @@ use crate::id::{BootId, Token};
 use crate::kv::KeyValue;
 use crate::machine::Machine as _;
 use crate::node::tests::{hear, id, leader, messages, settle, told_by_2};
-use crate::node::{CallId, Input, Life};
+use crate::node::{CallId, Input, Life, Node};
 use crate::raft::Body;
 
 /// Node 2 has everything that the leader has.
@@ -22,7 +22,7 @@ fn listing(number: u64, token: u64) -> Listing {
 }
 
 fn announce(node: &mut Node<KeyValue>, from: u64, message: Message) -> Vec<Output> {
-    node.handle(node.now, Input::Message { from: id(from), message });
+    node.handle(node.cx.now, Input::Message { from: id(from), message });
     let outputs = settle(node);
     catch_up(node);
     outputs
@@ -46,7 +46,7 @@ fn a_newcomer_is_listed_then_added_then_sent_a_snapshot_that_is_later_than_that(
     catch_up(&mut node);
     let hello = || says(7, 5, Life::New, None);
     assert_eq!(notices(&announce(&mut node, 7, hello())), [Notice::Noted { begins: None }]);
-    assert_eq!(node.cluster_state.directory().find(id(7)), Some(&listing(7, 5)));
+    assert_eq!(node.cx.cluster_state.directory().find(id(7)), Some(&listing(7, 5)));
     assert!(!node.membership().unwrap().contains(id(7)));
     announce(&mut node, 7, hello());
     assert!(node.membership().unwrap().learners().contains(&id(7)));
@@ -81,7 +81,7 @@ fn a_member_that_the_majority_needs_is_not_removed() {
 /// A third voter, so that there is a majority without it.
 fn with_third_voter(node: &mut Node<KeyValue>) {
     for step in [Step::AddLearner(id(3)), Step::Promote(id(3))] {
-        node.handle_raft(raft::Input::Change { id: None, change: Change::one(step) });
+        node.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(step) });
         settle(node);
         catch_up(node);
     }
@@ -107,19 +107,19 @@ fn a_member_with_a_damaged_disk_is_suspended_once_it_confirms_the_damage() {
     assert!(node.membership().unwrap().suspended().contains_key(&id(3)));
     // Back only in a later term: this leader hands over instead.
     announce(&mut node, 3, says(3, 5, Life::Damaged, None));
-    assert!(node.raft.as_ref().unwrap().is_handing_over());
+    assert!(node.cx.raft.as_ref().unwrap().is_handing_over());
 }
 
 #[test]
 fn a_snapshot_holds_the_members_as_of_its_place() {
     let mut node = leader();
     catch_up(&mut node);
-    node.snapshots.is_wanted = true;
+    node.state.snapshots.is_wanted = true;
     node.consider_snapshot();
     while node.poll().is_some() {}
     let state = node.take_job().unwrap().write();
     with_third_voter(&mut node);
-    node.handle(node.now, Input::SnapshotBuilt(state));
+    node.handle(node.cx.now, Input::SnapshotBuilt(state));
     let saved = core::iter::from_fn(|| node.poll()).find_map(|output| match output {
         Output::SaveSnapshot(snapshot) => Some(snapshot),
         _ => None,
@@ -135,22 +135,25 @@ fn a_learner_that_lags_is_not_promoted_and_one_that_has_caught_up_is() {
         announce(&mut node, 7, says(7, 5, Life::New, None));
     }
     let review = |node: &mut Node<KeyValue>| {
-        let at = node.now + node.config.timing.election_timeout.start;
+        let at = node.cx.now + node.cx.config.timing.election_timeout.start;
         node.handle_timeout(at);
         settle(node);
     };
     review(&mut node);
     catch_up(&mut node);
     let promote = vec![Step::Promote(id(7))];
-    assert_eq!(node.judge(&Change::Steps(promote)), Err(Rejection::NotCaughtUp(id(7))));
+    assert_eq!(
+        node.state.tracker.judge(&node.cx, &node.state.proposals, &Change::Steps(promote)),
+        Err(Rejection::NotCaughtUp(id(7)))
+    );
     let last = node.indexes().unwrap().last;
     let body = Body::AppendAccepted { index: last, commit: LogIndex::new(1) };
     let message = Message::Raft(raft::Message { to: id(1), term: node.standing().unwrap().term, body });
-    node.handle(node.now, Input::Message { from: id(7), message });
+    node.handle(node.cx.now, Input::Message { from: id(7), message });
     settle(&mut node);
     review(&mut node);
     catch_up(&mut node);
-    assert!(node.membership().unwrap().voters().contains(&id(7)), "{:?}", node.member_tracker);
+    assert!(node.membership().unwrap().voters().contains(&id(7)), "{:?}", node.state.tracker);
 }
 
 #[test]
@@ -160,7 +163,7 @@ fn only_operators_change_members_but_a_node_may_leave() {
     with_third_voter(&mut node);
     let mut ask = |from, steps: Vec<Step>| {
         let request = crate::node::Request::ChangeMembers(steps);
-        node.handle(node.now, Input::Request { id: RequestId::new(1), from, request });
+        node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from, request });
         let outputs = settle(&mut node);
         outputs.into_iter().find_map(|output| match output {
             Output::Reply { reply, .. } => Some(reply),
@@ -178,7 +181,7 @@ fn only_operators_change_members_but_a_node_may_leave() {
 fn a_lone_voter_steps_down_for_a_learner_that_may_come_back_only_in_a_later_term() {
     let mut node = leader();
     catch_up(&mut node);
-    node.handle_raft(raft::Input::Change { id: None, change: Change::one(Step::Demote(id(2))) });
+    node.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(Step::Demote(id(2))) });
     settle(&mut node);
     catch_up(&mut node);
     let damaged = |proves| says(2, 5, Life::Damaged, proves);
@@ -187,13 +190,13 @@ fn a_lone_voter_steps_down_for_a_learner_that_may_come_back_only_in_a_later_term
     told_by_2(&mut node, damaged(Some(question)));
     assert!(node.membership().unwrap().suspended().contains_key(&id(2)));
     told_by_2(&mut node, damaged(None));
-    assert!(!node.leads(), "no other voter could take over");
+    assert!(!node.cx.leads(), "no other voter could take over");
     node.handle_timeout(node.deadline().unwrap());
     settle(&mut node);
-    let until = node.now + node.config.timing.election_timeout.end * 2;
+    let until = node.cx.now + node.cx.config.timing.election_timeout.end * 2;
     node.handle_timeout(until);
     settle(&mut node);
-    assert!(node.leads());
+    assert!(node.cx.leads());
     for _ in 0..2 {
         told_by_2(&mut node, damaged(None));
     }
@@ -206,7 +209,7 @@ fn a_node_with_the_log_of_another_cluster_is_rejected() {
     catch_up(&mut node);
     let outputs = announce(&mut node, 7, says(7, 5, Life::Member, None));
     assert!(matches!(&notices(&outputs)[..], [Notice::Refused(Refusal::NotTakenIn { .. })]), "{outputs:?}");
-    assert_eq!(node.cluster_state.directory().find(id(7)), None);
+    assert_eq!(node.cx.cluster_state.directory().find(id(7)), None);
 }
 
 fn is_put_out(outputs: &[Output]) -> bool {
@@ -251,7 +254,7 @@ fn a_removed_member_is_told_so_when_the_commit_of_that_is_durable() {
     use crate::node::tests::{formed, start};
     let mut node = start(formed(), Instant::ORIGIN);
     let name = "node2:9093".parse().unwrap();
-    node.handle(node.now, Input::Link { name, state: LinkState::Up { node: id(2) } });
+    node.handle(node.cx.now, Input::Link { name, state: LinkState::Up { node: id(2) } });
     settle(&mut node);
     let at = raft::Position { index: LogIndex::new(2), term: crate::id::Term::new(2) };
     let content = raft::Content::Change(Change::one(Step::Remove(id(2))));
@@ -271,7 +274,7 @@ fn a_removed_member_is_told_so_when_the_commit_of_that_is_durable() {
     assert!(!messages(&outputs).contains(&&told), "a crash would make this node forget it");
     let batch = written.expect("the commit index is written");
     assert_eq!(batch.hard_state.map(|hard_state| hard_state.commit), Some(at.index));
-    node.handle(node.now, Input::Written(batch.id));
+    node.handle(node.cx.now, Input::Written(batch.id));
     assert!(messages(&settle(&mut node)).contains(&&told));
 }
 
@@ -280,14 +283,14 @@ fn acknowledge(node: &mut Node<KeyValue>, from: u64) {
     let last = node.indexes().unwrap().last;
     let body = Body::AppendAccepted { index: last, commit: LogIndex::new(1) };
     let message = Message::Raft(raft::Message { to: id(1), term: node.standing().unwrap().term, body });
-    node.handle(node.now, Input::Message { from: id(from), message });
+    node.handle(node.cx.now, Input::Message { from: id(from), message });
 }
 
 /// Time passes in which node 2 is up, and so are these.
 fn pass(node: &mut Node<KeyValue>, time: Duration, others: &[u64]) {
-    let until = node.now + time;
-    while node.now < until {
-        node.handle_timeout(node.now + Duration::from_millis(20));
+    let until = node.cx.now + time;
+    while node.cx.now < until {
+        node.handle_timeout(node.cx.now + Duration::from_millis(20));
         settle(node);
         catch_up(node);
         for from in others {
@@ -299,7 +302,7 @@ fn pass(node: &mut Node<KeyValue>, time: Duration, others: &[u64]) {
 
 fn change(node: &mut Node<KeyValue>, steps: Vec<Step>) -> Vec<Output> {
     let request = crate::node::Request::ChangeMembers(steps);
-    node.handle(node.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
+    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
     settle(node)
 }
 
@@ -333,14 +336,14 @@ fn with_standby(node: &mut Node<KeyValue>) {
 #[test]
 fn a_standby_that_is_silent_takes_no_voters_place_and_is_not_promoted_by_hand() {
     let mut node = leader();
-    node.config.limits.replace_after = Duration::from_secs(5);
+    node.cx.config.limits.replace_after = Duration::from_secs(5);
     catch_up(&mut node);
     with_third_voter(&mut node);
     with_standby(&mut node);
     pass(&mut node, Duration::from_secs(2), &[3, 4]);
     // There are no writes, so both have all there is.
     pass(&mut node, Duration::from_secs(8), &[]);
-    assert!(node.leads());
+    assert!(node.cx.leads());
     let membership = node.membership().unwrap();
     assert!(membership.removed().is_empty(), "a dead node took the place of a dead one: {membership:?}");
     let refused = rejection(&change(&mut node, vec![Step::Promote(id(4))]));
@@ -374,7 +377,7 @@ fn a_leader_that_goes_and_is_followed_by_learners_leads_the_change_to_its_end() 
     pass(&mut node, Duration::from_secs(1), &[4]);
     let membership = node.membership().unwrap();
     assert!(!membership.is_joint() && membership.voters().iter().eq([&id(4)]), "{membership:?}");
-    assert!(!node.leads(), "it is out");
+    assert!(!node.cx.leads(), "it is out");
 }
 
 #[test]
@@ -398,7 +401,7 @@ fn a_voter_that_was_demoted_stays_a_learner_until_it_is_promoted() {
     catch_up(&mut node);
     pass(&mut node, Duration::from_secs(1), &[3]);
     assert!(!is_learner(&node));
-    assert_eq!(node.cluster_state.directory().find(id(3)), Some(&listing(3, 0)));
+    assert_eq!(node.cx.cluster_state.directory().find(id(3)), Some(&listing(3, 0)));
 }
 
 #[test]
@@ -415,7 +418,7 @@ fn a_demotion_is_in_the_directory_before_it_is_in_the_membership() {
     settle(&mut node);
     assert!(node.membership().unwrap().voters().contains(&id(3)));
     assert!(
-        !node.cluster_state.directory().find(id(3)).unwrap().votes,
+        !node.cx.cluster_state.directory().find(id(3)).unwrap().votes,
         "the next leader knows what was decided"
     );
 }
@@ -426,13 +429,16 @@ fn a_node_that_an_operator_adds_as_a_learner_is_one_whatever_its_file_says() {
     catch_up(&mut node);
     let address = "node7:9093".parse().unwrap();
     let request = crate::node::Request::AddMember { node: id(7), address, votes: false };
-    node.handle(node.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
+    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
     settle(&mut node);
     catch_up(&mut node);
     for _ in 0..3 {
         announce(&mut node, 7, says(7, 5, Life::New, None));
     }
-    assert_eq!(node.cluster_state.directory().find(id(7)), Some(&Listing { votes: false, ..listing(7, 5) }));
+    assert_eq!(
+        node.cx.cluster_state.directory().find(id(7)),
+        Some(&Listing { votes: false, ..listing(7, 5) })
+    );
     pass(&mut node, Duration::from_secs(2), &[7]);
     assert!(node.membership().unwrap().learners().contains(&id(7)));
 }
@@ -443,6 +449,6 @@ fn leadership_is_handed_over_to_voters_only() {
     catch_up(&mut node);
     with_standby(&mut node);
     let request = crate::node::Request::HandOver { to: Some(id(4)) };
-    node.handle(node.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
+    node.handle(node.cx.now, Input::Request { id: RequestId::new(1), from: Caller::Operator, request });
     assert_eq!(rejection(&settle(&mut node)), Some(Rejection::NoSuccessor));
 }

@@ -8,9 +8,10 @@ use crate::formation::VoterSet;
 use crate::kv::KeyValue;
 use crate::ledger::ClusterState;
 use crate::node::tests::{config, id, messages, settle};
-use crate::node::{Durable, Input, LinkState};
+use crate::node::{Durable, Input, LinkState, Node};
 use crate::raft::{BIRTH, HardState, Membership, Snapshot};
 use crate::rng::Seed;
+use crate::state_machine::StateMachine as _;
 
 fn name(text: &str) -> PeerName {
     text.parse().unwrap()
@@ -36,7 +37,7 @@ fn leaderless() -> Node<KeyValue> {
     settle(&mut node);
     for peer in [2, 3] {
         let state = LinkState::Up { node: id(peer) };
-        node.handle(node.now, Input::Link { name: name(&format!("new{peer}:1")), state });
+        node.handle(node.cx.now, Input::Link { name: name(&format!("new{peer}:1")), state });
         settle(&mut node);
     }
     node
@@ -47,7 +48,7 @@ fn members_without_a_leader_pass_new_addresses_on() {
     let mut node = leaderless();
     let listing = Listing { address: name("new2:1"), token: Token::default(), votes: true };
     let message = Message::Announce { listing, life: Life::Member, proves: None };
-    node.handle(node.now, Input::Message { from: id(2), message });
+    node.handle(node.cx.now, Input::Message { from: id(2), message });
     let outputs = settle(&mut node);
     let told: Vec<(NodeId, NodeId, PeerName)> = messages(&outputs)
         .into_iter()

@@ -1,17 +1,21 @@
 //! What a leader keeps out of the log.
 
 use super::*;
-use crate::id::{BootId, LeaderEpoch, LogIndex, NodeEpoch, PartitionEpoch, PartitionId, Token, TopicId};
+use crate::id::{
+    BootId, LeaderEpoch, LogIndex, NodeEpoch, PartitionEpoch, PartitionId, Term, Token, TopicId,
+};
 use crate::kv::KeyValue;
 use crate::ledger::ClusterState;
 use crate::machine::Machine as _;
 use crate::node::tests::{config, elected, formed, id, replies, settle};
-use crate::node::{Caller, Config, Input, Partitioning, Request};
+use crate::node::{Caller, Config, Input, Node, Partitioning, Request};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Outcome, Recovery, Refusal, TopicSpec};
 use crate::partition::retention::Retention;
+use crate::raft::Position;
 use crate::rng::Seed;
 use crate::session::ClusterTime;
+use crate::state_machine::StateMachine as _;
 
 /// The state after these, of which the first stands at 1.
 fn ledger(commands: impl IntoIterator<Item = Command>) -> ClusterState {
@@ -81,7 +85,7 @@ fn what_would_give_up_a_copy_that_writes_needed_never_enters_the_log() {
     let mut order = |command| {
         let request = Request::Propose(Proposal::Metadata(Box::new(command)));
         let input = Input::Request { id: RequestId::new(7), from: Caller::Operator, request };
-        node.handle(node.now, input);
+        node.handle(node.cx.now, input);
         let outputs = settle(&mut node);
         (replies(outputs), node.status().stats.appended - before)
     };

@@ -34,64 +34,31 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::id::Term;
-use crate::node::Node;
-use crate::raft::{Role, TICK};
-use crate::state_machine::StateMachine;
+use crate::node::context::Context;
+use crate::node::features::voters_keep_promises;
+use crate::raft::TICK;
 use crate::time::Instant;
 
 /// Lease of a leader.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Lease {
+pub(in crate::node) struct Lease {
     /// Term in which the node leads.
-    term: Term,
-    ends: Instant,
+    pub(in crate::node) term: Term,
+    pub(super) ends: Instant,
 }
 
-impl<S: StateMachine> Node<S> {
-    /// Returns the lease that a round gives to this leader if the round begins now. `None` if the leader may have no
-    /// lease.
-    pub(super) fn next_lease(&self) -> Option<Lease> {
-        let term = self.standing()?.term;
-        let is_allowed = self.config.limits.lease_reads && self.voters_keep_promises();
-        let is_transferred = self.requests.reads.transferred_in == Some(term);
-        let ends = self.now + length(self.config.timing.election_timeout.start);
-        (is_allowed && !is_transferred).then_some(Lease { term, ends })
-    }
+/// Returns the lease that a round gives to this leader if the round begins now. `None` if the leader may have no
+/// lease.
+pub(super) fn next_lease(cx: &Context) -> Option<Lease> {
+    let term = cx.standing()?.term;
+    let is_allowed = cx.config.limits.lease_reads && voters_keep_promises(cx);
+    let ends = cx.now + length(cx.config.timing.election_timeout.start);
+    is_allowed.then_some(Lease { term, ends })
+}
 
-    /// Returns the time until the lease of this node ends. `None` if it has no lease.
-    pub(super) fn lease_left(&self) -> Option<Duration> {
-        self.read_lease(self.now)?;
-        self.requests.reads.lease.map(|lease| lease.ends.saturating_since(self.now))
-    }
-
-    /// Returns the term in which this node leads, if it may answer reads without a majority at `now`.
-    #[must_use]
-    pub fn read_lease(&self, now: Instant) -> Option<Term> {
-        let lease = self.requests.reads.lease?;
-        let standing = self.standing()?;
-        let leads = standing.role == Role::Leader && standing.term == lease.term;
-        (leads && now < lease.ends).then_some(lease.term)
-    }
-
-    /// Returns whether a lease that ends after `left` should be renewed.
-    pub(super) fn is_renewal_due(&self, left: Duration) -> bool {
-        left < length(self.config.timing.election_timeout.start) / 2
-    }
-
-    /// Ends the lease. The round in progress does not renew it.
-    pub(in crate::node) fn end_read_lease(&mut self) {
-        let reads = &mut self.requests.reads;
-        reads.lease = None;
-        if let Some(round) = &mut reads.round {
-            round.lease = None;
-        }
-    }
-
-    /// Ends the lease for the rest of this leader's term, because the leadership is to be transferred.
-    pub(in crate::node) fn give_up_read_leases(&mut self) {
-        self.requests.reads.transferred_in = self.standing().map(|standing| standing.term);
-        self.end_read_lease();
-    }
+/// Returns whether a lease that ends after `left` should be renewed.
+pub(super) fn is_renewal_due(cx: &Context, left: Duration) -> bool {
+    left < length(cx.config.timing.election_timeout.start) / 2
 }
 
 /// Returns the length of a lease. Zero if the shortest election timeout is too short for one.

@@ -7,8 +7,8 @@ use crate::id::RequestId;
 use crate::kv::KeyValue;
 use crate::machine::Machine as _;
 use crate::node::tests::{config, elected, formed, formed_at, hear, id, replies, settle, start};
-use crate::node::{Caller, Config, Input, Limits, Message, Output, Request};
-use crate::raft::{BIRTH, Ballot, Body, Message as RaftMessage, Position, Refusal};
+use crate::node::{Caller, Config, Input, Limits, Message, Node, Output, Request};
+use crate::raft::{BIRTH, Ballot, Body, Message as RaftMessage, Position, Refusal, Role};
 use crate::rng::Seed;
 use crate::session::LEASES;
 
@@ -29,7 +29,7 @@ fn leader(level: u16) -> Node<KeyValue> {
 /// Returns the same leader at the moment at which its lease begins.
 fn leader_with_lease() -> Node<KeyValue> {
     let mut node = leader(LEASES);
-    let now = node.now;
+    let now = node.cx.now;
     let outputs = read(&mut node, now, 1);
     assert_eq!(answered(confirm(&mut node, &outputs)), [1]);
     node
@@ -77,7 +77,7 @@ fn answered(outputs: Vec<Output>) -> Vec<u64> {
 /// Checks that each read needs a round of its own.
 #[track_caller]
 fn assert_no_lease(node: &mut Node<KeyValue>) {
-    let now = node.now;
+    let now = node.cx.now;
     for request in [11, 12] {
         let outputs = read(node, now, request);
         assert!(!rounds(&outputs).is_empty(), "{outputs:?}");
@@ -88,7 +88,7 @@ fn assert_no_lease(node: &mut Node<KeyValue>) {
 #[test]
 fn a_read_under_a_lease_needs_no_message() {
     let mut node = leader_with_lease();
-    let now = node.now;
+    let now = node.cx.now;
     let outputs = read(&mut node, now, 2);
     assert!(!outputs.iter().any(|output| matches!(output, Output::Send { .. })), "{outputs:?}");
     assert_eq!(answered(outputs), [2]);
@@ -98,7 +98,7 @@ fn a_read_under_a_lease_needs_no_message() {
 #[test]
 fn a_lease_ends_in_time_unless_a_read_in_its_second_half_renews_it() {
     let mut node = leader_with_lease();
-    let began = node.now;
+    let began = node.cx.now;
     let early = read(&mut node, began + LENGTH / 2, 2);
     assert_eq!((rounds(&early).len(), answered(early)), (0, vec![2]));
     let late = read(&mut node, began + LENGTH - MILLISECOND, 3);
@@ -118,7 +118,7 @@ fn a_lease_is_shorter_than_the_election_timeout_and_a_very_short_timeout_gives_n
 fn a_leader_that_was_asked_to_transfer_its_leadership_has_no_lease_in_the_rest_of_its_term() {
     let mut node = leader_with_lease();
     let request = Request::HandOver { to: Some(id(2)) };
-    node.handle(node.now, Input::Request { id: RequestId::new(2), from: Caller::Operator, request });
+    node.handle(node.cx.now, Input::Request { id: RequestId::new(2), from: Caller::Operator, request });
     settle(&mut node);
     assert_eq!(node.standing().unwrap().role, Role::Leader, "the transfer takes time, and can fail");
     assert_no_lease(&mut node);
@@ -127,7 +127,7 @@ fn a_leader_that_was_asked_to_transfer_its_leadership_has_no_lease_in_the_rest_o
 #[test]
 fn after_a_change_of_the_members_the_lease_needs_a_new_round() {
     let mut node = leader_with_lease();
-    let late = node.now + LENGTH - MILLISECOND;
+    let late = node.cx.now + LENGTH - MILLISECOND;
     let renewal = read(&mut node, late, 2);
     let address = "node3:9093".parse().unwrap();
     let request = Request::AddMember { node: id(3), address, votes: true };
@@ -154,7 +154,7 @@ fn below_its_feature_level_there_is_no_lease() {
 fn a_restarted_voter_elects_no_leader_before_every_lease_has_ended() {
     let mut node = start(formed(), Instant::ORIGIN);
     settle(&mut node);
-    let ends = Instant::ORIGIN + node.config.timing.election_timeout.start;
+    let ends = Instant::ORIGIN + node.cx.config.timing.election_timeout.start;
     assert!(votes(&mut node, ends - MILLISECOND).is_empty());
     assert_eq!(node.status().stats.refused.get(&Refusal::VotePromised), Some(&1));
     assert_eq!(votes(&mut node, ends), [true]);

@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 
-use super::{ANSWERS_AT_ONCE, APPLIED_BYTES_MAX, PARTITIONS_AT_ONCE, Question};
+use super::ANSWERS_AT_ONCE;
 use crate::id::{BootId, LogIndex, RequestId, Term, Token, WriteId};
 use crate::kv::{Answer, Command, KeyValue};
 use crate::machine::Machine as _;
+use crate::node::requests::metadata_cache::PARTITIONS_AT_ONCE;
+use crate::node::requests::replies::{APPLIED_BYTES_MAX, Question};
 use crate::node::tests::{config, hear, id, leader, replies, settle};
 use crate::node::{Caller, Durable, Input, Limits, Message, Node, Output, Rejection, Reply, Request};
 use crate::partition::metadata::command::Registration;
@@ -20,7 +22,7 @@ const VALUE_BYTES: usize = 100_000;
 
 fn ask(node: &mut Node<KeyValue>, number: u64, request: Request) {
     let (id, from) = (RequestId::new(number), Caller::Client);
-    node.handle(node.now, Input::Request { id, from, request });
+    node.handle(node.cx.now, Input::Request { id, from, request });
 }
 
 fn get() -> Bytes {
@@ -30,7 +32,7 @@ fn get() -> Bytes {
 /// A leader that has applied one long value, and answers so many bytes a turn.
 fn with_long_value(answer_bytes_per_turn: usize) -> Node<KeyValue> {
     let mut node = leader();
-    node.config.limits = Limits { answer_bytes_per_turn, ..Limits::default() };
+    node.cx.config.limits = Limits { answer_bytes_per_turn, ..Limits::default() };
     let value = Bytes::from(vec![7; VALUE_BYTES]);
     let command = Command::Put { key: "k".into(), value }.encode();
     ask(&mut node, 1, Request::Propose(Proposal::Command(command)));
@@ -57,13 +59,13 @@ fn long_answers_are_made_so_many_bytes_a_turn_and_in_order() {
     assert_answered(&replies(settle(&mut node)), 10..13);
     assert!(settle(&mut node).is_empty(), "the turn is over");
     for first in [13, 16] {
-        assert_eq!(node.deadline(), Some(node.now), "the rest is due at once");
-        node.handle_timeout(node.now);
+        assert_eq!(node.deadline(), Some(node.cx.now), "the rest is due at once");
+        node.handle_timeout(node.cx.now);
         assert_answered(&replies(settle(&mut node)), first..first + 3);
     }
-    node.handle_timeout(node.now);
+    node.handle_timeout(node.cx.now);
     assert_answered(&replies(settle(&mut node)), 19..20);
-    assert_ne!(node.deadline(), Some(node.now));
+    assert_ne!(node.deadline(), Some(node.cx.now));
 }
 
 #[test]
@@ -71,7 +73,7 @@ fn an_answer_is_made_in_each_turn_however_long_it_is() {
     let mut node = with_long_value(0);
     (10..12).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
     assert_answered(&replies(settle(&mut node)), 10..11);
-    node.handle_timeout(node.now);
+    node.handle_timeout(node.cx.now);
     assert_answered(&replies(settle(&mut node)), 11..12);
 }
 
@@ -80,7 +82,7 @@ fn no_answer_is_made_before_what_came_earlier_was_taken() {
     let mut node = with_long_value(usize::MAX);
     (10..13).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
     for number in 10..13 {
-        assert!(node.outputs.is_empty(), "an answer is made when the driver takes it");
+        assert!(node.cx.outputs.is_empty(), "an answer is made when the driver takes it");
         assert_answered(&replies(node.poll().into_iter().collect()), number..number + 1);
     }
 }
@@ -91,7 +93,7 @@ fn short_answers_are_made_a_few_at_a_time_and_none_is_forgotten() {
     let last = 10 + 2 * u64::try_from(ANSWERS_AT_ONCE).unwrap();
     (10..=last).for_each(|number| ask(&mut node, number, Request::QueryStale { query: "absent".into() }));
     let first = node.poll();
-    assert_eq!(node.outputs.len(), ANSWERS_AT_ONCE - 1, "the others of the first few are there already");
+    assert_eq!(node.cx.outputs.len(), ANSWERS_AT_ONCE - 1, "the others of the first few are there already");
     let all = replies(first.into_iter().chain(settle(&mut node)).collect());
     assert_eq!(all.iter().map(|(number, _)| *number).collect::<Vec<_>>(), (10..=last).collect::<Vec<_>>());
 }
@@ -113,26 +115,26 @@ fn confirmed_reads_take_turns_as_well() {
     let context = context.expect("a round");
     hear(&mut node, 2, Body::HeartbeatResponse { commit: LogIndex::new(3), context });
     assert_answered(&replies(settle(&mut node)), 10..11);
-    assert_eq!((node.requests.reads.waiting(), node.requests.replies.waiting()), (0, 2));
-    node.handle_timeout(node.now);
+    assert_eq!((node.state.reads.waiting(), node.cx.replies.waiting()), (0, 2));
+    node.handle_timeout(node.cx.now);
     assert_answered(&replies(settle(&mut node)), 11..12);
 }
 
 #[test]
 fn questions_beyond_the_limits_are_rejected_as_busy() {
     let mut node = with_long_value(1);
-    node.config.limits.reads_max = 3;
+    node.cx.config.limits.reads_max = 3;
     // One is answered before the next is asked for.
     (10..14).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
     assert_eq!(replies(settle(&mut node))[0], (13, Reply::Rejected(Rejection::Busy)));
     let mut node = with_long_value(1);
-    node.config.limits.reads_bytes_max = 2 * get().len();
+    node.cx.config.limits.reads_bytes_max = 2 * get().len();
     ask(&mut node, 10, Request::QueryStale { query: get() });
     ask(&mut node, 11, Request::Query { query: get() });
     ask(&mut node, 12, Request::QueryStale { query: get() });
     ask(&mut node, 13, Request::Query { query: Bytes::new() });
     assert_eq!(replies(settle(&mut node))[0], (12, Reply::Rejected(Rejection::Busy)), "of a few bytes each");
-    assert_eq!(node.requests.reads.waiting(), 2, "one that asks nothing has room");
+    assert_eq!(node.state.reads.waiting(), 2, "one that asks nothing has room");
 }
 
 #[test]
@@ -153,7 +155,7 @@ fn answers_to_commands_are_bounded_and_who_is_not_told_may_ask_again() {
 #[test]
 fn status_requests_are_answered_first() {
     let mut node = with_long_value(1);
-    node.config.limits.reads_max = 3;
+    node.cx.config.limits.reads_max = 3;
     (10..13).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
     ask(&mut node, 13, Request::Status);
     let told = replies(settle(&mut node));
@@ -163,31 +165,37 @@ fn status_requests_are_answered_first() {
 #[test]
 fn the_metadata_is_written_down_once_until_it_changes() {
     let mut node = with_long_value(usize::MAX);
-    let first = node.written_metadata().expect("it is written here");
-    let again = node.written_metadata().expect("it is written here");
+    let encoded = |Node { cx, state, .. }: &mut Node<KeyValue>| {
+        state
+            .metadata_cache
+            .encoded(cx, &state.control, &state.watchers, RequestId::new(1))
+            .expect("it is written here")
+    };
+    let first = encoded(&mut node);
+    let again = encoded(&mut node);
     assert_eq!(first.as_ptr(), again.as_ptr());
-    node.begin_following();
-    let other = node.written_metadata().expect("it is written here");
+    node.state.each(|part| part.handle_restored(&mut node.cx));
+    let other = encoded(&mut node);
     assert_eq!(first, other);
     assert_ne!(first.as_ptr(), other.as_ptr(), "the state was replaced: it is not taken for the same");
 }
 
 /// Executes a command to the metadata, as if it had come to this in the log.
 fn order(node: &mut Node<KeyValue>, command: metadata::Command) {
-    let at = Position { index: node.applied.next(), term: Term::new(1) };
+    let at = Position { index: node.cx.applied.next(), term: Term::new(1) };
     let entry = Proposal::Metadata(Box::new(command)).seal(ClusterTime::default());
-    let applied = node.cluster_state.apply(at, &entry, |_| unreachable!("it is for the metadata"));
+    let applied = node.cx.cluster_state.apply(at, &entry, |_| unreachable!("it is for the metadata"));
     assert!(matches!(applied, Applied::Metadata(ordered) if ordered.answer.is_ok()));
-    node.applied = at.index;
+    node.cx.applied = at.index;
 }
 
 /// Gives a node a topic of so many partitions.
 fn grow(node: &mut Node<KeyValue>, partitions: usize) {
-    let holder = node.config.id;
+    let holder = node.cx.config.id;
     let registration =
         Registration::new(holder, Token::default(), BootId::default(), "node1:9093".parse().unwrap());
     order(node, metadata::Command::RegisterNode(registration));
-    let record = node.cluster_state.metadata().node(holder).unwrap();
+    let record = node.cx.cluster_state.metadata().node(holder).unwrap();
     let (epoch, seen) = (record.epoch, record.changed);
     order(node, metadata::Command::UnfenceNode { node: holder, epoch, seen, applied: seen });
     let (name, recovery, retention) = ("large".to_owned(), Recovery::Manual, Retention::default());
@@ -202,24 +210,24 @@ fn the_metadata_of_many_partitions_are_written_down_in_the_background() {
     assert!(node.take_background_job().is_none());
     grow(&mut node, PARTITIONS_AT_ONCE + 1);
     let ask = |node: &mut Node<KeyValue>, number| {
-        node.answer_soon(RequestId::new(number), Question::Metadata);
+        node.cx.replies.push(RequestId::new(number), Question::Metadata);
         replies(settle(node))
     };
     assert_eq!(ask(&mut node, 10), []);
     let job = node.take_background_job().expect("a client waits for it");
     assert_eq!(ask(&mut node, 11), []);
     assert!(node.take_background_job().is_none(), "one at a time");
-    node.handle(node.now, job.run());
+    node.handle(node.cx.now, job.run());
     let told = |number, node: &Node<KeyValue>| {
-        let state = node.cluster_state.metadata_snapshot();
-        (number, Reply::Metadata { applied: node.applied, state })
+        let state = node.cx.cluster_state.metadata_snapshot();
+        (number, Reply::Metadata { applied: node.cx.applied, state })
     };
     assert_eq!(replies(settle(&mut node)), [told(10, &node), told(11, &node)]);
     assert_eq!(ask(&mut node, 12), [told(12, &node)], "it is still there");
     grow_again(&mut node);
     assert_eq!(ask(&mut node, 13), []);
     let job = node.take_background_job().expect("it has changed");
-    node.handle(node.now, job.failed());
+    node.handle(node.cx.now, job.failed());
     assert_eq!(replies(settle(&mut node)), [told(13, &node)], "then the node does it itself");
 }
 
@@ -227,9 +235,9 @@ fn the_metadata_of_many_partitions_are_written_down_in_the_background() {
 fn grow_again(node: &mut Node<KeyValue>) {
     let (name, recovery, retention) = ("small".to_owned(), Recovery::Manual, Retention::default());
     let spec = TopicSpec { name, replicas: 1, min_in_sync: 1, recovery, retention };
-    let assignments = vec![vec![node.config.id]];
+    let assignments = vec![vec![node.cx.config.id]];
     order(node, metadata::Command::CreateTopic { spec, assignments });
-    node.begin_following();
+    node.state.each(|part| part.handle_restored(&mut node.cx));
 }
 
 #[test]
@@ -238,7 +246,7 @@ fn a_node_that_halts_rejects_what_waits_for_its_turn() {
     (10..13).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
     settle(&mut node);
     let reason = "the disk is gone".to_owned();
-    node.handle(node.now, Input::WriteFailed { id: WriteId::default(), reason });
+    node.handle(node.cx.now, Input::WriteFailed { id: WriteId::default(), reason });
     let halted = |number| (number, Reply::Rejected(Rejection::Halted));
     assert_eq!(replies(settle(&mut node)), [halted(11), halted(12)]);
 }

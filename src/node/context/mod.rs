@@ -1,0 +1,208 @@
+//! What all parts of a node share: its configuration, the time, the protocols, the replicated state, and the ways out.
+//!
+//! The context knows no part. A part borrows it for one call.
+
+mod outputs;
+mod peers;
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::gate::Gate;
+use super::membership::links::Links;
+use super::requests::replies::Replies;
+use super::snapshots::jobs::Jobs;
+use super::{Config, Output, Stats};
+use crate::formation::Formation;
+use crate::id::{BootId, LogIndex, NodeId, Term, Token};
+use crate::ledger::ClusterState;
+use crate::machine::Machine;
+use crate::partition::metadata::{Command, FEATURE_LEVEL, Metadata};
+use crate::raft::{self, Raft, Refusal, Role, Snapshot};
+use crate::rng::Seed;
+use crate::session::{ClusterTime, Proposal};
+use crate::swim::Swim;
+use crate::time::Instant;
+
+/// Token of a member that an operator has added and that has not announced itself yet.
+pub(super) const UNCLAIMED: Token = Token::new(u64::MAX);
+
+/// Shared state of a node. In an image, `R` is the image of Raft, and there are no jobs.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Context<R = Raft, J = Jobs> {
+    pub(super) config: Config,
+    pub(super) seed: Seed,
+    pub(super) boot: BootId,
+    pub(super) now: Instant,
+    pub(super) formation: Formation,
+    /// Raft, once the node is a member.
+    pub(super) raft: Option<R>,
+    /// SWIM, once the node gossips.
+    pub(super) swim: Option<Box<Swim>>,
+    /// Replicated state of the cluster itself, beside the state machine.
+    pub(super) cluster_state: ClusterState,
+    /// Latest snapshot, once the cluster has formed.
+    pub(super) snapshot: Option<Snapshot>,
+    /// Last index applied to the state machine and the sessions. raft-rs may learn of it a little later.
+    pub(super) applied: LogIndex,
+    /// Bytes of commands applied, and of records written or deleted, since the last snapshot was begun.
+    pub(super) applied_bytes: u64,
+    /// Index of the last entry that may hold an operator's decision about which members vote. Before it is applied, the
+    /// directory of this leader may be out of date.
+    pub(super) decided_at: LogIndex,
+    /// Start of this node's leadership, and cluster time at that moment.
+    pub(super) leads_since: Option<(Instant, ClusterTime)>,
+    /// Last term in which this node was asked to transfer its leadership.
+    pub(super) transferred_in: Option<Term>,
+    pub(super) gate: Gate,
+    pub(super) links: Links,
+    pub(super) replies: Replies,
+    pub(super) jobs: J,
+    /// Whether something large waits for a job that frees it.
+    pub(super) has_garbage: bool,
+    pub(super) stats: Stats,
+    pub(super) outputs: VecDeque<Output>,
+}
+
+impl<R, J> Context<R, J> {
+    /// Returns a copy without jobs, and with another form of Raft.
+    pub(super) fn copy_with<T, K: Default>(&self, raft: Option<T>) -> Context<T, K> {
+        Context {
+            raft,
+            jobs: K::default(),
+            config: self.config.clone(),
+            seed: self.seed,
+            boot: self.boot,
+            now: self.now,
+            formation: self.formation.clone(),
+            swim: self.swim.clone(),
+            cluster_state: self.cluster_state.clone(),
+            snapshot: self.snapshot.clone(),
+            applied: self.applied,
+            applied_bytes: self.applied_bytes,
+            decided_at: self.decided_at,
+            leads_since: self.leads_since,
+            transferred_in: self.transferred_in,
+            gate: self.gate.clone(),
+            links: self.links.clone(),
+            replies: self.replies.clone(),
+            has_garbage: self.has_garbage,
+            stats: self.stats.clone(),
+            outputs: self.outputs.clone(),
+        }
+    }
+}
+
+impl Context {
+    pub(super) fn start(
+        config: Config,
+        seed: Seed,
+        boot: BootId,
+        formation: Formation,
+        now: Instant,
+    ) -> Context {
+        let links = Links::start(&config.peers);
+        Context {
+            config,
+            seed,
+            boot,
+            now,
+            formation,
+            raft: None,
+            swim: None,
+            cluster_state: ClusterState::default(),
+            snapshot: None,
+            applied: LogIndex::default(),
+            applied_bytes: 0,
+            decided_at: LogIndex::default(),
+            leads_since: None,
+            transferred_in: None,
+            gate: Gate::start(boot),
+            links,
+            replies: Replies::default(),
+            jobs: Jobs::default(),
+            has_garbage: false,
+            stats: Stats::default(),
+            outputs: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn standing(&self) -> Option<raft::SoftState> {
+        self.raft.as_ref().map(Raft::standing)
+    }
+
+    pub(super) fn membership(&self) -> Option<&raft::Membership> {
+        self.raft.as_ref().map(Raft::membership)
+    }
+
+    pub(super) fn metadata(&self) -> &Metadata {
+        self.cluster_state.metadata()
+    }
+
+    pub(super) fn indexes(&self) -> Option<raft::Indexes> {
+        self.raft.as_ref().map(Raft::indexes)
+    }
+
+    pub(super) fn leader(&self) -> Option<NodeId> {
+        self.standing()?.leader
+    }
+
+    /// Checks that this node is the leader.
+    pub(super) fn leads(&self) -> bool {
+        self.standing().is_some_and(|standing| standing.role == Role::Leader)
+    }
+
+    pub(super) fn last_index(&self) -> LogIndex {
+        self.indexes().map_or(LogIndex::default(), |indexes| indexes.last)
+    }
+
+    /// Checks that the directory holds all decisions of operators about which members vote.
+    pub(super) fn has_applied_decisions(&self) -> bool {
+        self.applied >= self.decided_at
+    }
+
+    /// Returns the current cluster time by this leader's clock, or the time of the last applied entry on other nodes.
+    pub(super) fn cluster_time(&self) -> ClusterTime {
+        self.leads_since
+            .map_or(self.cluster_state.time(), |(since, time)| time.after(self.now.saturating_since(since)))
+    }
+
+    /// Returns the highest feature level that this node understands.
+    pub(super) fn understood(&self) -> u16 {
+        let most = self.config.limits.feature_level_max.min(FEATURE_LEVEL);
+        self.config.partitioning.as_ref().map_or(most, |partitioning| partitioning.features.min(most))
+    }
+
+    /// Input -> raft, if consensus has started.
+    pub(super) fn handle_raft(&mut self, input: raft::Input) {
+        if matches!(input, raft::Input::HandOver(_)) {
+            self.transferred_in = self.standing().map(|standing| standing.term);
+        }
+        if let Some(raft) = &mut self.raft {
+            raft.handle(self.now, input);
+        }
+    }
+
+    /// Appends a metadata command to the log. No caller waits for its answer.
+    pub(super) fn propose_metadata(&mut self, command: Command) {
+        let entry = Proposal::Metadata(Box::new(command)).seal(self.cluster_time());
+        // The controller's own commands are never this large, but the changes that a peer proposes may be.
+        if entry.len() <= self.config.limits.command_bytes_max {
+            self.handle_raft(raft::Input::Note(entry));
+        }
+    }
+
+    /// Counts work towards the limit of this step, beyond 1 for each entry.
+    pub(super) fn note_work(&mut self, work: usize) {
+        if let Some(raft) = &mut self.raft {
+            raft.note_work(work);
+        }
+    }
+
+    pub(super) fn count_refusal(&mut self, from: NodeId, refusal: Refusal) {
+        if let Some(raft) = &mut self.raft {
+            raft.count_refusal(from, refusal);
+        }
+    }
+}

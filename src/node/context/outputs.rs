@@ -1,0 +1,108 @@
+//! The ways out of a node: messages through the gate, replies, events, and values that another thread frees.
+
+use super::{Context, UNCLAIMED};
+use crate::id::{NodeId, PeerName, RequestId, Token};
+use crate::node::gate::OutboundMessage;
+use crate::node::{CallId, Event, Message, Notice, Output, Peer, Rejection, Reply};
+use crate::raft;
+
+/// Factor of the longest election timeout after which a write that is not confirmed counts as stalled.
+const STALL_FACTOR: u32 = 4;
+/// Maximum length of a state that the node joins, decodes or frees itself, in parts of a transfer.
+const PARTS_PER_STEP: u64 = 4;
+
+impl Context {
+    /// Sends a message that depends on no write.
+    pub(in crate::node) fn send_to(&mut self, node: NodeId, message: Message) {
+        self.send_when_durable(OutboundMessage { to: Peer::Node(node), message }, None);
+    }
+
+    pub(in crate::node) fn send_when_durable(
+        &mut self,
+        outbound: OutboundMessage,
+        after: Option<raft::ReadyNumber>,
+    ) {
+        let held_before = self.gate.held();
+        if let Some(outbound) = self.gate.send_when_durable(outbound, after) {
+            self.send(outbound);
+        } else {
+            self.stats.held += u64::from(self.gate.held() > held_before);
+        }
+    }
+
+    pub(in crate::node) fn send(&mut self, outbound: OutboundMessage) {
+        self.stats.sent += 1;
+        self.outputs.push_back(Output::Send { to: outbound.to, message: outbound.message });
+    }
+
+    pub(in crate::node) fn notify(&mut self, to: NodeId, token: Token, notice: Notice) {
+        self.send_to(to, Message::Notice { to, token, notice });
+    }
+
+    /// Sends a member the address of another node, whether that is the leader or not.
+    pub(in crate::node) fn tell_address(&mut self, to: NodeId, node: NodeId, address: PeerName) {
+        self.notify(to, UNCLAIMED, Notice::Ask { leader: node, address });
+    }
+
+    /// Notifies a removed node, as soon as this one knows durably that the removal is committed.
+    ///
+    /// The removed node stops when a majority has notified it. If all of them then forgot the removal in a crash, they
+    /// would need its vote to elect a leader, and never have one again.
+    pub(in crate::node) fn dismiss(&mut self, node: NodeId) {
+        let outbound = OutboundMessage { to: Peer::Node(node), message: Message::Dismissed { node } };
+        if let Some(outbound) = self.gate.send_when_commit_is_durable(outbound) {
+            self.send(outbound);
+        }
+    }
+
+    /// Checks whether the disk has not confirmed a write for longer than any voter waits for a leader.
+    ///
+    /// A stalled node drops Raft messages in both directions, and incoming replication messages. It must not lead a
+    /// cluster that it cannot serve, nor queue promises that it cannot make durable. Losing messages is always safe.
+    pub(in crate::node) fn is_stalled(&self) -> bool {
+        let patience = self.config.timing.election_timeout.end * STALL_FACTOR;
+        self.gate.write_began.is_some_and(|began| self.now.saturating_since(began) > patience)
+    }
+
+    /// Returns the ID of a request from this process to another node.
+    pub(in crate::node) fn call_id(&self, number: u64) -> CallId {
+        CallId { node: self.config.id, boot: self.boot, number }
+    }
+
+    pub(in crate::node) fn event(&mut self, event: Event) {
+        self.outputs.push_back(Output::Event(event));
+    }
+
+    pub(in crate::node) fn reply(&mut self, id: RequestId, reply: Reply) {
+        self.outputs.push_back(Output::Reply { id, reply });
+    }
+
+    pub(in crate::node) fn refuse_request(&mut self, id: RequestId, rejection: Rejection) {
+        let reply = self.reject(rejection);
+        self.reply(id, reply);
+    }
+
+    pub(in crate::node) fn reject(&mut self, rejection: Rejection) -> Reply {
+        self.stats.rejected += 1;
+        Reply::Rejected(rejection)
+    }
+
+    pub(in crate::node) fn unknown(&mut self) -> Reply {
+        self.stats.unknown += 1;
+        Reply::Unknown
+    }
+
+    /// Returns whether a state of this length is too large to be joined, decoded or freed in a step.
+    pub(in crate::node) fn is_large(&self, length: impl TryInto<u64>) -> bool {
+        length.try_into().unwrap_or(u64::MAX)
+            > self.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_STEP)
+    }
+
+    /// Drops something of about this length: at once, or in a job if it is large.
+    pub(in crate::node) fn discard(&mut self, length: impl TryInto<u64>, value: impl Send + 'static) {
+        if self.is_large(length) {
+            self.has_garbage = true;
+            self.jobs.discard(value);
+        }
+    }
+}

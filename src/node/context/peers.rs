@@ -1,0 +1,73 @@
+//! The addresses of this node and of the others, by the directory, by gossip and by the links.
+
+use super::Context;
+use crate::description::Description;
+use crate::directory::Listing;
+use crate::formation::FormationState;
+use crate::id::{NodeId, PeerName, Token};
+use crate::node::Rejection;
+
+impl Context {
+    pub(in crate::node) fn listing(&self) -> Listing {
+        let token = match self.formation.standing() {
+            FormationState::Joining { token, .. } | FormationState::Joined { token, .. } => *token,
+            FormationState::Fresh
+            | FormationState::Pledged(_)
+            | FormationState::Formed(_)
+            | FormationState::Damaged
+            | FormationState::Removed => Token::default(),
+        };
+        // After a member is listed, operators decide whether it votes, and its configuration has no effect.
+        let listed = self.cluster_state.directory().find(self.config.id);
+        let votes = listed.map_or(self.config.votes, |listed| listed.votes);
+        Listing { address: self.config.address.clone(), token, votes }
+    }
+
+    /// Returns the rejection that names the leader, unless this node has lost it: then it has probably stopped, and callers
+    /// would wait for it in vain.
+    pub(in crate::node) fn not_leader(&self) -> Rejection {
+        let leader = self.leader();
+        let leader = leader.filter(|leader| !self.links.has_lost(*leader));
+        let address = leader.and_then(|leader| self.address_of(leader));
+        Rejection::NotLeader { leader, address }
+    }
+
+    pub(in crate::node) fn address_of(&self, wanted: NodeId) -> Option<PeerName> {
+        if wanted == self.config.id {
+            return Some(self.config.address.clone());
+        }
+        let listed = self.cluster_state.directory().find(wanted).map(|listing| listing.address.clone());
+        listed.or_else(|| self.links.address_of(wanted).cloned())
+    }
+
+    /// Returns the address at which nodes reach a member, as the member itself reports it.
+    pub(in crate::node) fn gossiped_address(&self, node: NodeId) -> Option<PeerName> {
+        Description::decode(self.swim.as_ref()?.metadata(node)).map(|description| description.address)
+    }
+
+    /// Dials nodes that should be connected, and closes links that are not needed.
+    pub(in crate::node) fn update_links(&mut self) {
+        let mut wanted = self.links.kept();
+        if let Some(raft) = &self.raft {
+            let others = raft.membership().members().filter(|node| *node != self.config.id);
+            for node in others.filter(|node| !self.links.is_listed(*node)) {
+                wanted
+                    .extend(self.cluster_state.directory().find(node).map(|listing| listing.address.clone()));
+                wanted.extend(self.gossiped_address(node));
+            }
+        }
+        if self.formation.proves_address() {
+            wanted.insert(self.config.address.clone());
+        } else {
+            wanted.remove(&self.config.address);
+        }
+        self.links.update(wanted, &mut self.outputs);
+    }
+
+    /// Dials a node that has sent its address, unless it is connected already or there are too many.
+    pub(in crate::node) fn add_temporary_peer(&mut self, node: NodeId, address: &PeerName) {
+        if self.links.add_temporary_peer(node, address, self.now) {
+            self.update_links();
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! What a program can ask a node without an input: its status, its state, and the state of its protocols.
+
+use super::gossip::gossip_status;
+use super::{Halt, Node, RaftStatus, Said, Stats, Status};
+use crate::id::{LogIndex, Term};
+use crate::partition::metadata::Metadata;
+use crate::partition::replicas::Replicas;
+use crate::raft::{self, Raft};
+use crate::state_machine::StateMachine;
+use crate::swim::Swim;
+use crate::time::Instant;
+
+impl<S: StateMachine> Node<S> {
+    /// Returns the state machine, with everything that this node has applied.
+    #[must_use]
+    pub fn state_machine(&self) -> &S {
+        &self.state_machine
+    }
+
+    /// Returns the number of open sessions, as of the last entry that this node has applied. At most
+    /// [`SESSIONS_MAX`](crate::session::SESSIONS_MAX).
+    #[must_use]
+    pub fn sessions(&self) -> usize {
+        self.cx.cluster_state.sessions()
+    }
+
+    /// Returns the full status of the node.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let refused = self.cx.raft.as_ref().map(|raft| raft.refusals().clone()).unwrap_or_default();
+        let refusal =
+            self.cx.formation.refusal().cloned().or_else(|| self.state.other_clusters.two_clusters(&self.cx));
+        Status {
+            node: self.cx.config.id,
+            address: self.cx.config.address.clone(),
+            boot: self.cx.boot,
+            formation: self.cx.formation.standing().clone(),
+            refusal: refusal.or_else(|| self.state.programs.other_machine(&self.cx)),
+            raft: self.cx.raft.as_ref().map(raft_status),
+            peers: self.cx.links.status(),
+            gossip: gossip_status(&self.cx),
+            stats: Stats { refused, ..self.cx.stats.clone() },
+            halted: self.halted.clone(),
+        }
+    }
+
+    /// Checks that this node leads and has committed an entry in its term. That term is then durable, and no other
+    /// node can ever lead in it.
+    #[must_use]
+    pub fn has_committed_in_its_term(&self) -> bool {
+        self.cx.raft.as_ref().is_some_and(Raft::has_committed_in_its_term)
+    }
+
+    /// Returns the number of commands that wait until the leader appends them. They wait only while others are in flight.
+    #[must_use]
+    pub fn commands_waiting(&self) -> usize {
+        self.state.proposals.queued.len()
+    }
+
+    /// Returns the index of the first log entry that is still in memory, once the cluster has formed.
+    #[must_use]
+    pub fn first_entry(&self) -> Option<LogIndex> {
+        self.cx.raft.as_ref().map(Raft::first_entry)
+    }
+
+    /// Returns the number of bytes that the log entries take in memory.
+    #[must_use]
+    pub fn log_bytes(&self) -> u64 {
+        self.cx.raft.as_ref().map_or(0, Raft::log_bytes)
+    }
+
+    /// Returns whether the disk was full, so that the node refuses commands that make its state larger.
+    #[must_use]
+    pub fn accepts_only_deletions(&self) -> bool {
+        self.state.snapshots.lacks_room()
+    }
+
+    /// Returns the reason why the node has halted, if it has.
+    #[must_use]
+    pub fn halted(&self) -> Option<&Halt> {
+        self.halted.as_ref()
+    }
+
+    /// Returns the role, term and leader, once the cluster has formed. Cheaper than [`Node::status`].
+    #[must_use]
+    pub fn standing(&self) -> Option<raft::SoftState> {
+        self.cx.standing()
+    }
+
+    /// Returns the members, once the cluster has formed. Cheaper than [`Node::status`].
+    #[must_use]
+    pub fn membership(&self) -> Option<&raft::Membership> {
+        self.cx.membership()
+    }
+
+    /// Returns the topics, the partitions and the nodes that hold them, as of the last entry that this node has
+    /// applied.
+    #[must_use]
+    pub fn metadata(&self) -> &Metadata {
+        self.cx.metadata()
+    }
+
+    /// Returns the positions of the log (last, persisted, committed, applied), once the cluster has formed. Cheaper
+    /// than [`Node::status`].
+    #[must_use]
+    pub fn indexes(&self) -> Option<raft::Indexes> {
+        self.cx.indexes()
+    }
+
+    /// Returns the term in which this node leads, if it may answer reads without a majority at `now`.
+    #[must_use]
+    pub fn read_lease(&self, now: Instant) -> Option<Term> {
+        self.state.reads.lease_at(&self.cx, now).map(|lease| lease.term)
+    }
+
+    /// Returns whether a node that leaves can stop.
+    ///
+    /// That is so when others lead the cluster and its partitions, when it has answered all commands, and when the members
+    /// know that it leaves; or when no other member is left.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        self.state.leaving.is_complete(
+            &self.cx,
+            &self.state.forwards,
+            &self.state.proposals,
+            &self.state.tracker,
+        )
+    }
+
+    /// Returns the state of SWIM, once the node gossips.
+    #[must_use]
+    pub fn gossip(&self) -> Option<&Swim> {
+        self.cx.swim.as_deref()
+    }
+
+    /// Returns the replicas of this node, if it takes part in partitioning.
+    #[must_use]
+    pub fn replicas(&self) -> Option<&Replicas> {
+        self.state.replica_host.replicas.as_ref()
+    }
+
+    /// Returns the number of bytes that this node holds of a snapshot that it has not received completely.
+    #[must_use]
+    pub fn snapshot_bytes_received(&self) -> u64 {
+        self.state.transfers.bytes_received()
+    }
+}
+
+impl<S> Node<S> {
+    /// Starts to record the answers of the state machine, for [`take_said`](Node::take_said).
+    pub fn overhear(&self) {
+        self.tap.said.borrow_mut().get_or_insert_default();
+    }
+
+    /// Takes the answers of the state machine since the last call, in order.
+    #[must_use]
+    pub fn take_said(&self) -> Vec<Said> {
+        // The next batch of commands has about as many answers.
+        let take = |said: &mut Vec<Said>| core::mem::replace(said, Vec::with_capacity(said.len()));
+        self.tap.said.borrow_mut().as_mut().map(take).unwrap_or_default()
+    }
+
+    /// Checks that a call of the state machine has not returned. After a panic, this means that the state machine
+    /// panicked.
+    #[must_use]
+    pub fn is_in_state_machine(&self) -> bool {
+        self.tap.is_asked.get()
+    }
+}
+
+fn raft_status(raft: &Raft) -> RaftStatus {
+    let raft::SoftState { role, term, leader } = raft.standing();
+    let membership = raft.membership();
+    let voters = membership.members().filter(|node| membership.is_voter(*node)).collect();
+    let learners = membership.learners().iter().copied().collect();
+    RaftStatus { role, term, leader, indexes: raft.indexes(), voters, learners }
+}

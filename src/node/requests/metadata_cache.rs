@@ -1,0 +1,127 @@
+//! The encoded metadata, which all clients share until it changes. Much of it is encoded in a background job.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::metadata_watch::MetadataWatchers;
+use super::origin::Origin;
+use super::replies::Question;
+use crate::id::{LogIndex, RequestId};
+use crate::node::background::Work;
+use crate::node::context::Context;
+use crate::node::part::Part;
+use crate::node::partitions::controller::Control;
+use crate::node::{BackgroundJob, Reply};
+use crate::time::Instant;
+
+/// Number of partitions above which the metadata is encoded in the background.
+pub(in crate::node) const PARTITIONS_AT_ONCE: usize = 5000;
+
+/// Encoded metadata, and the requests that wait for it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct MetadataCache {
+    /// Last encoded metadata, with the index of the last change in it.
+    encoded: Option<(LogIndex, Bytes)>,
+    /// Requests for the metadata that wait for the next background job.
+    pub(in crate::node) readers: Vec<RequestId>,
+    /// Background job that encodes the metadata.
+    writing: Option<Writing>,
+}
+
+/// Background job that encodes the metadata.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Writing {
+    id: RequestId,
+    /// Index of the last change in the encoded metadata.
+    changed: LogIndex,
+    applied: LogIndex,
+    /// Requests that get this encoding as their answer.
+    readers: Vec<RequestId>,
+}
+
+impl MetadataCache {
+    /// Returns the encoded metadata, or `None` if the request waits for a background job.
+    ///
+    /// All requests share one encoding until the metadata changes.
+    pub(in crate::node) fn encoded(
+        &mut self,
+        cx: &Context,
+        control: &Control,
+        watchers: &MetadataWatchers,
+        id: RequestId,
+    ) -> Option<Bytes> {
+        let changed = watchers.last_news();
+        if let Some((at, state)) = &self.encoded
+            && *at == changed
+        {
+            return Some(state.clone());
+        }
+        if control.has_helper && cx.metadata().partitions() > PARTITIONS_AT_ONCE {
+            self.readers.push(id);
+            return None;
+        }
+        let state = cx.cluster_state.metadata_snapshot();
+        self.encoded = Some((changed, state.clone()));
+        Some(state)
+    }
+
+    /// Returns a background job that encodes the metadata, if a request waits for it and no other job is running.
+    pub(in crate::node) fn take_job(
+        &mut self,
+        cx: &Context,
+        watchers: &MetadataWatchers,
+    ) -> Option<BackgroundJob> {
+        if self.readers.is_empty() || self.writing.is_some() {
+            return None;
+        }
+        let (id, readers) = (Origin::Job.id(cx.now.as_nanos()), core::mem::take(&mut self.readers));
+        self.writing = Some(Writing { id, changed: watchers.last_news(), applied: cx.applied, readers });
+        Some(BackgroundJob::new(id, cx.config.id, Work::Metadata(cx.metadata().share())))
+    }
+
+    /// Handles the result of the background job. If the job has failed, `state` is empty, and the node encodes the
+    /// metadata itself.
+    pub(in crate::node) fn handle_encoded(
+        &mut self,
+        cx: &mut Context,
+        watchers: &MetadataWatchers,
+        id: RequestId,
+        mut state: Bytes,
+    ) {
+        let Some(mut writing) = self.writing.take_if(|writing| writing.id == id) else {
+            return;
+        };
+        if state.is_empty() {
+            state = cx.cluster_state.metadata_snapshot();
+            (writing.changed, writing.applied) = (watchers.last_news(), cx.applied);
+        }
+        self.encoded = Some((writing.changed, state.clone()));
+        for reader in writing.readers {
+            let reply = Reply::Metadata { applied: writing.applied, state: state.clone() };
+            cx.replies.push(reader, Question::Answered(Box::new(reply)));
+        }
+        // Later requests get the same encoding, if nothing has changed since.
+        for reader in core::mem::take(&mut self.readers) {
+            cx.replies.push(reader, Question::Metadata);
+        }
+    }
+}
+
+impl Part for MetadataCache {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        None
+    }
+
+    fn handle_timeout(&mut self, _: &mut Context) {}
+
+    fn handle_restored(&mut self, _: &mut Context) {
+        self.encoded = None;
+    }
+
+    fn handle_halt(&mut self, cx: &mut Context) {
+        let writing = self.writing.take().map(|writing| writing.readers).unwrap_or_default();
+        for reader in core::mem::take(&mut self.readers).into_iter().chain(writing) {
+            cx.replies.push(reader, Question::Metadata);
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Applies committed entries to the cluster state and the state machine, and passes the results to the parts.
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::effort;
+use crate::id::LogIndex;
+use crate::node::features::outdated;
+use crate::node::{Event, Halt, Node};
+use crate::raft::{self, Content, Entry, Position, Raft};
+use crate::session::{Applied, Call, Note, Ordered};
+use crate::state_machine::{Context, Hashes, RulesInForce, StateMachine};
+
+impl<S: StateMachine> Node<S> {
+    /// Raft -> sessions -> state machine -> callers: applies committed entries. A new leader appends an empty one
+    /// (Raft §8).
+    ///
+    /// A few short entries can change thousands of partitions each. So the rest waits for the next step as soon as this
+    /// one has done enough.
+    pub(super) fn apply_committed(&mut self, entries: Vec<Entry>) {
+        let mut entries = entries.into_iter();
+        for entry in entries.by_ref() {
+            self.cx.applied_bytes += u64::try_from(entry.length()).unwrap_or(u64::MAX);
+            let applied = self.apply_entry(&entry);
+            self.cx.applied = entry.at.index;
+            if self.halted.is_some() {
+                return;
+            }
+            self.state.proposals.answer_proposal(&mut self.cx, entry.at, applied);
+            if self.cx.raft.as_ref().is_some_and(Raft::is_step_full) {
+                break;
+            }
+        }
+        if let Some(raft) = &mut self.cx.raft {
+            raft.postpone(entries);
+        }
+        self.cx.handle_raft(raft::Input::Applied(self.cx.applied));
+        self.state.reads.serve(&mut self.cx);
+        self.consider_snapshot();
+    }
+
+    fn apply_entry(&mut self, entry: &Entry) -> Option<Applied> {
+        effort::spend(10);
+        match &entry.content {
+            Content::Change(change) => {
+                self.cx.cluster_state.apply_change(change);
+                Some(Applied::Answered { at: entry.at, answer: Bytes::new(), is_new: false })
+            }
+            Content::Command(command) => (!command.is_empty()).then(|| self.apply(entry.at, command)),
+        }
+    }
+
+    fn apply(&mut self, at: Position, entry: &[u8]) -> Applied {
+        let (state_machine, overheard, comparison) =
+            (&mut self.state_machine, &self.tap, &mut self.state.comparison);
+        let (partitions_before, mut ended) = (self.cx.cluster_state.metadata().partitions(), 0);
+        let (version_before, mut noted) = (self.cx.cluster_state.version(), None);
+        let applied = self.cx.cluster_state.apply_by(at, entry, |context, call| match call {
+            Call::Execute(_, command) => {
+                overheard.asks();
+                let answer = state_machine.apply_in(&context, command);
+                overheard.answer(&answer);
+                comparison.add(at.index, &answer);
+                answer
+            }
+            Call::Note(note) => {
+                noted = Some((context, note.clone()));
+                Bytes::new()
+            }
+            Call::Ended(session) => {
+                overheard.asks();
+                effort::spend(10);
+                ended += 1;
+                state_machine.session_ended(&context, session);
+                overheard.returns();
+                Bytes::new()
+            }
+        });
+        self.cx.note_work(ended);
+        if let Some((context, note)) = noted {
+            self.handle_note(&context, version_before, note);
+            return applied;
+        }
+        match &applied {
+            Applied::Answered { is_new: true, .. } => {
+                self.cx.stats.applied += 1;
+                self.state.comparison.plan(&self.cx);
+                self.state.snapshots.note_smaller(self.cx.now);
+            }
+            Applied::Answered { is_new: false, .. } => self.cx.stats.repeated += 1,
+            Applied::Listed(node, ..) => {
+                self.state.join.update_links_and_announcements(&mut self.cx);
+                if let Some(conflict) =
+                    self.cx.cluster_state.directory().conflict_of(*node).filter(|_| self.cx.leads())
+                {
+                    self.cx.event(Event::AddressConflict(conflict));
+                }
+            }
+            Applied::Metadata(ordered) => {
+                let metadata = self.cx.cluster_state.metadata();
+                self.cx.note_work(metadata.examined(&ordered.answer, &ordered.deltas, partitions_before));
+                self.note_ordered(ordered);
+            }
+            Applied::Opened(_) | Applied::Expired | Applied::Malformed => {}
+        }
+        applied
+    }
+
+    /// Passes an executed metadata command to the parts, and reports what it has changed.
+    fn note_ordered(&mut self, ordered: &Ordered) {
+        self.state.each(|part| part.handle_ordered(&mut self.cx, ordered));
+        if ordered.deltas.is_empty() {
+            return;
+        }
+        let deltas = ordered.deltas.clone();
+        self.cx.event(Event::Metadata { at: ordered.at.index, deltas });
+        self.halts_if_outdated();
+    }
+
+    /// Halts the node if the cluster's feature level is higher than it understands. Returns whether it is.
+    pub(super) fn halts_if_outdated(&mut self) -> bool {
+        let Some(outdated) = outdated(&self.cx) else { return false };
+        if self.halted.is_none() {
+            self.halt(Halt::Outdated(outdated));
+        }
+        true
+    }
+
+    /// Handles an entry about the state machine.
+    fn handle_note(&mut self, context: &Context, version_before: u16, note: Note) {
+        let Node { cx, state, .. } = self;
+        match note {
+            Note::InForce(rules) => self.enact_rules(context, version_before, &rules),
+            Note::Mark { with_state } => self.hash_state(context.index, with_state),
+            Note::Compare { node, versions, mark, hashes } => {
+                state.comparison.compare_hashes(cx, &state.programs, node, versions, mark, hashes)
+            }
+            Note::Introduction { .. } => {}
+            Note::Enroll(_) => state.tracker.plan_review(cx),
+        }
+    }
+
+    /// Handles that other rules are in force from this entry on.
+    fn enact_rules(&mut self, context: &Context, version_before: u16, rules: &RulesInForce) {
+        if let Err(other) = self.state.programs.own.check(rules) {
+            self.halt(Halt::OtherRules(other));
+        } else if context.version != version_before {
+            self.tap.asks();
+            self.state_machine.raised(context);
+            self.tap.returns();
+        }
+    }
+
+    /// Computes the hashes at a mark.
+    fn hash_state(&mut self, mark: LogIndex, with_state: bool) {
+        let hashes = self.state_machine.recorded_hashes().unwrap_or_else(|| {
+            let state = with_state.then(|| {
+                self.tap.asks();
+                let state = self.state_machine.snapshot();
+                effort::spend(u64::try_from(state.len() / 1024).unwrap_or(u64::MAX));
+                xxh3_64(&state)
+            });
+            Hashes { answers: self.state.comparison.answers, state }
+        });
+        self.tap.hashes(hashes);
+        self.state.comparison.note_hashes(&mut self.cx, &self.state.programs, mark, hashes);
+    }
+}
