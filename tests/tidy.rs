@@ -3,8 +3,8 @@
 //! * Which part may import which other parts, see [`MAY_IMPORT`]. Roughly: `bin -> config -> quic -> driver -> node`,
 //!   and `node -> {raft, swim, formation, partition, state_machine}`. The protocols import only basic parts such as
 //!   `machine`, `time`, `id` and `rng`, never each other.
-//! * No two modules of the library import each other, directly or in a cycle. A module may import the modules that
-//!   contain it: the methods of a type like `Node` are in several files.
+//! * No two modules of the library import each other, directly or in a cycle.
+//! * No part of a node can change another one.
 //! * The cores contain no floats, no `as` casts, no clock, no randomness, no hash maps, no files, no sockets, no
 //!   threads and no tasks.
 //! * Each file begins with a description of its purpose.
@@ -445,7 +445,7 @@ fn no_modules_import_each_other() {
     let imports = Imports::read();
     let mut arrows: BTreeMap<Module, BTreeSet<Module>> = BTreeMap::new();
     for (module, path) in &imports.paths {
-        let home = imports.home(path).filter(|home| !module.starts_with(home));
+        let home = imports.home(path).filter(|home| home != module);
         arrows.entry(module.clone()).or_default().extend(home);
     }
     assert!(arrows.values().map(BTreeSet::len).sum::<usize>() > 500, "the imports were not found");
@@ -464,6 +464,29 @@ fn no_modules_import_each_other() {
         format!("{} imports {}, which imports it, perhaps by way of others", module.join("::"), to.join(", "))
     };
     complain(&arrows.iter().map(complaint).collect::<Vec<_>>());
+}
+
+/// Only the node owns the parts, and a part that imported it would be in a cycle. So a part could change another one only
+/// through a mutable argument, or if the context held one.
+#[test]
+fn no_part_of_a_node_can_change_another_one() {
+    let mut sources = all_sources();
+    sources.retain(|(path, _)| part_of(path).as_deref() == Some("node") && !is_test(path));
+    let lines = || sources.iter().flat_map(|(path, text)| code(text).map(move |line| (path, line)));
+    let parts: Vec<&str> = lines()
+        .filter_map(|(_, (_, line))| line.strip_prefix("impl Part for ")?.strip_suffix(" {"))
+        .collect();
+    assert!(parts.len() >= 20, "the parts were not found");
+    let mut complaints = Vec::new();
+    for (path, (number, line)) in lines().filter(|(path, _)| !path.ends_with("node/state.rs")) {
+        for part in &parts {
+            if line.contains(&format!("&mut {part}")) || line.ends_with(&format!(": {part},")) {
+                complaints
+                    .push(format!("{}:{number}: return what {part} has to do, and route it", path.display()));
+            }
+        }
+    }
+    complain(&complaints);
 }
 
 #[test]

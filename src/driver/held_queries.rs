@@ -15,11 +15,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use super::ReplyTo;
 use crate::id::{LogIndex, RequestId};
 use crate::node::{Reply, Request};
 use crate::state_machine::StateMachine;
 use crate::time::Instant;
+
+/// Function that receives the reply to one request, in this process or on the way to a remote caller.
+pub type ReplyTo = Box<dyn FnOnce(Reply) + Send>;
 
 /// Maximum number of queries that wait. Further ones are answered at once.
 const WAITING_MAX: usize = 65_536;

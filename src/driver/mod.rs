@@ -52,6 +52,7 @@ use crate::time::Instant;
 pub use self::clock::{Clock, TokioClock};
 pub use self::disk::{Completion, Disk, PendingInput, ThreadDisk};
 pub use self::folder::{Bytes as FileBytes, Folder, SystemFolder};
+pub use self::held_queries::ReplyTo;
 pub use self::meter::Meter;
 pub use self::quarantine::{is_being_set_aside, open_or_set_aside, set_aside};
 pub use self::read_only::{ReadOnly, ReadOnlyFile};
@@ -203,9 +204,6 @@ impl DriverError {
         }
     }
 }
-
-/// Function that receives the reply to one request, in this process or on the way to a remote caller.
-pub type ReplyTo = Box<dyn FnOnce(Reply) + Send>;
 
 /// Message to the node's task.
 pub enum Inbound {

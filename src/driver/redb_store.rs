@@ -29,7 +29,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use self::logs::{BATCHES, LOGS};
 use self::settled::Settled;
 use super::folder::{Folder as _, SystemFolder, failed};
 use super::storage::{Owner, Storage, StorageError};
@@ -219,8 +218,7 @@ impl RedbStorage {
             let mut meta = transaction.open_table(META).map_err(|error| self.failed(error))?;
             transaction.open_table(LOG).map_err(|error| self.failed(error))?;
             transaction.open_table(SNAPSHOTS).map_err(|error| self.failed(error))?;
-            transaction.open_table(LOGS).map_err(|error| self.failed(error))?;
-            transaction.open_table(BATCHES).map_err(|error| self.failed(error))?;
+            self.create_log_tables(&transaction)?;
             match self.read_meta::<u32>(&meta, "format")? {
                 None => {
                     self.put_meta(&mut meta, "format", &FORMAT)?;

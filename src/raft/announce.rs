@@ -10,7 +10,7 @@ use raft::StateRole;
 use raft::eraftpb::{self, MessageType};
 use serde::{Deserialize, Serialize};
 
-use super::Raft;
+use super::log::Log;
 use crate::time::Instant;
 
 /// Time without new entries after which a leader counts as idle.
@@ -35,37 +35,25 @@ impl Announcement {
             None
         }
     }
-}
-
-impl Raft {
-    /// Announces a commit now that would be announced soon, because a read at a follower waits for it.
-    pub(crate) fn hasten_announcement(&mut self) {
-        if let Announcement::Committed { informed, .. } = &mut self.announcement {
-            informed.get_or_insert_default();
-            self.announce();
-        }
-    }
 
     /// Sends the commit index to each follower that has the whole log, once, if the time for that has come.
-    pub(super) fn announce(&mut self) {
-        let (now, raft) = (self.now, &mut self.raw.raft);
+    pub(super) fn announce(&mut self, now: Instant, raft: &mut raft::Raft<Log>) {
         let commit = raft.raft_log.committed;
-        self.announcement =
-            match (core::mem::take(&mut self.announcement), commit == raft.raft_log.last_index()) {
-                _ if raft.state != StateRole::Leader => Announcement::NotLeading,
-                (Announcement::NotLeading, _) => Announcement::Replicating { was_idle: true },
-                (Announcement::Committed { since, .. }, false) => {
-                    Announcement::Replicating { was_idle: since + LINGER <= now }
-                }
-                (Announcement::Replicating { was_idle }, true) => {
-                    Announcement::Committed { since: now, informed: was_idle.then(BTreeSet::new) }
-                }
-                (Announcement::Committed { since, informed: None }, true) if since + LINGER <= now => {
-                    Announcement::Committed { since, informed: Some(BTreeSet::new()) }
-                }
-                (same @ (Announcement::Replicating { .. } | Announcement::Committed { .. }), _) => same,
-            };
-        let Announcement::Committed { informed: Some(informed), .. } = &mut self.announcement else { return };
+        *self = match (core::mem::take(self), commit == raft.raft_log.last_index()) {
+            _ if raft.state != StateRole::Leader => Announcement::NotLeading,
+            (Announcement::NotLeading, _) => Announcement::Replicating { was_idle: true },
+            (Announcement::Committed { since, .. }, false) => {
+                Announcement::Replicating { was_idle: since + LINGER <= now }
+            }
+            (Announcement::Replicating { was_idle }, true) => {
+                Announcement::Committed { since: now, informed: was_idle.then(BTreeSet::new) }
+            }
+            (Announcement::Committed { since, informed: None }, true) if since + LINGER <= now => {
+                Announcement::Committed { since, informed: Some(BTreeSet::new()) }
+            }
+            (same @ (Announcement::Replicating { .. } | Announcement::Committed { .. }), _) => same,
+        };
+        let Announcement::Committed { informed: Some(informed), .. } = self else { return };
         let complete =
             raft.prs().iter().filter(|(node, progress)| **node != raft.id && progress.matched == commit);
         let uninformed: Vec<u64> =

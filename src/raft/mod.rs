@@ -297,7 +297,7 @@ impl Raft {
             }
             return;
         }
-        self.promise_if_asked(&message);
+        self.promise.renew_if_asked(self.now, self.raw.raft.term, &message);
         self.step(from, message);
     }
 
@@ -369,10 +369,23 @@ impl Raft {
             self.standing = standing;
             if !leads_on {
                 self.heard_after.clear();
-                self.give_up_read();
+                self.outputs.extend(self.reads.give_up());
             }
             self.outputs.push_back(Output::Standing(standing));
         }
+    }
+
+    /// Announces a commit now that would be announced soon, because a read at a follower waits for it.
+    pub(crate) fn hasten_announcement(&mut self) {
+        if let Announcement::Committed { informed, .. } = &mut self.announcement {
+            informed.get_or_insert_default();
+            self.announcement.announce(self.now, &mut self.raw.raft);
+        }
+    }
+
+    /// Keeps the promises of an earlier process of this node. Must be called when a member has restarted.
+    pub(crate) fn keep_earlier_promises(&mut self) {
+        self.promise.renew(self.now);
     }
 }
 
@@ -388,7 +401,10 @@ impl Machine for Raft {
             Input::Message { from, message } => self.handle_message(from, message),
             Input::Propose(proposals) => self.handle_proposals(proposals),
             Input::Note(command) => self.handle_note(command),
-            Input::ReadIndex(round) => self.handle_read(round),
+            Input::ReadIndex(round) => {
+                self.outputs.extend(self.reads.give_up());
+                self.outputs.extend(self.reads.begin(round, &mut self.raw));
+            }
             Input::Persisted(number) => self.handle_persisted(number),
             Input::Change { id, change } => self.handle_change(id, &change),
             Input::HandOver(to) => self.handle_hand_over(to),
@@ -401,7 +417,7 @@ impl Machine for Raft {
         }
         self.clock.settle(&mut self.raw);
         self.note_standing();
-        self.announce();
+        self.announcement.announce(self.now, &mut self.raw.raft);
     }
 
     fn handle_timeout(&mut self, now: Instant) {
@@ -412,7 +428,7 @@ impl Machine for Raft {
         self.work = 0;
         self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
         self.note_standing();
-        self.announce();
+        self.announcement.announce(self.now, &mut self.raw.raft);
     }
 
     fn poll(&mut self) -> Option<Output> {

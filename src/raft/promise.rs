@@ -22,7 +22,6 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Raft;
 use super::message::{Body, Message};
 use crate::time::Instant;
 
@@ -44,25 +43,18 @@ impl Promise {
         now < self.until
     }
 
-    fn renew(&mut self, now: Instant) {
+    pub(super) fn renew(&mut self, now: Instant) {
         self.until = now + self.length;
     }
-}
 
-impl Raft {
     /// Makes a promise if `message`, which the guard has accepted, asks this node to confirm a read.
-    pub(super) fn promise_if_asked(&mut self, message: &Message) {
-        let is_current = message.term.value() >= self.raw.raft.term;
+    pub(super) fn renew_if_asked(&mut self, now: Instant, term: u64, message: &Message) {
+        let is_current = message.term.value() >= term;
         if let Body::Heartbeat { context, .. } = &message.body
             && is_current
             && !context.is_empty()
         {
-            self.promise.renew(self.now);
+            self.renew(now);
         }
-    }
-
-    /// Keeps the promises of an earlier process of this node. Must be called when a member has restarted.
-    pub(crate) fn keep_earlier_promises(&mut self) {
-        self.promise.renew(self.now);
     }
 }

@@ -15,9 +15,11 @@
 //!   counter.
 
 use bytes::Bytes;
+use raft::RawNode;
 use serde::{Deserialize, Serialize};
 
-use super::{Output, Raft};
+use super::Output;
+use super::log::Log;
 use crate::id::{BootId, LogIndex, NodeId};
 
 /// Read round in progress, if any.
@@ -38,44 +40,37 @@ impl ReadRounds {
         let parts = [self.node.value(), self.boot.value(), round];
         Bytes::from(parts.map(u64::to_le_bytes).concat())
     }
-}
 
-impl Raft {
-    /// Begins a round. It replaces a round in progress.
-    pub(super) fn handle_read(&mut self, round: u64) {
-        self.give_up_read();
-        if self.raw.raft.state == raft::StateRole::Leader {
-            self.reads.round = Some((round, false));
-            self.ask_read();
-        } else {
-            self.outputs.push_back(Output::ReadLost { round });
+    /// Begins a round. Returns its end if this node is not the leader.
+    pub(super) fn begin(&mut self, round: u64, raw: &mut RawNode<Log>) -> Option<Output> {
+        if raw.raft.state != raft::StateRole::Leader {
+            return Some(Output::ReadLost { round });
         }
+        self.round = Some((round, false));
+        self.ask(raw);
+        None
     }
 
     /// Asks the majority, as soon as an entry of this leader's term is committed.
-    pub(super) fn ask_read(&mut self) {
-        if let Some((round, false)) = self.reads.round
-            && self.raw.raft.commit_to_current_term()
+    pub(super) fn ask(&mut self, raw: &mut RawNode<Log>) {
+        if let Some((round, false)) = self.round
+            && raw.raft.commit_to_current_term()
         {
-            self.reads.round = Some((round, true));
-            self.raw.read_index(self.reads.context(round).to_vec());
+            self.round = Some((round, true));
+            raw.read_index(self.context(round).to_vec());
         }
     }
 
     /// Ends the round, after a majority has confirmed that this node was the leader when it recorded `index`.
-    pub(super) fn confirm_read(&mut self, context: &[u8], index: LogIndex) {
-        if let Some((round, true)) = self.reads.round
-            && self.reads.context(round) == context
-        {
-            self.reads.round = None;
-            self.outputs.push_back(Output::ReadAt { round, index });
-        }
+    pub(super) fn confirm(&mut self, context: &[u8], index: LogIndex) -> Option<Output> {
+        let (round, _) =
+            self.round.filter(|(round, is_asked)| *is_asked && self.context(*round) == context)?;
+        self.round = None;
+        Some(Output::ReadAt { round, index })
     }
 
-    /// Ends the round without a result, because this node is no longer the leader of the same term.
-    pub(super) fn give_up_read(&mut self) {
-        if let Some((round, _)) = self.reads.round.take() {
-            self.outputs.push_back(Output::ReadLost { round });
-        }
+    /// Ends the round without a result: another one replaces it, or this node is no longer the leader of the same term.
+    pub(super) fn give_up(&mut self) -> Option<Output> {
+        self.round.take().map(|(round, _)| Output::ReadLost { round })
     }
 }

@@ -39,7 +39,7 @@ const WORK_PER_STEP: usize = 2048;
 impl Raft {
     /// Takes everything that is ready from raft-rs, and converts it into outputs.
     pub(super) fn collect_ready(&mut self) {
-        self.ask_read();
+        self.reads.ask(&mut self.raw);
         self.leave_joint();
         while self.raw.has_ready() {
             let mut ready = self.raw.ready();
@@ -77,7 +77,7 @@ impl Raft {
             self.send_all(at_once, self.unsettled);
             self.send_all(waiting, Some(number));
             for read in ready.take_read_states() {
-                self.confirm_read(&read.request_ctx, LogIndex::new(read.index));
+                self.outputs.extend(self.reads.confirm(&read.request_ctx, LogIndex::new(read.index)));
             }
             let committed = ready.take_committed_entries();
             let end = committed.last().map(|last| last.index);
@@ -95,7 +95,7 @@ impl Raft {
                 self.raw.on_persist_ready(known_as);
                 self.raw.advance_apply_to(index.value());
             }
-            self.ask_read();
+            self.reads.ask(&mut self.raw);
             if is_more {
                 // The work for these entries is known only after they are applied.
                 break;

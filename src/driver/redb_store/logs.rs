@@ -15,13 +15,18 @@ type BatchKey = (u64, u32, u64);
 /// Start, end and high watermark of a log.
 type Extent = (Offset, Offset, Offset);
 
-pub(super) const LOGS: TableDefinition<'_, LogKey, &[u8]> = TableDefinition::new("partition logs");
-pub(super) const BATCHES: TableDefinition<'_, BatchKey, &[u8]> = TableDefinition::new("partition batches");
+const LOGS: TableDefinition<'_, LogKey, &[u8]> = TableDefinition::new("partition logs");
+const BATCHES: TableDefinition<'_, BatchKey, &[u8]> = TableDefinition::new("partition batches");
 
 type LogTable<'a> = redb::Table<'a, LogKey, &'static [u8]>;
 type BatchTable<'a> = redb::Table<'a, BatchKey, &'static [u8]>;
 
 impl RedbStorage {
+    pub(super) fn create_log_tables(&self, transaction: &WriteTransaction) -> Result<(), StorageError> {
+        transaction.open_table(LOGS).map_err(|error| self.failed(error))?;
+        transaction.open_table(BATCHES).map(drop).map_err(|error| self.failed(error))
+    }
+
     pub(super) fn read_logs(&self, transaction: &ReadTransaction) -> Result<Logs<()>, StorageError> {
         let extents = transaction.open_table(LOGS).map_err(|error| self.failed(error))?;
         let batches = transaction.open_table(BATCHES).map_err(|error| self.failed(error))?;

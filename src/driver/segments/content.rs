@@ -5,7 +5,7 @@
 
 use std::io;
 
-use super::Record;
+use super::format::Record;
 use super::logs::{self, Found};
 use super::record::{
     ALIGNMENT, HEADER_BYTES, Header, HeaderError, Offsets, RECORD_HEADER_BYTES, Segment, record_bytes,

@@ -1,5 +1,6 @@
-//! Current segment, to which new records are written.
+//! The segments of an open log: the current one, to which new records are written, the full ones, and one that is emptied.
 
+use std::collections::VecDeque;
 use std::io;
 
 use serde::{Deserialize, Serialize};
@@ -7,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::record::{HEADER_BYTES, Segment};
 use super::spares::{Creation, Spare, make_zeros, segment_name};
 use crate::driver::folder::{Bytes as _, Folder};
+use crate::id::{Offset, PartitionId};
 
 /// The segment to which new records are written.
 pub(super) struct Current<F: Folder> {
@@ -85,5 +87,25 @@ impl<F: Folder> Current<F> {
     pub(super) fn fill(&self) -> Full {
         let Current { length, end, highest, .. } = *self;
         Full { number: self.segment.number, length, written: end - self.begin, end, highest }
+    }
+}
+
+/// The segment that is being emptied.
+#[derive(Debug, Default)]
+pub(super) struct Mover {
+    pub(super) segment: u64,
+    /// Logs that may still have batches in it, each with the offset before which it has none.
+    pub(super) left: VecDeque<(PartitionId, Offset)>,
+    pub(super) is_damaged: bool,
+}
+
+impl Mover {
+    pub(super) fn is_idle(&self) -> bool {
+        self.left.is_empty()
+    }
+
+    /// Returns whether records were lost in this segment.
+    pub(super) fn has_found_damage(&self, segment: u64) -> bool {
+        self.is_damaged && self.segment == segment
     }
 }

@@ -44,6 +44,7 @@
 mod checkpoint;
 mod content;
 mod current;
+mod format;
 mod heads;
 mod heads_cache;
 mod index;
@@ -67,23 +68,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use serde::{Deserialize, Serialize};
 
 use self::checkpoint::Checkpoints;
-use self::current::{Current, Full};
+use self::current::{Current, Full, Mover};
+use self::format::{Change, Mark, Record, State};
 use self::heads_cache::HeadsCache;
 use self::index::Index;
-use self::logs::{LogRecord, LogState, Writing};
-use self::mover::Mover;
+use self::logs::{LogRecord, Writing};
 use self::record::{HEADER_BYTES, RECORD_HEADER_BYTES, Segment, record_bytes};
 use self::recovery::Scope;
-use self::snapshots::SnapshotFiles;
+use self::snapshots::{Named, NamedSnapshots, SnapshotFiles};
 use self::spares::{Spares, Supply};
 use super::folder::{Bytes as _, Folder};
 use super::storage::{Owner, SnapshotSaver, Storage, StorageError};
-use crate::formation;
-use crate::id::{BootId, LogIndex, Offset, PartitionId};
+use crate::id::{Offset, PartitionId};
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::{Read, Room, What};
 use crate::partition::replica::io::Batch;
-use crate::raft::{Entry, HardState, Membership, Position};
 use crate::wire::codec;
 
 pub use self::recovery::Progress;
@@ -138,60 +137,6 @@ pub struct SegmentStorage<F: Folder> {
     /// Number of reads that have met damage in a segment whose positions were cached.
     failed_reads: u64,
     corrected_bits: usize,
-}
-
-/// Snapshots that the threads of a log have to know. The storage thread and the saver share it.
-type Named = Arc<Mutex<NamedSnapshots>>;
-
-#[derive(Debug, Default)]
-struct NamedSnapshots {
-    /// Position of the current snapshot. Saving another snapshot must not remove it.
-    current: Option<Position>,
-    /// Position of the last snapshot that this process has saved.
-    saved: Option<Position>,
-}
-
-/// Everything durable that is not an entry. The first record of each segment contains it.
-#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-struct State {
-    boot: BootId,
-    standing: formation::FormationState,
-    hard_state: HardState,
-    snapshot: Option<Mark>,
-    /// Last entry of the log. The earlier segments are needed until a snapshot covers it.
-    last: LogIndex,
-    /// Extents of the partition logs. Filled in only when a segment begins.
-    logs: Vec<LogState>,
-}
-
-/// Position and members of a snapshot, whose state is in a file of its own.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-struct Mark {
-    at: Position,
-    membership: Membership,
-}
-
-/// Content of a record.
-#[derive(Debug, Deserialize, Serialize)]
-enum Record<'a> {
-    /// The complete state. It replaces what earlier records have set.
-    State(Cow<'a, State>),
-    /// The changes of one write batch.
-    Batch(Change<'a>),
-}
-
-#[derive(Debug, Deserialize, Serialize)]
-struct Change<'a> {
-    boot: Option<BootId>,
-    standing: Option<formation::FormationState>,
-    hard_state: Option<HardState>,
-    /// Snapshot that replaces the whole log.
-    snapshot: Option<Mark>,
-    /// Snapshot that replaces the log up to its position.
-    compact: Option<Mark>,
-    entries: Cow<'a, [Entry]>,
-    /// Changes of partition logs. The payloads of their batches follow after this record.
-    logs: Cow<'a, [LogRecord]>,
 }
 
 impl<F: Folder> SegmentStorage<F> {

@@ -3,41 +3,21 @@
 //! Records that the disk has lost would keep their segment, and with it all younger ones. So a batch without a payload takes
 //! their place, which reads as damaged like them. The file of such a segment is kept as `damaged.0.*`.
 
-use std::collections::VecDeque;
 use std::io;
 
 use bytes::Bytes;
 
 use super::SegmentStorage;
+use super::current::Mover;
 use super::logs::Writing;
 use crate::driver::folder::Folder;
-use crate::id::{Offset, PartitionId};
+use crate::id::Offset;
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
 use crate::time::WallSeconds;
 
 /// Number of bytes after which a write batch moves no further batches of records.
 const MOVED_AT_A_TIME: usize = 256 * 1024;
-
-/// The segment that is being emptied.
-#[derive(Debug, Default)]
-pub(super) struct Mover {
-    segment: u64,
-    /// Logs that may still have batches in it, each with the offset before which it has none.
-    left: VecDeque<(PartitionId, Offset)>,
-    is_damaged: bool,
-}
-
-impl Mover {
-    pub(super) fn is_idle(&self) -> bool {
-        self.left.is_empty()
-    }
-
-    /// Returns whether records were lost in this segment.
-    pub(super) fn has_found_damage(&self, segment: u64) -> bool {
-        self.is_damaged && self.segment == segment
-    }
-}
 
 impl<F: Folder> SegmentStorage<F> {
     pub(super) fn begin_to_empty(&mut self, segment: u64) {

@@ -8,12 +8,13 @@
 
 use std::io;
 
+use super::checkpoint;
 use super::content::{Content, has_record_behind, position};
 use super::current::{Current, Full};
+use super::format::Record;
 use super::record::{HEADER_BYTES, Segment};
 use super::replay::{Replay, Replayed, change_entries};
 use super::spares::{Spares, segment_name, segment_numbers};
-use super::{Record, checkpoint};
 use crate::driver::folder::{Bytes as _, Folder};
 use crate::driver::storage::StorageError;
 use crate::partition::log::Logs;

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::content::{Content, Decoded, Fault};
 use super::current::Full;
+use super::format::{Change, Record, State};
 use super::index::Index;
 use super::logs::{self, Found, PayloadLocation};
 use super::record::{HEADER_BYTES, Header, record_bytes};
-use super::{Change, Record, State};
 use crate::id::PartitionId;
 use crate::partition::log::{self, Logs, Stored, Summaries};
 use crate::raft::Entry;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::content::{Content, Decoded, Fault, read_readable};
+use super::format::{Record, State};
 use super::logs::{Found, PayloadLocation};
 use super::record::owner_hash;
 use super::replay::change_entries;
-use super::snapshots::SnapshotFiles;
+use super::snapshots::{Named, SnapshotFiles};
 use super::spares::{Spares, segment_name, segment_numbers};
-use super::{Named, Record, State};
 use crate::driver::folder::{Folder, failed};
 use crate::driver::storage::{Owner, Storage, StorageError};
 use crate::id::{Offset, PartitionId};

@@ -8,13 +8,12 @@
 //! complete. The log records which snapshot is the current one.
 
 use std::io;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::spares::{PIECE_BYTES, Spares, is_full};
-use super::{Named, NamedSnapshots};
 use crate::driver::folder::{Bytes as _, Folder, is_lost};
 use crate::driver::storage::{SnapshotSaver, StorageError};
 use crate::raft::{Membership, Position, Snapshot};
@@ -159,4 +158,15 @@ fn header(state: &[u8]) -> [u8; HEADER_BYTES] {
     header[..8].copy_from_slice(&u64::try_from(state.len()).unwrap_or(u64::MAX).to_le_bytes());
     header[8..].copy_from_slice(&xxh3_64(state).to_le_bytes());
     header
+}
+
+/// Snapshots that the threads of a log have to know. The storage thread and the saver share it.
+pub(super) type Named = Arc<Mutex<NamedSnapshots>>;
+
+#[derive(Debug, Default)]
+pub(super) struct NamedSnapshots {
+    /// Position of the current snapshot. Saving another snapshot must not remove it.
+    pub(super) current: Option<Position>,
+    /// Position of the last snapshot that this process has saved.
+    pub(super) saved: Option<Position>,
 }

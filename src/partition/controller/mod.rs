@@ -57,6 +57,7 @@
 mod beat;
 mod explain;
 mod moves;
+mod progress;
 mod search;
 mod verdict;
 mod watch;
@@ -80,7 +81,7 @@ pub type Beat = Heartbeat;
 #[deprecated(note = "renamed to `NodeObservation`")]
 pub type Sight = NodeObservation;
 
-use self::moves::Moves;
+use self::progress::Moves;
 use self::watch::Watch;
 use super::metadata::{Command, Delta, Election, FenceReason, Metadata, NodeState, Outcome, Refusal};
 use super::planner::steps;

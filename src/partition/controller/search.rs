@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::Controller;
 use crate::id::{NodeId, PartitionEpoch, PartitionId};
 use crate::partition::metadata::{Metadata, Shared};
 use crate::partition::planner::Change;
@@ -34,45 +33,15 @@ pub(super) enum SearchState {
 /// Input of a search for a plan: a copy of everything it reads.
 #[derive(Clone, Debug)]
 pub(crate) struct Search {
-    given_up: BTreeSet<NodeId>,
-    refused: BTreeMap<PartitionId, PartitionEpoch>,
-    metadata: Shared,
+    pub(super) given_up: BTreeSet<NodeId>,
+    pub(super) refused: BTreeMap<PartitionId, PartitionEpoch>,
+    pub(super) metadata: Shared,
 }
 
 impl Search {
     /// Runs the search. Returns no changes if there are no nodes that can take the replicas.
     pub(crate) fn run(self) -> Vec<Change> {
         plan_evacuation(&self.given_up, &self.metadata.into(), &self.refused).unwrap_or_default()
-    }
-}
-
-impl Controller {
-    /// Makes the driver run all further searches.
-    pub(crate) fn search_elsewhere(&mut self) {
-        if self.moves.search == SearchState::Inline {
-            self.moves.search = SearchState::Idle;
-        }
-    }
-
-    /// Returns whether the driver should run a search.
-    pub(crate) fn wants_search(&self) -> bool {
-        self.moves.search == SearchState::Requested
-    }
-
-    /// Returns the requested search, once.
-    pub(crate) fn take_search(&mut self, metadata: &Metadata) -> Option<Search> {
-        if !self.wants_search() {
-            return None;
-        }
-        self.moves.search = SearchState::Running;
-        let (given_up, refused) = (self.moves.given_up.clone(), self.moves.refused.clone());
-        Some(Search { given_up, refused, metadata: metadata.share() })
-    }
-
-    /// Accepts the result of the search.
-    pub(crate) fn found(&mut self, changes: Vec<Change>) {
-        self.moves.search = SearchState::Finished;
-        self.moves.draft = (!changes.is_empty()).then_some((false, changes));
     }
 }
 

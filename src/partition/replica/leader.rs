@@ -1,59 +1,18 @@
 //! The leader of a partition: it appends records, answers fetches, commits, and proposes changes of the ISR.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::io::{Acks, Answer, Batch, Effect, Fetch, FetchRefusal, Fetched, ProduceError, Stamp};
+use super::leadership::{Leader, PendingWrite, Progress};
 use super::producers::Written;
 use super::{Replica, Role};
 use crate::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, RequestId};
 use crate::partition::metadata::{Alteration, Refusal};
 use crate::payload;
 use crate::time::{Instant, WallSeconds};
-
-/// State that only a leader has.
-#[derive(Clone, Debug, Deserialize, Hash, Serialize)]
-pub(super) struct Leader {
-    pub(super) epoch: LeaderEpoch,
-    /// Offset at which the leader's epoch begins in the log.
-    pub(super) start: Offset,
-    since: Instant,
-    /// Followers that have fetched in this epoch.
-    followers: BTreeMap<NodeId, Progress>,
-    /// All replicas proposed as in sync since the partition's record last changed. Any of those proposals may still be
-    /// accepted.
-    proposed: BTreeSet<NodeId>,
-    /// Latest proposal while its outcome is unknown, and the time at which it is repeated.
-    proposal: Option<(Alteration, Instant)>,
-    /// Waiting producers, in the order of their records.
-    waiting: VecDeque<Waiting>,
-}
-
-/// Progress of a follower.
-#[derive(Clone, Copy, Debug, Deserialize, Hash, Serialize)]
-struct Progress {
-    session: NodeEpoch,
-    /// Offset before which the follower has everything on its disk.
-    end: Offset,
-    fetched: Instant,
-    /// End of the leader's log at the time of that fetch.
-    leader_end: Offset,
-    /// Time at which the follower last had everything that the leader had.
-    caught_up: Option<Instant>,
-}
-
-/// A producer that waits for its acknowledgement.
-#[derive(Clone, Debug, Deserialize, Hash, Serialize)]
-struct Waiting {
-    request: RequestId,
-    first: Offset,
-    end: Offset,
-    /// Whether the records need to be on the leader's disk only.
-    is_leader_enough: bool,
-    until: Instant,
-}
 
 /// A batch of records to append.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -75,66 +34,38 @@ pub struct Produce {
     pub records: Bytes,
 }
 
-impl Leader {
-    fn new(epoch: LeaderEpoch, start: Offset, since: Instant, waiting: VecDeque<Waiting>) -> Leader {
-        Leader {
-            epoch,
-            start,
-            since,
-            followers: BTreeMap::new(),
-            proposed: BTreeSet::new(),
-            proposal: None,
-            waiting,
-        }
-    }
-
-    pub(super) fn into_requests(self) -> impl Iterator<Item = RequestId> {
-        self.waiting.into_iter().map(|waiting| waiting.request)
-    }
-
-    pub(super) fn deadline(&self, replica: &Replica) -> Option<Instant> {
-        let proposal = self.proposal.as_ref().map(|(_, again)| *again);
-        let patience = replica.settings.lag_max;
-        let lagging = || replica.others_in_sync().filter(|node| self.end_of(*node) != Some(replica.log.end));
+impl Replica {
+    pub(super) fn leader_deadline(&self, leader: &Leader) -> Option<Instant> {
+        let proposal = leader.proposal.as_ref().map(|(_, again)| *again);
+        let patience = self.settings.lag_max;
+        let lagging = || self.others_in_sync().filter(|node| leader.end_of(*node) != Some(self.log.end));
         let lags = if proposal.is_none() {
-            lagging().map(|node| self.caught_up(node) + patience).min()
+            lagging().map(|node| leader.caught_up(node) + patience).min()
         } else {
             None
         };
-        let gives_up = self.waiting.iter().map(|waiting| waiting.until).min();
+        let gives_up = leader.waiting.iter().map(|waiting| waiting.until).min();
         [proposal, lags, gives_up].into_iter().flatten().min()
     }
 
-    fn end_of(&self, node: NodeId) -> Option<Offset> {
-        self.followers.get(&node).map(|progress| progress.end)
-    }
-
-    /// Returns the time at which a follower last had everything. It is never before this leader's epoch, since a new
-    /// leader does not know what a follower had earlier.
-    fn caught_up(&self, node: NodeId) -> Instant {
-        let known = self.followers.get(&node).and_then(|progress| progress.caught_up);
-        known.map_or(self.since, |at| at.max(self.since))
-    }
-
-    pub(super) fn assert_invariants(&self, replica: &Replica) {
-        assert!(self.start <= replica.log.end, "a leader's epoch begins in its log");
-        let last = replica.epochs.iter().last();
+    pub(super) fn assert_leader_invariants(&self, leader: &Leader) {
+        assert!(leader.start <= self.log.end, "a leader's epoch begins in its log");
+        let last = self.epochs.iter().last();
         assert!(
-            last.is_some_and(|(epoch, _)| epoch == self.epoch),
+            last.is_some_and(|(epoch, _)| epoch == leader.epoch),
             "a leader's epoch is the last of its log"
         );
-        let is_proposed = |(node, _): &(NodeId, NodeEpoch)| self.proposed.contains(node);
-        let proposal = self.proposal.as_ref();
+        let is_proposed = |(node, _): &(NodeId, NodeEpoch)| leader.proposed.contains(node);
+        let proposal = leader.proposal.as_ref();
         assert!(
             proposal.is_none_or(|(alteration, _)| alteration.in_sync.iter().all(is_proposed)),
             "a proposed replica counts"
         );
-        let ascends = self.waiting.iter().zip(self.waiting.iter().skip(1)).all(|(a, b)| a.first <= b.first);
+        let ascends =
+            leader.waiting.iter().zip(leader.waiting.iter().skip(1)).all(|(a, b)| a.first <= b.first);
         assert!(ascends, "producers wait in the order of their records");
     }
-}
 
-impl Replica {
     /// Makes this replica the leader, or lets it continue. `is_record_new` is true if the partition's record has changed.
     pub(super) fn lead(&mut self, now: Instant, is_record_new: bool) {
         let record = &self.view.partition;
@@ -190,7 +121,7 @@ impl Replica {
         self.log.end = end;
         if acks != Acks::None {
             let is_leader_enough = acks == Acks::Leader;
-            leader.waiting.push_back(Waiting { request, first, end, is_leader_enough, until });
+            leader.waiting.push_back(PendingWrite { request, first, end, is_leader_enough, until });
         }
         self.effects.push_back(Effect::Append(batch));
     }
@@ -208,7 +139,7 @@ impl Replica {
                 let Role::Leader(leader) = &mut self.role else { return };
                 let (first, end) = (written.first, written.end());
                 let place = leader.waiting.partition_point(|waiting| waiting.first <= first);
-                leader.waiting.insert(place, Waiting { request, first, end, is_leader_enough, until });
+                leader.waiting.insert(place, PendingWrite { request, first, end, is_leader_enough, until });
                 return;
             }
         };
@@ -387,8 +318,9 @@ impl Replica {
         self.propose(now, self.view.partition.in_sync.clone(), true);
     }
 
-    /// Fires the timers of a leader: see [`handle_timeout`](Replica::handle_timeout).
-    pub(super) fn handle_leader_timeout(&mut self, now: Instant) {
+    /// Fires the timers that are due. A leader proposes to remove lagging replicas from the ISR, repeats a proposal
+    /// without an outcome, and answers producers whose time is over.
+    pub fn handle_timeout(&mut self, now: Instant) {
         self.fail_waiting(|waiting| waiting.until <= now, ProduceError::TimedOut);
         let again = now + self.settings.proposal_timeout;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -457,11 +389,11 @@ impl Replica {
         self.acknowledge(|waiting| waiting.is_leader_enough && waiting.end <= durable);
     }
 
-    fn acknowledge(&mut self, is_done: impl Fn(&Waiting) -> bool) {
+    fn acknowledge(&mut self, is_done: impl Fn(&PendingWrite) -> bool) {
         self.answer(is_done, |waiting| Ok(waiting.first));
     }
 
-    fn fail_waiting(&mut self, is_over: impl Fn(&Waiting) -> bool, error: ProduceError) {
+    fn fail_waiting(&mut self, is_over: impl Fn(&PendingWrite) -> bool, error: ProduceError) {
         self.answer(is_over, |_| Err(error));
     }
 
@@ -478,8 +410,8 @@ impl Replica {
 
     fn answer(
         &mut self,
-        is_meant: impl Fn(&Waiting) -> bool,
-        result: impl Fn(&Waiting) -> Result<Offset, ProduceError>,
+        is_meant: impl Fn(&PendingWrite) -> bool,
+        result: impl Fn(&PendingWrite) -> Result<Offset, ProduceError>,
     ) {
         let Role::Leader(leader) = &mut self.role else { return };
         if !leader.waiting.iter().any(&is_meant) {

@@ -57,6 +57,7 @@ pub mod epochs;
 mod follower;
 pub mod io;
 mod leader;
+mod leadership;
 pub mod producers;
 
 use core::hash::{Hash, Hasher};
@@ -67,8 +68,8 @@ use serde::{Deserialize, Serialize};
 
 use self::epochs::Epochs;
 use self::io::{Effect, OffsetError, ProduceError};
-use self::leader::Leader;
 pub use self::leader::Produce;
+use self::leadership::Leader;
 use super::metadata::{Metadata, NodeState, Partition};
 use super::retention::Retention;
 use crate::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId};
@@ -364,17 +365,11 @@ impl Replica {
         self.effects.pop_front()
     }
 
-    /// Fires the timers that are due. A leader proposes to remove lagging replicas from the ISR, repeats a proposal
-    /// without an outcome, and answers producers whose time is over.
-    pub fn handle_timeout(&mut self, now: Instant) {
-        self.handle_leader_timeout(now);
-    }
-
     /// Returns the time at which [`handle_timeout`](Replica::handle_timeout) is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         match &self.role {
-            Role::Leader(leader) => leader.deadline(self),
+            Role::Leader(leader) => self.leader_deadline(leader),
             Role::Follower { .. } | Role::Idle => None,
         }
     }
@@ -470,7 +465,7 @@ impl Replica {
             |((a, from), (b, to)): ((LeaderEpoch, Offset), (LeaderEpoch, Offset))| a < b && from < to;
         assert!(self.epochs.iter().zip(self.epochs.iter().skip(1)).all(ascends), "epochs ascend");
         if let Role::Leader(leader) = &self.role {
-            leader.assert_invariants(self);
+            self.assert_leader_invariants(leader);
         }
     }
 }

@@ -1,48 +1,15 @@
 //! Fetches of this node from the leaders of its partitions. An unanswered fetch is repeated.
 
-use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
+use super::Replicas;
 use super::hosted::Asked;
 use super::io::Delivery;
-use super::{Replicas, Settings};
+use super::upstreams::Upstream;
 use crate::id::{NodeId, PartitionId};
 use crate::partition::records;
 use crate::partition::replica::io::{Answer, Fetch};
 use crate::time::Instant;
-
-/// The leaders from which this node fetches, and when it next checks for missing answers.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Upstreams(BTreeMap<NodeId, Upstream>);
-
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Upstream {
-    /// Time of the last check.
-    looked: Instant,
-    due: Instant,
-}
-
-impl Upstreams {
-    pub(super) fn deadline(&self) -> Option<Instant> {
-        self.0.values().map(|upstream| upstream.due).min()
-    }
-
-    fn begin(&mut self, now: Instant, leader: NodeId, wait: Duration) {
-        self.0.entry(leader).or_insert(Upstream { looked: now, due: now + wait });
-    }
-
-    /// Postpones the check when records arrive from this leader. The answers that are still missing are queued behind
-    /// them, so the fetches need not be repeated. But not for long: a follower that sends nothing for more than a
-    /// quarter of the tolerated lag could drop from the ISR.
-    pub(super) fn postpone(&mut self, now: Instant, leader: NodeId, settings: &Settings) {
-        if let Some(upstream) = self.0.get_mut(&leader) {
-            let latest = upstream.looked + settings.replica.lag_max / 4;
-            upstream.due = (now + settings.wait_max).min(latest);
-        }
-    }
-}
 
 impl Replicas {
     /// Prepares a fetch for a partition, unless the leader already has the same one.

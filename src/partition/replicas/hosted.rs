@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::io::Consume;
 use super::tail::{Tail, Tails};
-use crate::id::{NodeId, Offset, ReadId, RequestId};
+use crate::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
 use crate::partition::replica::io::Fetch;
 use crate::partition::replica::producers::Producers;
 use crate::partition::replica::{Mark, Replica};
@@ -129,4 +129,19 @@ impl Consumer {
         let until = now + consume.wait.clamp(WAIT_MIN, WAIT_MAX);
         Consumer { request, consume, until, reading: None, read_to: None }
     }
+}
+
+/// A disk read in progress: its reader, and the state of the log when it began.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Reading {
+    pub(super) partition: PartitionId,
+    pub(super) life: u64,
+    pub(super) truncations: u64,
+    pub(super) reader: Reader,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Reader {
+    Follower(NodeId),
+    Consumer(RequestId),
 }

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
 use super::Replicas;
-use super::hosted::{Consumer, Hosted, Parked, WAIT_MAX};
+use super::hosted::{Consumer, Hosted, Parked, Reader, Reading, WAIT_MAX};
 use super::io::{Answer as Told, Consume, Delivery, Message, Output, PartitionRequestError, offset_error};
 use super::tail::BATCH_BYTES;
 use crate::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
@@ -23,21 +21,6 @@ const MESSAGES_IN_FLIGHT: usize = 2;
 
 /// Number of batches in an answer whose cost is small beside that of the answer itself.
 const FEW_BATCHES: usize = 16;
-
-/// A disk read in progress: its reader, and the state of the log when it began.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Reading {
-    partition: PartitionId,
-    life: u64,
-    truncations: u64,
-    reader: Reader,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-enum Reader {
-    Follower(NodeId),
-    Consumer(RequestId),
-}
 
 /// Returns the number of bytes that an answer counts for in a message, a window and a step. Many small batches count more than
 /// their records.

@@ -16,21 +16,21 @@
 mod follower;
 
 use core::fmt;
-use core::time::Duration;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
+pub use self::follower::News;
 use self::follower::{Copy, Follower};
 use crate::client::{ClientError, PartitionError};
 use crate::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
 use crate::partition::controller::{Explanation, schedule};
 use crate::partition::hash::partition_of;
 use crate::partition::metadata::{
-    ActivePlan, Command, Delta, Metadata, NodeState, Outcome, PLAN_PART, PlanId, PlanPart, Recovery, Refusal,
-    Topic, TopicSpec,
+    ActivePlan, Command, Metadata, NodeState, Outcome, PLAN_PART, PlanId, PlanPart, Recovery, Refusal, Topic,
+    TopicSpec,
 };
 use crate::partition::planner::steps::{self, Schedule};
 use crate::partition::planner::{Change, Plan, PlanError, PlanNode};
@@ -41,8 +41,6 @@ use crate::quic::Client;
 
 /// Maximum number of changes that are buffered for a slow subscriber.
 const NEWS_KEPT: usize = 1024;
-/// Delay before the client contacts an unreachable cluster again.
-const PAUSE: Duration = Duration::from_millis(200);
 /// Maximum number of attempts for a command that is refused because the nodes have changed meanwhile.
 const ATTEMPTS: u32 = 5;
 
@@ -128,15 +126,6 @@ pub struct Route {
     pub address: PeerName,
     /// Leader epoch of the partition. A node rejects requests with another epoch.
     pub epoch: LeaderEpoch,
-}
-
-/// Change of the metadata.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum News {
-    /// The command at this index made this change.
-    Changed(LogIndex, Delta),
-    /// The manager fetched a full copy, so anything may have changed.
-    FetchedAnew(LogIndex),
 }
 
 /// Describes the settings in which a topic differs from the wanted one.

@@ -1,14 +1,26 @@
 //! Local copy of the metadata that follows the cluster's log.
 
+use core::time::Duration;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use tokio::sync::{broadcast, watch};
 use tokio::time::sleep;
 
-use super::PAUSE;
 use crate::id::LogIndex;
-use crate::partition::metadata::Metadata;
-use crate::quic::{Client, Followed, News};
+use crate::partition::metadata::{Delta, Metadata};
+use crate::quic::{Client, Followed};
+
+/// Delay before the client contacts an unreachable cluster again.
+pub(super) const PAUSE: Duration = Duration::from_millis(200);
+
+/// Change of the metadata.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum News {
+    /// The command at this index made this change.
+    Changed(LogIndex, Delta),
+    /// The manager fetched a full copy, so anything may have changed.
+    FetchedAnew(LogIndex),
+}
 
 /// Copy of the metadata, and the log index that it corresponds to.
 pub(super) struct Copy {

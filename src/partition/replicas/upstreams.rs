@@ -1,0 +1,41 @@
+//! Timers for the answers of the leaders from which this node fetches.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::settings::Settings;
+use crate::id::NodeId;
+use crate::time::Instant;
+
+/// The leaders from which this node fetches, and when it next checks for missing answers.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Upstreams(pub(super) BTreeMap<NodeId, Upstream>);
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Upstream {
+    /// Time of the last check.
+    pub(super) looked: Instant,
+    pub(super) due: Instant,
+}
+
+impl Upstreams {
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.0.values().map(|upstream| upstream.due).min()
+    }
+
+    pub(super) fn begin(&mut self, now: Instant, leader: NodeId, wait: Duration) {
+        self.0.entry(leader).or_insert(Upstream { looked: now, due: now + wait });
+    }
+
+    /// Postpones the check when records arrive from this leader. The answers that are still missing are queued behind
+    /// them, so the fetches need not be repeated. But not for long: a follower that sends nothing for more than a
+    /// quarter of the tolerated lag could drop from the ISR.
+    pub(super) fn postpone(&mut self, now: Instant, leader: NodeId, settings: &Settings) {
+        if let Some(upstream) = self.0.get_mut(&leader) {
+            let latest = upstream.looked + settings.replica.lag_max / 4;
+            upstream.due = (now + settings.wait_max).min(latest);
+        }
+    }
+}
