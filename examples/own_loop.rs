@@ -75,13 +75,13 @@ impl World {
                 Output::Dial(_) | Output::HangUp(_) | Output::Gossip(_) | Output::Read { .. } => {}
                 Output::Reply { id, reply } => self.replies.push((id, reply)),
                 Output::Event(event) => println!("{:>10}  node {number}: {event:?}", self.now),
-                Output::BuildSnapshot => {
-                    if let Some(job) = node.take_job() {
-                        self.under_way.push_back((number, Input::SnapshotBuilt(job.write())));
-                    }
-                }
+                Output::BuildSnapshot => {}
                 Output::SaveSnapshot(_) => self.under_way.push_back((number, Input::SnapshotSaved)),
             }
+        }
+        // A real driver runs each job on another thread.
+        while let Some(job) = node.poll_job() {
+            self.under_way.push_back((number, job.run()));
         }
     }
 

@@ -341,7 +341,7 @@ pub struct Sessions {
 
 /// Stored answer, with the position of its command.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-struct Answer {
+struct StoredAnswer {
     at: Position,
     #[serde(serialize_with = "payload::plain")]
     answer: Bytes,
@@ -355,7 +355,7 @@ pub(crate) struct Session {
     ends: ClusterTime,
     /// Lowest number that may still be executed or answered.
     oldest: u64,
-    answers: BTreeMap<u64, Answer>,
+    answers: BTreeMap<u64, StoredAnswer>,
     /// Total length of the answers in bytes.
     bytes: usize,
 }
@@ -460,7 +460,7 @@ impl Sessions {
         if ticket.number < session.oldest {
             return Applied::Expired;
         }
-        if let Some(Answer { at, answer }) = session.answers.get(&ticket.number) {
+        if let Some(StoredAnswer { at, answer }) = session.answers.get(&ticket.number) {
             return Applied::Answered { at: *at, answer: answer.clone(), is_new: false };
         }
         let answer = call(now, Call::Execute(Some(ticket.session), command));
@@ -544,7 +544,7 @@ impl Sessions {
 impl Session {
     fn remember(&mut self, number: u64, at: Position, answer: Bytes) {
         self.bytes += answer.len();
-        self.answers.insert(number, Answer { at, answer });
+        self.answers.insert(number, StoredAnswer { at, answer });
         while self.answers.len() > ANSWERS_MAX || (self.bytes > ANSWER_BYTES_MAX && self.answers.len() > 1) {
             let Some((oldest, _)) = self.answers.first_key_value() else { return };
             self.forget_below(oldest.saturating_add(1));

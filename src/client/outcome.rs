@@ -98,6 +98,13 @@ pub enum ClientError {
     Conflict(Option<Bytes>),
 }
 
+impl ClientError {
+    /// Returns the error for an answer that does not fit its request.
+    pub(crate) fn unexpected(answer: &impl core::fmt::Debug) -> ClientError {
+        ClientError::Answer(format!("{answer:?}"))
+    }
+}
+
 pub(crate) fn check_length(command: &[u8]) -> Result<(), ClientError> {
     if command.len() > COMMAND_BYTES_MAX {
         return Err(too_large(command.len(), COMMAND_BYTES_MAX));

@@ -110,7 +110,7 @@ impl PartitionCall {
             }
             Ok(Reply::Rejected(rejection)) => return Some(Err(self.over(failed(rejection.into())))),
             Ok(Reply::Unknown) => ("it had no room for the answer".to_owned(), true),
-            Ok(other) => return Some(Err(self.over(failed(ClientError::Answer(format!("{other:?}")))))),
+            Ok(other) => return Some(Err(self.over(failed(ClientError::unexpected(&other))))),
             Err(Failure::NotSent(why) | Failure::Refused(why)) => (why, false),
             Err(Failure::Lost(why)) => (why, true),
             // The request is too large for any node, and was not sent.

@@ -3,7 +3,7 @@
 use core::fmt::{Display, Write as _};
 use core::time::Duration;
 
-use super::{GossipSettings, PartitioningSettings, Settings};
+use super::{GossipSettings, PartitioningSettings, Settings, limits};
 
 /// Lines of YAML. Text from users is quoted.
 #[derive(Default)]
@@ -74,7 +74,9 @@ impl Settings {
             if let Some(partitioning) = &self.partitioning {
                 lines.section("partitioning", |lines| write_partitioning(partitioning, lines));
             }
-            lines.section("limits", |lines| self.write_limits(lines));
+            lines.section("limits", |lines| {
+                limits::list(&self.connections, &self.limits, |key, value| lines.line(key, value))
+            });
             lines.section("recorder", |lines| match &self.recorder {
                 None => lines.line("enabled", &false),
                 Some(recorder) => {
@@ -98,21 +100,6 @@ impl Settings {
         lines.line("learner", &!self.votes);
         lines.line("replace_after_s", &self.limits.replace_after.as_secs());
         lines.line("lease_reads", &self.limits.lease_reads);
-    }
-
-    fn write_limits(&self, lines: &mut Lines) {
-        let of_connections = &self.connections;
-        lines.line("connections_max", &of_connections.connections_max);
-        lines.line("client_connections_max", &of_connections.client_connections_max);
-        lines.line("handshakes_max", &of_connections.handshakes_max);
-        lines.line("requests_per_stream_max", &of_connections.requests_per_stream_max);
-        lines.line("requests_max", &of_connections.requests_max);
-        lines.line("callers_bytes_max", &of_connections.callers_bytes_max);
-        lines.millis("frame_timeout_ms", of_connections.frame_timeout);
-        lines.line("command_bytes_max", &self.limits.command_bytes_max);
-        lines.line("proposals_max", &self.limits.proposals_max);
-        lines.line("reads_max", &self.limits.reads_max);
-        lines.line("reads_bytes_max", &self.limits.reads_bytes_max);
     }
 }
 

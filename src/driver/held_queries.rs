@@ -36,18 +36,18 @@ pub(super) struct HeldQueries {
     /// Queries that will wait if nothing happens before the node answers.
     asked: BTreeMap<RequestId, Bytes>,
     /// Queries that wait, in the order of their deadlines.
-    waiting: BTreeMap<u64, Waiting>,
+    waiting: BTreeMap<u64, WaitingQuery>,
     by_prefix: BTreeMap<Bytes, BTreeSet<u64>>,
     /// Number of prefixes of each length.
     lengths: BTreeMap<usize, usize>,
     last: u64,
     /// Queries that wait only for their turn, each with the index up to which it has missed no change.
-    due: VecDeque<(Waiting, LogIndex)>,
+    due: VecDeque<(WaitingQuery, LogIndex)>,
     /// Index up to which no query that waits has missed a change.
     seen: LogIndex,
 }
 
-struct Waiting {
+struct WaitingQuery {
     query: Bytes,
     prefix: Bytes,
     until: Instant,
@@ -96,10 +96,10 @@ impl HeldQueries {
         if self.waiting.is_empty() {
             self.seen = applied;
         }
-        self.hold(Waiting { query, prefix, until: now + PATIENCE, reply_to });
+        self.hold(WaitingQuery { query, prefix, until: now + PATIENCE, reply_to });
     }
 
-    fn hold(&mut self, waiting: Waiting) {
+    fn hold(&mut self, waiting: WaitingQuery) {
         self.last += 1;
         let same = self.by_prefix.entry(waiting.prefix.clone()).or_default();
         if same.is_empty() {
@@ -109,7 +109,7 @@ impl HeldQueries {
         self.waiting.insert(self.last, waiting);
     }
 
-    fn release(&mut self, number: u64) -> Option<Waiting> {
+    fn release(&mut self, number: u64) -> Option<WaitingQuery> {
         let waiting = self.waiting.remove(&number)?;
         let same = self.by_prefix.get_mut(&waiting.prefix)?;
         same.remove(&number);
@@ -139,11 +139,11 @@ impl HeldQueries {
             self.make_due(due);
             self.seen = applied;
         }
-        let is_late = |(_, waiting): &(&u64, &Waiting)| waiting.until <= now;
+        let is_late = |(_, waiting): &(&u64, &WaitingQuery)| waiting.until <= now;
         let late = self.waiting.iter().take_while(is_late).map(|(number, _)| *number).collect();
         self.make_due(late);
         let turn = self.due.len().min(ANSWERED_AT_ONCE);
-        for (Waiting { query, reply_to, .. }, seen) in self.due.drain(..turn) {
+        for (WaitingQuery { query, reply_to, .. }, seen) in self.due.drain(..turn) {
             reply_to(Reply::Answer { applied, answer: machine.query_again(&query, seen) });
         }
     }

@@ -91,7 +91,7 @@ impl Registrations {
         if !matches!(rejection, Rejection::Unregistered(_)) || cx.config.partitioning.is_some() {
             return rejection;
         }
-        let patience = cx.config.timing.election_timeout.end * REGISTRATION_PATIENCE_FACTOR;
+        let patience = cx.election_timeout() * REGISTRATION_PATIENCE_FACTOR;
         let waited = self.began.map(|began| cx.now.saturating_since(began));
         if waited.is_none_or(|waited| waited > patience * REGISTRATION_RETRY_FACTOR) {
             (self.began, self.asked) = (Some(cx.now), None);
@@ -117,7 +117,7 @@ impl Registrations {
         if !is_needed || cx.now < self.tries_at {
             return;
         }
-        let pause = cx.config.timing.election_timeout.end;
+        let pause = cx.election_timeout();
         self.tries_at = cx.now + pause;
         match try_to_raise(cx, PROMISES_KEPT) {
             Err(rejection) if cx.now >= self.asks_at => {

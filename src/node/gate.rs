@@ -49,7 +49,7 @@ pub(super) struct Released {
 
 /// Everything that waits for one batch.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct Waiting {
+struct Dependents {
     id: WriteId,
     ready: Option<ReadyNumber>,
     standing: bool,
@@ -62,10 +62,10 @@ struct Waiting {
 pub(super) struct Gate {
     open: WriteBatch,
     /// Everything that waits for the open batch.
-    open_waiting: Waiting,
+    open_waiting: Dependents,
     /// Whether the open batch must be written.
     must_write: bool,
-    in_flight: Option<Waiting>,
+    in_flight: Option<Dependents>,
     /// ID of the last durable batch.
     durable: Option<WriteId>,
     /// Number of the last durable `Ready`.
@@ -81,7 +81,7 @@ impl Gate {
         let first = WriteId::new(1);
         Gate {
             open: WriteBatch { id: first, boot: Some(boot), ..WriteBatch::default() },
-            open_waiting: Waiting { id: first, ..Waiting::default() },
+            open_waiting: Dependents { id: first, ..Dependents::default() },
             must_write: true,
             in_flight: None,
             durable: None,
@@ -218,7 +218,7 @@ impl Gate {
         }
         let id = self.open.id.next();
         let next = WriteBatch { id, ..WriteBatch::default() };
-        let next_waiting = Waiting { id, ..Waiting::default() };
+        let next_waiting = Dependents { id, ..Dependents::default() };
         self.in_flight = Some(core::mem::replace(&mut self.open_waiting, next_waiting));
         self.must_write = false;
         Some(core::mem::replace(&mut self.open, next))
@@ -236,7 +236,7 @@ impl Gate {
         self.durable_ready = done.ready.unwrap_or(self.durable_ready).max(self.durable_ready);
         let waited = self.held.iter().take_while(|(until, _)| *until <= id).count();
         let outbound_messages = without_superseded(self.held.drain(..waited).map(|(_, outbound)| outbound));
-        let Waiting { ready, standing, snapshot, marks, .. } = done;
+        let Dependents { ready, standing, snapshot, marks, .. } = done;
         Released { ready, standing, snapshot, outbound_messages, marks }
     }
 

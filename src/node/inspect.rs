@@ -1,6 +1,8 @@
 //! What a program can ask a node without an input: its status, its state, and the state of its protocols.
 
-use super::gossip::gossip_status;
+use super::gossip::{gossip_status, has_left_gossip};
+use super::partitions::heartbeat::has_left_partitions;
+use super::state::State;
 use super::{Halt, Node, RaftStatus, Said, Stats, Status};
 use crate::id::{LogIndex, Term};
 use crate::partition::metadata::Metadata;
@@ -119,12 +121,14 @@ impl<S: StateMachine> Node<S> {
     /// know that it leaves; or when no other member is left.
     #[must_use]
     pub fn has_left(&self) -> bool {
-        self.state.leaving.is_complete(
-            &self.cx,
-            &self.state.forwards,
-            &self.state.proposals,
-            &self.state.tracker,
-        )
+        let (cx, State { forwards, leaving, proposals, tracker, .. }) = (&self.cx, &self.state);
+        let is_needed = || cx.leads() && tracker.successor(cx, None).is_some();
+        let has_answered = proposals.under_way() == 0 && forwards.waiting() == 0;
+        leaving.since.is_some()
+            && has_answered
+            && has_left_partitions(cx)
+            && has_left_gossip(cx)
+            && !is_needed()
     }
 
     /// Returns the state of SWIM, once the node gossips.

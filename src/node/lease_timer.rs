@@ -32,7 +32,7 @@ impl Part for LeaseTimer {
         let Some((time, at)) = self.appended else { return Some(ends) };
         // The last entry is on its way until its time is applied. It is lost if that takes too long.
         let is_applied = cx.cluster_state.time() >= time;
-        let pause = if is_applied { RESOLUTION } else { cx.config.timing.election_timeout.end };
+        let pause = if is_applied { RESOLUTION } else { cx.election_timeout() };
         Some(ends.max(at + pause))
     }
 

@@ -9,11 +9,9 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
-use super::gossip::has_left_gossip;
 use super::membership::changes::MemberTracker;
 use super::part::Part;
 use super::partitions::heartbeat::has_left_partitions;
-use super::requests::forward::Forwards;
 use super::requests::proposals::Proposals;
 use crate::raft;
 use crate::time::Instant;
@@ -27,7 +25,7 @@ const COMMANDS_TIMEOUT: Duration = Duration::from_millis(200);
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Leaving {
     /// Time at which the node began to leave.
-    since: Option<Instant>,
+    pub(super) since: Option<Instant>,
     /// Time at which it stopped accepting commands.
     closed: Option<Instant>,
 }
@@ -52,18 +50,6 @@ impl Leaving {
         {
             cx.handle_raft(raft::Input::HandOver(successor));
         }
-    }
-
-    pub(super) fn is_complete(
-        &self,
-        cx: &Context,
-        forwards: &Forwards,
-        proposals: &Proposals,
-        tracker: &MemberTracker,
-    ) -> bool {
-        let is_needed = || cx.leads() && tracker.successor(cx, None).is_some();
-        let has_answered = proposals.under_way() == 0 && forwards.waiting() == 0;
-        self.since.is_some() && has_answered && has_left_partitions(cx) && has_left_gossip(cx) && !is_needed()
     }
 }
 

@@ -145,7 +145,7 @@ impl OtherClusters {
     }
 
     fn try_unknown_leader(&mut self, cx: &mut Context, from: NodeId) {
-        let (now, trial) = (cx.now, cx.config.timing.election_timeout.end * TRIAL_FACTOR);
+        let (now, trial) = (cx.now, cx.election_timeout() * TRIAL_FACTOR);
         let unknown_leaders = &mut self.unknown_leaders;
         unknown_leaders.retain(|_, (_, last)| now.saturating_since(*last) < MEMORY);
         if unknown_leaders.len() >= NODES_MAX && !unknown_leaders.contains_key(&from) {

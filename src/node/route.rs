@@ -106,8 +106,10 @@ impl<S: StateMachine> Node<S> {
                 if refusal.is_alarming() {
                     cx.event(Event::Alarm { from, refusal });
                 }
-                if refusal == Refusal::Departed {
-                    self.notify_removed_node(from);
+                // A removed node may have missed the change.
+                let is_removed = cx.membership().is_some_and(|members| members.removed().contains(&from));
+                if refusal == Refusal::Departed && is_removed {
+                    cx.dismiss(from);
                 }
             }
         }

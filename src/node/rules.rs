@@ -267,7 +267,7 @@ impl Part for Programs {
         if self.deadline(cx).is_none_or(|due| due > cx.now) {
             return;
         }
-        self.looks_at = cx.now + cx.config.timing.election_timeout.end;
+        self.looks_at = cx.now + cx.election_timeout();
         // While a node is added, it must not miss the step.
         if !cx.raft.as_ref().is_some_and(Raft::may_change) || !cx.has_applied_decisions() {
             return;

@@ -135,6 +135,8 @@ pub struct Checkers {
     set_aside: BTreeSet<u64>,
     /// Nodes that send forged messages, by the plan of faults.
     liars: BTreeSet<u64>,
+    /// Difference that a node has reported in this step. It counts after the commands of the step, which explain it better.
+    difference: Option<String>,
     has_forgiven: bool,
     /// The first violation. Later ones may be consequences of it and are ignored.
     violation: Option<Violation>,
@@ -450,7 +452,7 @@ impl Checkers {
                 self.broken(Rule::Alarm, what);
             }
             Output::Event(Event::Diverged(difference)) if !self.suspects.contains(&node) => {
-                self.broken(Rule::StateMachineSafety, format!("node {node} reports: {difference}"));
+                self.difference = Some(format!("node {node} reports: {difference}"));
             }
             Output::SaveSnapshot(snapshot) => self.promises.save(node, snapshot.at),
             Output::BuildSnapshot
@@ -471,6 +473,9 @@ impl Checkers {
         standing: Option<SoftState>,
         indexes: Option<Indexes>,
     ) {
+        if let Some(what) = self.difference.take() {
+            self.broken(Rule::StateMachineSafety, what);
+        }
         let verdict = self.resources.settled(node, outputs);
         self.note(verdict);
         let (Some(standing), Some(indexes)) = (standing, indexes) else { return };

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use rivven_sim::replicas::scenarios::SCENARIOS;
-use rivven_sim::replicas::{Coverage, play};
+use rivven_sim::replicas::{Counts, play};
 use rivven_sim::runtime::lock::lock;
 
 use super::hunt::one_by_one;
@@ -91,11 +91,11 @@ fn report(broken: &[(u64, String)], steps: u64) -> bool {
 }
 
 /// Plays all seeds on all processors.
-fn sweep(from: u64, seeds: u64, steps: u64) -> (Coverage, Vec<(u64, String)>) {
+fn sweep(from: u64, seeds: u64, steps: u64) -> (Counts, Vec<(u64, String)>) {
     let next = AtomicU64::new(from);
-    let all = Mutex::new((Coverage::default(), Vec::new()));
+    let all = Mutex::new((Counts::default(), Vec::new()));
     let work = || {
-        let (mut marks, mut broken) = (Coverage::default(), Vec::new());
+        let (mut marks, mut broken) = (Counts::default(), Vec::new());
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= from + seeds {

@@ -14,6 +14,8 @@ use std::fmt;
 use crate::storage::block_device::Cut;
 use serde::{Deserialize, Serialize};
 
+use crate::storage::block_device::DiskFaults;
+
 pub use self::draw::{budget, bursts, damaged_nodes, lost_nodes, plan, voters_taken};
 pub use self::effects::Effects;
 pub use self::kind::FaultKind;
@@ -265,6 +267,20 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// Turns this fault on or off, if it is one of a disk. `seed` is that of the scenario.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others are no faults of a disk")]
+    pub(crate) fn switch(&self, disk: &mut DiskFaults, is_on: bool, seed: u64) {
+        match self {
+            // All nodes of a cluster use the same kind of file system.
+            Fault::FailedSync { .. } => {
+                (disk.fails_next_sync, disk.drops_pages) = (is_on, seed.is_multiple_of(2))
+            }
+            Fault::FullDisk { .. } => disk.is_full = is_on,
+            Fault::ReadErrors { .. } => disk.is_unreadable = is_on,
+            _ => {}
+        }
+    }
+
     /// Returns the node whose process, clock or disk is struck; `None` for faults of the network.
     pub fn struck(&self) -> Option<u64> {
         match self {

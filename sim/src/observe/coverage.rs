@@ -18,25 +18,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::scenario::WorldKind;
 
+/// Declares an enum `Mark`, with a description of each variant.
 macro_rules! marks {
     ($($mark:ident $words:literal,)*) => {
-        /// A rare branch.
-        #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-        #[expect(missing_docs, reason = "each is described by its words")]
-        pub enum Mark { $($mark,)* }
+        /// An event or a rare branch that is counted.
+        #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, serde::Deserialize, serde::Serialize)]
+        pub enum Mark { $(#[doc = $words] $mark,)* }
 
         impl Mark {
             /// All marks.
             pub const ALL: &[Mark] = &[$(Mark::$mark,)*];
-        }
 
-        impl fmt::Display for Mark {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(match self { $(Mark::$mark => $words,)* })
+            fn words(self) -> &'static str {
+                match self { $(Mark::$mark => $words,)* }
             }
         }
     };
 }
+pub(crate) use marks;
 
 marks! {
     ElectionWon "an election was won",
@@ -99,6 +98,12 @@ marks! {
     ConditionUnmet "a transaction was executed whose conditions did not hold",
     ChangeWatched "a client received a change that it watches",
     WatchContinued "a watch was continued on another node",
+}
+
+impl fmt::Display for Mark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.words())
+    }
 }
 
 impl Mark {

@@ -22,7 +22,7 @@ mod world;
 
 use rivven_cluster::rng::{Seed, Stream};
 
-pub use self::marks::Coverage;
+pub use self::marks::Counts;
 use self::world::World;
 use crate::runtime::panics::caught;
 
@@ -34,7 +34,7 @@ pub struct Outcome {
     /// Hash of all events.
     pub trace: u64,
     /// Coverage marks: how often each event happened.
-    pub marks: Coverage,
+    pub marks: Counts,
     /// Broken rule, if any, and the step at which it was broken.
     pub violation: Option<String>,
 }

@@ -19,7 +19,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::time::Instant;
 
 use super::host::{Host, Record};
-use super::marks::{Coverage, Mark};
+use super::marks::{Counts, Mark};
 use crate::search::shared::Shared;
 
 /// Number of nodes.
@@ -86,7 +86,7 @@ pub(super) struct World {
     pub(super) absent: Option<usize>,
     /// Whether all faults have ended.
     pub(super) is_calm: bool,
-    pub(super) marks: Coverage,
+    pub(super) marks: Counts,
     pub(super) trace: u64,
     /// Whether to print what happens.
     pub(super) narrates: bool,
@@ -137,7 +137,7 @@ impl World {
             is_steady: false,
             absent: None,
             is_calm: false,
-            marks: Coverage::default(),
+            marks: Counts::default(),
             trace: 0,
             narrates: false,
         };

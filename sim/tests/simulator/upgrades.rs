@@ -103,10 +103,7 @@ fn violations(is_careful: bool, seeds: core::ops::Range<u64>) -> impl Iterator<I
 
 #[test]
 fn a_corrected_bug_without_a_new_version_is_found_and_explained() {
-    // In some runs the nodes report the difference first. They compare hashes, and cannot name the command.
-    let (_, violation) = violations(false, 1..100)
-        .find(|(_, violation)| !violation.what.contains("reports: the state machines"))
-        .expect("a violation within 100 seeds");
+    let (_, violation) = violations(false, 1..100).next().expect("a violation within 100 seeds");
     assert_eq!(violation.rule, Rule::StateMachineSafety, "{violation}");
     assert!(violation.what.contains("to add ") && violation.what.contains("not ["), "{violation}");
 }

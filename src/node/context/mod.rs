@@ -5,6 +5,7 @@
 mod outputs;
 mod peers;
 
+use core::time::Duration;
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
@@ -146,6 +147,11 @@ impl Context {
 
     pub(super) fn leader(&self) -> Option<NodeId> {
         self.standing()?.leader
+    }
+
+    /// Returns the longest election timeout.
+    pub(super) fn election_timeout(&self) -> Duration {
+        self.config.timing.election_timeout.end
     }
 
     /// Checks that this node is the leader.

@@ -60,7 +60,7 @@ impl Context {
     /// A stalled node drops Raft messages in both directions, and incoming replication messages. It must not lead a
     /// cluster that it cannot serve, nor queue promises that it cannot make durable. Losing messages is always safe.
     pub(in crate::node) fn is_stalled(&self) -> bool {
-        let patience = self.config.timing.election_timeout.end * STALL_FACTOR;
+        let patience = self.election_timeout() * STALL_FACTOR;
         self.gate.write_began.is_some_and(|began| self.now.saturating_since(began) > patience)
     }
 

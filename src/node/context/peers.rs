@@ -8,6 +8,12 @@ use crate::id::{NodeId, PeerName, Token};
 use crate::node::Rejection;
 
 impl Context {
+    /// Returns the entry of a node in the directory.
+    pub(in crate::node) fn listed(&self, node: NodeId) -> Option<&Listing> {
+        self.cluster_state.directory().find(node)
+    }
+
+    /// Returns the entry that this node should have there.
     pub(in crate::node) fn listing(&self) -> Listing {
         let token = match self.formation.standing() {
             FormationState::Joining { token, .. } | FormationState::Joined { token, .. } => *token,
@@ -18,7 +24,7 @@ impl Context {
             | FormationState::Removed => Token::default(),
         };
         // After a member is listed, operators decide whether it votes, and its configuration has no effect.
-        let listed = self.cluster_state.directory().find(self.config.id);
+        let listed = self.listed(self.config.id);
         let votes = listed.map_or(self.config.votes, |listed| listed.votes);
         Listing { address: self.config.address.clone(), token, votes }
     }
@@ -26,8 +32,7 @@ impl Context {
     /// Returns the rejection that names the leader, unless this node has lost it: then it has probably stopped, and callers
     /// would wait for it in vain.
     pub(in crate::node) fn not_leader(&self) -> Rejection {
-        let leader = self.leader();
-        let leader = leader.filter(|leader| !self.links.has_lost(*leader));
+        let leader = self.leader().filter(|leader| !self.links.has_lost(*leader));
         let address = leader.and_then(|leader| self.address_of(leader));
         Rejection::NotLeader { leader, address }
     }
@@ -36,7 +41,7 @@ impl Context {
         if wanted == self.config.id {
             return Some(self.config.address.clone());
         }
-        let listed = self.cluster_state.directory().find(wanted).map(|listing| listing.address.clone());
+        let listed = self.listed(wanted).map(|listing| listing.address.clone());
         listed.or_else(|| self.links.address_of(wanted).cloned())
     }
 
@@ -51,8 +56,7 @@ impl Context {
         if let Some(raft) = &self.raft {
             let others = raft.membership().members().filter(|node| *node != self.config.id);
             for node in others.filter(|node| !self.links.is_listed(*node)) {
-                wanted
-                    .extend(self.cluster_state.directory().find(node).map(|listing| listing.address.clone()));
+                wanted.extend(self.listed(node).map(|listing| listing.address.clone()));
                 wanted.extend(self.gossiped_address(node));
             }
         }

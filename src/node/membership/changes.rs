@@ -88,7 +88,7 @@ impl MemberTracker {
     /// Notes which learners have completed a round, and whether they were fast enough.
     fn note_rounds(&mut self, cx: &Context) {
         let Some(raft) = &cx.raft else { return };
-        let (last, quick) = (raft.indexes().last, cx.config.timing.election_timeout.end);
+        let (last, quick) = (raft.indexes().last, cx.election_timeout());
         for Progress { node, matched, .. } in raft.progress() {
             if !raft.membership().learners().contains(&node) {
                 continue;
@@ -116,7 +116,7 @@ impl MemberTracker {
     /// Returns a ready learner that is listed as voting, or as a standby.
     fn ready_learner(&self, cx: &Context, votes: bool) -> Option<NodeId> {
         let is_listed = |node: &NodeId| {
-            let listing = cx.cluster_state.directory().find(*node);
+            let listing = cx.listed(*node);
             listing.is_some_and(|listing| listing.votes == votes && listing.token != UNCLAIMED)
         };
         self.ready_learners(cx).into_iter().find(is_listed).filter(|_| cx.has_applied_decisions())
@@ -165,7 +165,7 @@ impl MemberTracker {
         votes: bool,
     ) {
         let change = Change::one(Step::AddLearner(node));
-        let listing = match cx.cluster_state.directory().find(node) {
+        let listing = match cx.listed(node) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.
             Some(known) => Listing { votes: known.votes && votes, ..known.clone() },
             None => Listing { address, token: UNCLAIMED, votes },
@@ -415,7 +415,7 @@ impl Part for MemberTracker {
 }
 
 fn patience(cx: &Context) -> Duration {
-    cx.config.timing.election_timeout.end * PATIENCE_FACTOR
+    cx.election_timeout() * PATIENCE_FACTOR
 }
 
 /// Sends the leader's address to members that an operator has added and that have not announced themselves yet.
@@ -433,7 +433,7 @@ fn invite_newcomers(cx: &mut Context) {
 /// listed when it announces itself, according to its role at that time.
 fn decide_votes(cx: &mut Context, nodes: impl Iterator<Item = NodeId>, votes: bool) -> Result<(), Rejection> {
     for node in nodes {
-        if let Some(known) = cx.cluster_state.directory().find(node) {
+        if let Some(known) = cx.listed(node) {
             let listing = Listing { votes, ..known.clone() };
             decide(cx, node, listing)?;
         }
@@ -443,7 +443,7 @@ fn decide_votes(cx: &mut Context, nodes: impl Iterator<Item = NodeId>, votes: bo
 
 /// Writes an operator's decision to the log. Returns [`Rejection::Busy`] if the log does not accept it.
 fn decide(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Rejection> {
-    if cx.has_applied_decisions() && cx.cluster_state.directory().find(node) == Some(&listing) {
+    if cx.has_applied_decisions() && cx.listed(node) == Some(&listing) {
         return Ok(());
     }
     let before = cx.last_index();
@@ -462,7 +462,7 @@ fn decide(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Reject
 pub(super) fn listing_of(cx: &Context, node: NodeId, announced: &Listing) -> Listing {
     let membership = cx.membership();
     let is_member = membership.is_some_and(|membership| membership.contains(node));
-    let votes = match cx.cluster_state.directory().find(node) {
+    let votes = match cx.listed(node) {
         // An operator has added the node before it announced itself. It votes only if both agree.
         Some(known) if known.token == UNCLAIMED => known.votes && announced.votes,
         Some(known) if is_member => known.votes,

@@ -91,7 +91,7 @@ impl JoinState {
 
     /// Schedules the next announcement, or stops the announcements when the node no longer needs them.
     fn consider_announcing(&mut self, cx: &Context) {
-        let interval = cx.config.timing.election_timeout.end * INTERVAL_FACTOR;
+        let interval = cx.election_timeout() * INTERVAL_FACTOR;
         let wanted = match cx.formation.standing() {
             FormationState::Joining { .. } => Some(cx.now),
             FormationState::Formed(_) | FormationState::Joined { .. } => {
@@ -109,7 +109,7 @@ impl JoinState {
         if self.announces_at.is_none_or(|at| at > cx.now) {
             return;
         }
-        let interval = cx.config.timing.election_timeout.end * INTERVAL_FACTOR;
+        let interval = cx.election_timeout() * INTERVAL_FACTOR;
         self.announces_at = Some(cx.now + interval);
         let life = match cx.formation.standing() {
             FormationState::Joining { repairs: true, .. } => Life::Damaged,
@@ -249,7 +249,7 @@ impl Part for JoinState {
 fn is_misplaced(cx: &Context) -> bool {
     let Some(raft) = &cx.raft else { return false };
     let is_member = raft.membership().contains(cx.config.id);
-    let is_listed = cx.cluster_state.directory().find(cx.config.id) == Some(&cx.listing());
+    let is_listed = cx.listed(cx.config.id) == Some(&cx.listing());
     let is_alone = raft.membership().members().eq([cx.config.id]);
     !is_member || !is_listed || (raft.standing().leader.is_none() && !is_alone)
 }
@@ -282,9 +282,8 @@ pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: 
 fn pass_on_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
     let Some(raft) = &cx.raft else { return };
     let others = raft.membership().members().filter(|node| *node != from && *node != cx.config.id);
-    let has_moved = |node: NodeId, address: &PeerName| {
-        cx.cluster_state.directory().find(node).is_none_or(|listing| listing.address != *address)
-    };
+    let has_moved =
+        |node: NodeId, address: &PeerName| cx.listed(node).is_none_or(|listing| listing.address != *address);
     let is_new = has_moved(from, &address);
     let mut told = Vec::new();
     for node in others {
@@ -318,7 +317,7 @@ pub(in crate::node) fn next_join_step(
         return JoinStep::Nothing;
     };
     let (own, membership) = (cx.config.id, raft.membership());
-    let known = cx.cluster_state.directory().find(from);
+    let known = cx.listed(from);
     let listing = listing_of(cx, from, listing);
     if !membership.contains(from) {
         let is_suspended = membership.suspended().contains_key(&from);
@@ -380,7 +379,7 @@ fn join_step_for_other_disk(cx: &Context, tracker: &MemberTracker, from: NodeId,
 
 /// Writes the address, the disk token and the vote setting of a member to the directory, through the log.
 pub(in crate::node) fn record_listing(cx: &mut Context, node: NodeId, listing: Listing) {
-    if cx.cluster_state.directory().find(node) != Some(&listing) {
+    if cx.listed(node) != Some(&listing) {
         let entry = seal_listing(cx.cluster_time(), node, listing);
         cx.handle_raft(raft::Input::Note(entry));
     }

@@ -181,7 +181,7 @@ fn observe(cx: &Context, node: NodeId) -> NodeObservation {
             State::Left => Life::Left,
         },
     });
-    let token = cx.cluster_state.directory().find(node).map(|listing| listing.token);
+    let token = cx.listed(node).map(|listing| listing.token);
     NodeObservation { is_member, token: token.filter(|token| *token != UNCLAIMED), hint }
 }
 

@@ -103,7 +103,7 @@ fn registration(cx: &Context) -> Option<Registration> {
         token: cx.listing().token,
         boot: cx.boot,
         address: cx.config.address.clone(),
-        known: cx.cluster_state.metadata().node(node).map(|record| record.epoch),
+        known: cx.metadata().node(node).map(|record| record.epoch),
         ended: None,
         // A follower acknowledges only what is on its disk.
         is_durable: true,
@@ -115,7 +115,7 @@ fn registration(cx: &Context) -> Option<Registration> {
 
 /// Returns whether this node leads no partitions any more, or no controller is available to arrange that.
 pub(in crate::node) fn has_left_partitions(cx: &Context) -> bool {
-    let record = cx.cluster_state.metadata().node(cx.config.id);
+    let record = cx.metadata().node(cx.config.id);
     let leader = cx.leader();
     leader.is_none() || record.is_none_or(|record| record.state != NodeState::Active)
 }

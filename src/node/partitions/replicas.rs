@@ -15,11 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::controller::Control;
 use crate::id::{LeaderEpoch, LogIndex, NodeEpoch, PartitionId, ReadId, RequestId};
 use crate::node::context::Context;
-use crate::node::gate::OutboundMessage;
 use crate::node::part::Part;
 use crate::node::requests::replies::Question;
 use crate::node::snapshots::{SnapshotTask, Snapshots};
-use crate::node::{Config, Event, Halt, Message, Output, Partitioning, Peer, Rejection, Reply};
+use crate::node::{Config, Event, Halt, Message, Output, Partitioning, Rejection, Reply};
 use crate::partition::log::Logs;
 use crate::partition::metadata::{Alteration, Command, Delta, Outcome};
 use crate::partition::replica::io::Batch;
@@ -139,7 +138,7 @@ impl ReplicaHost {
                 Wanted::Change(change) => cx.gate.change_log(change),
                 Wanted::Send { to, message } => {
                     let message = Message::Records(message);
-                    cx.send_when_durable(OutboundMessage { to: Peer::Node(to), message }, None);
+                    cx.send_to(to, message);
                 }
                 Wanted::Propose(alterations) => has_news |= propose_alterations(cx, control, alterations),
                 Wanted::Reply { request, answer } => answer_ask(cx, request, answer),
@@ -311,7 +310,7 @@ impl Part for ReplicaHost {
 
 /// Returns the epoch under which this process is registered in the metadata, if it is.
 fn own_session(cx: &Context) -> Option<NodeEpoch> {
-    let record = cx.cluster_state.metadata().node(cx.config.id)?;
+    let record = cx.metadata().node(cx.config.id)?;
     ((record.token, record.boot) == (cx.listing().token, cx.boot)).then_some(record.epoch)
 }
 
@@ -327,7 +326,7 @@ fn propose_alterations(cx: &mut Context, control: &Control, alterations: Vec<Alt
 }
 
 fn partition_leader_error(cx: &Context, id: PartitionId) -> PartitionRequestError {
-    match cx.cluster_state.metadata().partition(id) {
+    match cx.metadata().partition(id) {
         None => PartitionRequestError::PartitionUnknown(id),
         Some(record) => PartitionRequestError::NotLeader {
             leader: record.leader,
@@ -340,7 +339,7 @@ fn partition_leader_error(cx: &Context, id: PartitionId) -> PartitionRequestErro
 /// Replicas -> callers: adds the leader's address to an answer, and sends it.
 fn answer_ask(cx: &mut Context, id: RequestId, mut answer: Result<Answer, PartitionRequestError>) {
     if let Err(PartitionRequestError::NotLeader { leader: Some(leader), address, .. }) = &mut answer {
-        let known = cx.cluster_state.metadata().node(*leader).map(|record| record.address.clone());
+        let known = cx.metadata().node(*leader).map(|record| record.address.clone());
         *address = known.or_else(|| cx.address_of(*leader));
     }
     let reply = Reply::Told(answer);

@@ -84,7 +84,7 @@ impl Forwards {
         cx.stats.forwarded += 1;
         self.last_call += 1;
         let number = self.last_call;
-        let until = cx.now + cx.config.timing.election_timeout.end * PATIENCE_FACTOR;
+        let until = cx.now + cx.election_timeout() * PATIENCE_FACTOR;
         self.sent.insert(number, (id, leader, until));
         let call = cx.call_id(number);
         if self.bound_for.is_some_and(|bound_for| bound_for != (leader, term)) {
@@ -167,8 +167,7 @@ impl Part for Forwards {
     fn handle_timeout(&mut self, cx: &mut Context) {
         while self.deadline(cx).is_some_and(|until| until <= cx.now) {
             let Some((_, (id, ..))) = self.sent.pop_first() else { return };
-            let reply = cx.unknown();
-            cx.reply(id, reply);
+            reply_unknown(cx, id);
         }
     }
 
@@ -177,8 +176,7 @@ impl Part for Forwards {
         self.leaving.clear();
         self.bound_for = None;
         for (id, ..) in core::mem::take(&mut self.sent).into_values() {
-            let reply = cx.unknown();
-            cx.reply(id, reply);
+            reply_unknown(cx, id);
         }
     }
 
@@ -188,8 +186,12 @@ impl Part for Forwards {
         let (lost, left) = all.partition(|(_, (_, leader, _))| *leader == node);
         self.sent = left;
         for (id, ..) in lost.into_values() {
-            let reply = cx.unknown();
-            cx.reply(id, reply);
+            reply_unknown(cx, id);
         }
     }
+}
+
+fn reply_unknown(cx: &mut Context, id: RequestId) {
+    let reply = cx.unknown();
+    cx.reply(id, reply);
 }

@@ -148,7 +148,7 @@ impl Part for Proposals {
 /// Returns the answer to a metadata command that must not enter the log, or `None` if it may.
 fn objection_to(cx: &Context, proposal: &Proposal) -> Option<Reply> {
     let Proposal::Metadata(command) = proposal else { return None };
-    let refusal = cx.cluster_state.metadata().judge(command).err()?;
+    let refusal = cx.metadata().judge(command).err()?;
     let term = cx.standing().map_or(Term::default(), |standing| standing.term);
     let at = Position { index: cx.applied, term };
     Some(Reply::Ordered { at, answer: Box::new(Err(refusal)) })

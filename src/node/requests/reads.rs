@@ -166,7 +166,7 @@ impl Reads {
         cx.stats.read_rounds += 1;
         self.last_round += 1;
         let number = self.last_round;
-        let until = cx.now + cx.config.timing.election_timeout.end;
+        let until = cx.now + cx.election_timeout();
         self.round = Some(Round { number, readers, until, lease });
         number
     }
@@ -184,7 +184,7 @@ impl Reads {
             }
         }
         if !reads.is_empty() {
-            let until = cx.now + cx.config.timing.election_timeout.end * APPLY_PATIENCE_FACTOR;
+            let until = cx.now + cx.election_timeout() * APPLY_PATIENCE_FACTOR;
             self.confirmed.push(Confirmed { index, reads, until });
         }
         self.serve(cx);

@@ -53,7 +53,7 @@ impl<S: StateMachine> Node<S> {
     fn apply(&mut self, at: Position, entry: &[u8]) -> Applied {
         let (state_machine, overheard, comparison) =
             (&mut self.state_machine, &self.tap, &mut self.state.comparison);
-        let (partitions_before, mut ended) = (self.cx.cluster_state.metadata().partitions(), 0);
+        let (partitions_before, mut ended) = (self.cx.metadata().partitions(), 0);
         let (version_before, mut noted) = (self.cx.cluster_state.version(), None);
         let applied = self.cx.cluster_state.apply_by(at, entry, |context, call| match call {
             Call::Execute(_, command) => {

@@ -1,13 +1,13 @@
 //! Passes the steps of forming, joining and leaving a cluster between formation, the gate, Raft and the parts.
 
 use crate::directory::Listing;
-use crate::formation::{self, Addressee};
+use crate::formation::{self, Addressee, FormationState};
 use crate::id::NodeId;
 use crate::machine::Machine;
 use crate::node::gate::{self, OutboundMessage};
 use crate::node::membership::join::{JoinStep, handle_announce, next_join_step, record_listing};
 use crate::node::{CallId, Event, Halt, Life, Message, Node, Notice, Peer};
-use crate::raft::{self, Membership, Raft, Recovered};
+use crate::raft::{self, Membership, Recovered};
 use crate::state_machine::StateMachine;
 
 impl<S: StateMachine> Node<S> {
@@ -21,17 +21,15 @@ impl<S: StateMachine> Node<S> {
 
     /// Formation -> gate: makes a formation state durable before peers learn of it. A new member's first snapshot is
     /// written in the same batch.
-    fn record_standing(&mut self, standing: formation::FormationState) {
+    fn record_standing(&mut self, standing: FormationState) {
         let birth = match &standing {
-            formation::FormationState::Formed(voters) => Some(gate::birth(self.birth_of(voters))),
-            formation::FormationState::Joined { .. } => {
-                self.state.snapshots.first.as_ref().map(gate::first_of)
-            }
-            formation::FormationState::Fresh
-            | formation::FormationState::Pledged(_)
-            | formation::FormationState::Joining { .. }
-            | formation::FormationState::Damaged
-            | formation::FormationState::Removed => None,
+            FormationState::Formed(voters) => Some(gate::birth(self.birth_of(voters))),
+            FormationState::Joined { .. } => self.state.snapshots.first.as_ref().map(gate::first_of),
+            FormationState::Fresh
+            | FormationState::Pledged(_)
+            | FormationState::Joining { .. }
+            | FormationState::Damaged
+            | FormationState::Removed => None,
         };
         self.cx.gate.record(standing, birth);
     }
@@ -48,23 +46,23 @@ impl<S: StateMachine> Node<S> {
     /// Formation -> raft: starts consensus when the membership of this node is durable, and halts a removed node.
     pub(super) fn begin_membership(&mut self) {
         match self.cx.formation.standing() {
-            formation::FormationState::Formed(voters) => {
+            FormationState::Formed(voters) => {
                 let voters = voters.clone();
                 self.begin_consensus(self.birth_of(&voters));
                 self.state.registrations.founded = Some(self.cx.now);
                 self.cx.event(Event::Formed { voters: voters.voters().to_vec() });
             }
-            formation::FormationState::Joined { .. } => {
+            FormationState::Joined { .. } => {
                 if let Some(first) = self.state.snapshots.first.take() {
                     self.start_raft(first).expect("what a leader sent contradicts nothing");
                     self.cx.event(Event::TakenIn);
                 }
             }
-            formation::FormationState::Removed => self.halt(Halt::Removed),
-            formation::FormationState::Fresh
-            | formation::FormationState::Pledged(_)
-            | formation::FormationState::Joining { .. }
-            | formation::FormationState::Damaged => {}
+            FormationState::Removed => self.halt(Halt::Removed),
+            FormationState::Fresh
+            | FormationState::Pledged(_)
+            | FormationState::Joining { .. }
+            | FormationState::Damaged => {}
         }
         self.state.join.update_links_and_announcements(&mut self.cx);
     }
@@ -85,35 +83,31 @@ impl<S: StateMachine> Node<S> {
         life: Life,
         proves: Option<CallId>,
     ) {
-        if !handle_announce(&mut self.cx, from, &listing) {
+        let Node { cx, state, .. } = self;
+        if !handle_announce(cx, from, &listing) {
             return;
         }
         let token = listing.token;
-        let is_member = self.cx.membership().is_some_and(|membership| membership.contains(from));
-        let objection = if is_member {
-            Some(Ok(()))
-        } else {
-            self.state.programs.objection_to_program(&mut self.cx, from)
-        };
-        match next_join_step(&self.cx, &self.state.tracker, from, &listing, life, objection) {
+        let is_member = cx.membership().is_some_and(|membership| membership.contains(from));
+        let objection = if is_member { Some(Ok(())) } else { state.programs.objection_to_program(cx, from) };
+        match next_join_step(cx, &state.tracker, from, &listing, life, objection) {
             JoinStep::Nothing => {}
-            JoinStep::Refuse(refusal) => return self.cx.notify(from, token, Notice::Refused(refusal)),
-            JoinStep::List(listing) => record_listing(&mut self.cx, from, listing),
-            JoinStep::Suspend(change) if self.state.join.has_proved(from, proves) => {
-                self.cx.handle_raft(raft::Input::Change { id: None, change });
+            JoinStep::Refuse(refusal) => return cx.notify(from, token, Notice::Refused(refusal)),
+            JoinStep::List(listing) => record_listing(cx, from, listing),
+            JoinStep::Suspend(change) if state.join.has_proved(from, proves) => {
+                cx.handle_raft(raft::Input::Change { id: None, change });
             }
-            JoinStep::Suspend(_) => return self.state.join.challenge(&mut self.cx, from, token),
-            JoinStep::Change(change) => self.cx.handle_raft(raft::Input::Change { id: None, change }),
+            JoinStep::Suspend(_) => return state.join.challenge(cx, from, token),
+            JoinStep::Change(change) => cx.handle_raft(raft::Input::Change { id: None, change }),
             JoinStep::SendSnapshot => {
-                if !self.state.transfers.begin_first(&mut self.cx, from) {
+                if !state.transfers.begin_first(cx, from) {
                     self.want_snapshot();
                 }
             }
-            JoinStep::HandOver => self.state.tracker.hand_over_to_best(&mut self.cx),
+            JoinStep::HandOver => state.tracker.hand_over_to_best(cx),
         }
         // A node whose disk was damaged again must not begin with what is sent to the disk before.
-        let is_listed =
-            self.cx.cluster_state.directory().find(from).is_some_and(|listed| listed.token == token);
+        let is_listed = self.cx.listed(from).is_some_and(|listed| listed.token == token);
         let begins = self.state.transfers.admission_of(from).filter(|_| is_listed);
         self.cx.notify(from, token, Notice::Noted { begins });
     }
@@ -128,14 +122,6 @@ impl<S: StateMachine> Node<S> {
         }
         self.state.each(|part| part.handle_membership(&mut self.cx));
         self.cx.event(Event::Membership(membership));
-    }
-
-    /// Notifies a node that it was removed from the cluster, for it may have missed the change.
-    pub(super) fn notify_removed_node(&mut self, node: NodeId) {
-        let is_removed = |raft: &Raft| raft.membership().removed().contains(&node);
-        if self.cx.raft.as_ref().is_some_and(is_removed) {
-            self.cx.dismiss(node);
-        }
     }
 
     pub(super) fn handle_formation_message(&mut self, from: NodeId, message: formation::Message) {

@@ -47,21 +47,19 @@ impl<S: StateMachine> Node<S> {
 
     /// Continues with the result of a job.
     pub(in crate::node) fn snapshot_built(&mut self, state: Bytes) {
-        match self.state.snapshots.task.take() {
+        let (cx, snapshots) = (&mut self.cx, &mut self.state.snapshots);
+        match snapshots.task.take() {
             Some(SnapshotTask::Building(at, membership)) => {
-                self.state.snapshots.save_own(&mut self.cx, Snapshot { at, membership, state })
+                snapshots.save_own(cx, Snapshot { at, membership, state })
             }
-            Some(SnapshotTask::Joining(from, parcel)) => self.state.snapshots.handle_joined(
-                &mut self.cx,
-                from,
-                parcel,
-                Some(state).filter(|state| !state.is_empty()),
-            ),
+            Some(SnapshotTask::Joining(from, parcel)) => {
+                snapshots.handle_joined(cx, from, parcel, Some(state).filter(|state| !state.is_empty()))
+            }
             Some(SnapshotTask::Freeing) => self.consider_snapshot(),
             other @ (Some(
                 SnapshotTask::Saving(_) | SnapshotTask::Receiving(..) | SnapshotTask::Recording,
             )
-            | None) => self.state.snapshots.task = other,
+            | None) => snapshots.task = other,
         }
     }
 

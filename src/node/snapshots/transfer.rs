@@ -381,7 +381,7 @@ impl Part for Transfers {
 }
 
 fn transfer_patience(cx: &Context) -> Duration {
-    cx.config.timing.election_timeout.end * PATIENCE_FACTOR
+    cx.election_timeout() * PATIENCE_FACTOR
 }
 
 fn discard_outgoing(cx: &mut Context, outgoing: Outgoing) {

@@ -28,7 +28,7 @@ impl Client {
             // Any node answers and names the leader. Only the leader knows how far the logs of the others have come.
             let members = match self.carry_out(|| Request::Members).await? {
                 Reply::Members(members) => *members,
-                other => return Err(unexpected(&other)),
+                other => return Err(ClientError::unexpected(&other)),
             };
             let is_complete = members.members.iter().any(|member| member.matched.is_some());
             if is_complete || Instant::now() >= deadline {
@@ -79,7 +79,7 @@ impl Client {
         }
         match self.carry_out(|| Request::HandOver { to }).await? {
             Reply::HandedOver { leader } => Ok(leader),
-            other => Err(unexpected(&other)),
+            other => Err(ClientError::unexpected(&other)),
         }
     }
 
@@ -96,7 +96,7 @@ impl Client {
             }
             let refused = match self.carry_out(&request).await {
                 Ok(Reply::Done { .. }) => None,
-                Ok(other) => return Err(unexpected(&other)),
+                Ok(other) => return Err(ClientError::unexpected(&other)),
                 Err(ClientError::Rejected(rejection)) => Some(rejection),
                 Err(error) => return Err(error),
             };
@@ -127,8 +127,4 @@ fn is_in_effect(members: &Members, step: Step) -> bool {
         Step::Remove(node) => members.removed.contains(&node) && part.is_none(),
         Step::Suspend(node) => members.suspended.contains(&node),
     }
-}
-
-fn unexpected(reply: &Reply) -> ClientError {
-    ClientError::Answer(format!("{reply:?}"))
 }

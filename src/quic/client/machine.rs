@@ -31,7 +31,7 @@ impl Client {
         match self.request(address, Request::QueryStale { query: about.query() }).await? {
             Reply::Answer { answer, .. } => Ok(MachineStatus::decode(&answer)),
             Reply::Rejected(rejection) => Err(rejection.into()),
-            other => Err(ClientError::Answer(format!("{other:?}"))),
+            other => Err(ClientError::unexpected(&other)),
         }
     }
 

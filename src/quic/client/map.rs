@@ -141,7 +141,7 @@ impl Client {
                     Ok(_) => return Ok(()),
                     Err(refusal) => refusal,
                 },
-                Ok(other) => return Err(ClientError::Answer(format!("{other:?}"))),
+                Ok(other) => return Err(ClientError::unexpected(&other)),
                 // A node that has just started may register in a moment.
                 Err(ClientError::Rejected(Rejection::Unregistered(_))) if Instant::now() < deadline => {
                     self.shared.back_off(deadline).await;

@@ -40,7 +40,7 @@ impl Client {
                 let metadata = codec::decode_state(&state);
                 Ok((applied, metadata.map_err(|error| ClientError::Answer(error.to_string()))?))
             }
-            other => Err(unexpected(&other)),
+            other => Err(ClientError::unexpected(&other)),
         }
     }
 
@@ -58,7 +58,7 @@ impl Client {
         let proposal = Proposal::Metadata(Box::new(command));
         match self.carry_out(|| Request::Propose(proposal.clone())).await? {
             Reply::Ordered { at, answer } => Ok(Ordered { at, answer: *answer }),
-            other => Err(unexpected(&other)),
+            other => Err(ClientError::unexpected(&other)),
         }
     }
 
@@ -73,7 +73,7 @@ impl Client {
         let until = self.now() + self.patience();
         match self.carry_out_until(until, || Request::FollowMetadata { after }, true).await {
             Ok((Reply::Followed { applied, commands }, _)) => Ok(Some(Followed { applied, commands })),
-            Ok((other, _)) => Err(unexpected(&other)),
+            Ok((other, _)) => Err(ClientError::unexpected(&other)),
             Err(ClientError::Rejected(Rejection::Forgotten)) => Ok(None),
             Err(error) => Err(error),
         }
@@ -87,11 +87,7 @@ impl Client {
     pub async fn explain(&self, node: NodeId) -> Result<Explanation, ClientError> {
         match self.carry_out(|| Request::Explain { node }).await? {
             Reply::Explained(explanation) => Ok(*explanation),
-            other => Err(unexpected(&other)),
+            other => Err(ClientError::unexpected(&other)),
         }
     }
-}
-
-fn unexpected(reply: &Reply) -> ClientError {
-    ClientError::Answer(format!("{reply:?}"))
 }

@@ -240,7 +240,7 @@ impl PartitionManager {
             | Outcome::Same
             | Outcome::Registered(_)
             | Outcome::Planned(_)
-            | Outcome::Each(_)) => Err(ClientError::Answer(format!("{other:?}")).into()),
+            | Outcome::Each(_)) => Err(ClientError::unexpected(&other).into()),
         }
     }
 

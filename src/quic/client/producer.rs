@@ -138,7 +138,7 @@ pub struct Producer {
 }
 
 struct Queues {
-    of: BTreeMap<u32, mpsc::Sender<Waiting>>,
+    of: BTreeMap<u32, mpsc::Sender<QueuedRecord>>,
     /// Random stream from which producer IDs are drawn.
     names: Stream,
     /// Partition of the last record without a key.
@@ -146,7 +146,7 @@ struct Queues {
 }
 
 /// A record that waits to be written.
-struct Waiting {
+struct QueuedRecord {
     record: Record,
     deadline: Instant,
     claim: Claim,
@@ -203,7 +203,7 @@ impl Producer {
         let (answer, written) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
         let claim = Claim::default();
-        let waiting = Waiting { record, deadline, claim: claim.clone(), answer };
+        let waiting = QueuedRecord { record, deadline, claim: claim.clone(), answer };
         let queue = self.queue(partition);
         let queued = timeout_at(deadline, queue.send(waiting)).await;
         let too_late = || ProduceFailure::TooLate("earlier records used up the time limit".to_owned());
@@ -223,7 +223,7 @@ impl Producer {
     }
 
     /// Returns the queue of a partition. Starts its writer if there is none.
-    fn queue(&self, partition: u32) -> mpsc::Sender<Waiting> {
+    fn queue(&self, partition: u32) -> mpsc::Sender<QueuedRecord> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
         let Queues { of, names, .. } = &mut *queues;
         let begin = || {
@@ -262,7 +262,7 @@ struct Writer {
 }
 
 impl Writer {
-    async fn run(mut self, mut queue: mpsc::Receiver<Waiting>) {
+    async fn run(mut self, mut queue: mpsc::Receiver<QueuedRecord>) {
         let mut next = None;
         loop {
             let first = match next.take() {
@@ -296,7 +296,7 @@ impl Writer {
         }
     }
 
-    async fn write(&mut self, batch: Vec<Waiting>) {
+    async fn write(&mut self, batch: Vec<QueuedRecord>) {
         let deadline = batch.iter().map(|waiting| waiting.deadline).max().unwrap_or_else(Instant::now);
         let (records, answers): (Vec<Record>, Vec<_>) =
             batch.into_iter().map(|waiting| (waiting.record, waiting.answer)).unzip();

@@ -24,12 +24,12 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 pub(in crate::quic) struct RequestStream {
     connection: Connection,
     frames: mpsc::Sender<Bytes>,
-    waiting: Arc<Mutex<Waiting>>,
+    waiting: Arc<Mutex<PendingRequests>>,
 }
 
 /// Requests that wait for their answers.
 #[derive(Default)]
-struct Waiting {
+struct PendingRequests {
     /// Whether the stream is lost, so that no answer will come.
     is_lost: bool,
     last_id: u64,
@@ -39,7 +39,7 @@ struct Waiting {
 impl RequestStream {
     pub(in crate::quic) async fn open(connection: Connection) -> Result<RequestStream, String> {
         let (stream, replies) = connection.open_bi().await.map_err(|error| error.to_string())?;
-        let waiting = Arc::new(Mutex::new(Waiting::default()));
+        let waiting = Arc::new(Mutex::new(PendingRequests::default()));
         let (frames, queue) = mpsc::channel(FRAMES_QUEUED_MAX);
         tokio::spawn(write_frames(stream, queue));
         tokio::spawn(deliver(
@@ -101,7 +101,7 @@ impl RequestStream {
 
 /// Entry of a request in [`Waiting`]. It is removed when the caller stops waiting.
 struct PendingRequest<'a> {
-    waiting: &'a Mutex<Waiting>,
+    waiting: &'a Mutex<PendingRequests>,
     id: u64,
 }
 
@@ -119,12 +119,12 @@ async fn write_frames(mut stream: SendStream, mut queue: mpsc::Receiver<Bytes>) 
     }
 }
 
-fn lock(waiting: &Mutex<Waiting>) -> MutexGuard<'_, Waiting> {
+fn lock(waiting: &Mutex<PendingRequests>) -> MutexGuard<'_, PendingRequests> {
     waiting.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Delivers each reply to its caller. When the stream ends, all waiting calls fail.
-async fn deliver(mut replies: FrameReader, waiting: Arc<Mutex<Waiting>>) {
+async fn deliver(mut replies: FrameReader, waiting: Arc<Mutex<PendingRequests>>) {
     while let Ok(Some(Frame::Reply { id, reply })) = replies.next().await {
         let answer = lock(&waiting).answers.remove(&id);
         if let Some(answer) = answer {

@@ -246,7 +246,7 @@ impl Client {
                 Ok(ClientSession { ending: None, client, id, numbers, turn, freed })
             }
             (Reply::Expired, _) => Err(ClientError::TooManySessions),
-            (other, _) => Err(ClientError::Answer(format!("{other:?}"))),
+            (other, _) => Err(ClientError::unexpected(&other)),
         }
     }
 }

@@ -113,5 +113,5 @@ impl Client {
 }
 
 fn unexpected(answer: &impl core::fmt::Debug) -> TokenError {
-    ClientError::Answer(format!("{answer:?}")).into()
+    ClientError::unexpected(answer).into()
 }

@@ -90,16 +90,9 @@ impl<A: Application> World<A> {
                 self.host(*node).drifting = Some(place);
             }
             Fault::SlowSync { node, most } => self.host(*node).slow = Some((*most, place)),
-            Fault::FailedSync { node } => {
-                // All nodes of a cluster use the same kind of file system.
-                let drops_pages = self.scenario.seed.is_multiple_of(2);
-                self.disk_faults(*node, |disk_faults| {
-                    (disk_faults.fails_next_sync, disk_faults.drops_pages) = (true, drops_pages);
-                });
-            }
-            Fault::FullDisk { node } => self.disk_faults(*node, |disk_faults| disk_faults.is_full = true),
-            Fault::ReadErrors { node } => {
-                self.disk_faults(*node, |disk_faults| disk_faults.is_unreadable = true)
+            Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
+                let seed = self.scenario.seed;
+                self.disk_faults(*node, |disk| window.fault.switch(disk, true, seed));
             }
             Fault::Misdirection { node } => {
                 let by = self.choices.choose(Draw::Fault, window.id * 10_000, 64) + 1;
@@ -139,12 +132,9 @@ impl<A: Application> World<A> {
                 self.host(*node).drifting = None;
             }
             Fault::SlowSync { node, .. } => self.host(*node).slow = None,
-            Fault::FailedSync { node } => {
-                self.disk_faults(*node, |disk_faults| disk_faults.fails_next_sync = false)
-            }
-            Fault::FullDisk { node } => self.disk_faults(*node, |disk_faults| disk_faults.is_full = false),
-            Fault::ReadErrors { node } => {
-                self.disk_faults(*node, |disk_faults| disk_faults.is_unreadable = false)
+            Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
+                let seed = self.scenario.seed;
+                self.disk_faults(*node, |disk| window.fault.switch(disk, false, seed));
             }
             Fault::Misdirection { node } => {
                 self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = None);

@@ -343,16 +343,9 @@ where
                 self.strike(*node, kind);
             }
             Fault::ClockDrift { node, ppm } => self.hardware(*node).clock.drift(self.now * 1_000_000, *ppm),
-            Fault::FailedSync { node } => {
-                // All nodes of a cluster use the same kind of file system.
-                let drops_pages = self.scenario.seed.is_multiple_of(2);
-                self.disk_faults(*node, |disk_faults| {
-                    (disk_faults.fails_next_sync, disk_faults.drops_pages) = (true, drops_pages);
-                });
-            }
-            Fault::FullDisk { node } => self.disk_faults(*node, |disk_faults| disk_faults.is_full = true),
-            Fault::ReadErrors { node } => {
-                self.disk_faults(*node, |disk_faults| disk_faults.is_unreadable = true)
+            Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
+                let seed = self.scenario.seed;
+                self.disk_faults(*node, |disk| window.fault.switch(disk, true, seed));
             }
             Fault::Misdirection { node } => {
                 let by = self.shared.seed.stream("misdirection", window.id).between(1, 65);
@@ -381,12 +374,9 @@ where
             | Fault::BitRot { node } => self.bounce(sim, *node),
             Fault::Pause { node } => self.hardware(*node).turnstile.open(),
             Fault::ClockDrift { node, .. } => self.hardware(*node).clock.drift(self.now * 1_000_000, 0),
-            Fault::FailedSync { node } => {
-                self.disk_faults(*node, |disk_faults| disk_faults.fails_next_sync = false)
-            }
-            Fault::FullDisk { node } => self.disk_faults(*node, |disk_faults| disk_faults.is_full = false),
-            Fault::ReadErrors { node } => {
-                self.disk_faults(*node, |disk_faults| disk_faults.is_unreadable = false)
+            Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
+                let seed = self.scenario.seed;
+                self.disk_faults(*node, |disk| window.fault.switch(disk, false, seed));
             }
             Fault::Misdirection { node } => {
                 self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = None);
