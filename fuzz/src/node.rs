@@ -191,8 +191,8 @@ impl World {
             6 => Request::Entries { from: LogIndex::new(self.draws.below(40)), limit: 10 },
             7 => Request::HandOver { to: Some(id(self.draws.below(NODES) + 1)) },
             8 => Request::FollowMetadata { after: LogIndex::new(self.draws.below(60)) },
-            9 => match admin::wish(self.cluster.nodes[&node].metadata(), &mut self.draws) {
-                Some(wish) => Request::Propose(Proposal::Metadata(Box::new(wish))),
+            9 => match admin::draw_command(self.cluster.nodes[&node].metadata(), &mut self.draws) {
+                Some(command) => Request::Propose(Proposal::Metadata(Box::new(command))),
                 None => Request::Metadata,
             },
             _ => self.request_of_records(node),
@@ -263,10 +263,10 @@ impl World {
         if let Reply::Opened { session } = reply {
             self.sessions.push(*session);
         }
-        let is_wished = matches!(
+        let has_succeeded = matches!(
             reply,
             Reply::Done { .. } | Reply::Answer { .. } | Reply::Opened { .. } | Reply::Told { .. }
         );
-        self.answered += usize::from(is_wished);
+        self.answered += usize::from(has_succeeded);
     }
 }

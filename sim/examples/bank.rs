@@ -1,4 +1,4 @@
-//! Runs your own state machine in the simulator: a bank, whose clients transfer money while faults strike the cluster, and while its
+//! Runs your own state machine in the simulator: a bank, whose clients transfer money while faults hit the cluster, and while its
 //! program is upgraded.
 //!
 //! ```text

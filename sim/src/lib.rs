@@ -3,7 +3,7 @@
 //! There are three things to simulate: any [protocol] whose nodes are state machines, any program that uses
 //! [QUIC](quic), and whole rivven clusters. The rest of this page is about clusters.
 //!
-//! The seed of a run decides the size of the cluster, what its clients do, which faults strike and when, and every
+//! The seed of a run decides the size of the cluster, what its clients do, which faults hit and when, and every
 //! random draw of every part. A run is played in one of two worlds. In the pure world, the machines run alone on a
 //! queue of events, much faster than real time. In the turmoil world, the production driver, quinn, rustls and redb
 //! run on a simulated socket, disk and clock.

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_knows_may_happen_late_or_never() {
+    fn a_call_with_an_unknown_outcome_may_happen_late_or_never() {
         let lost = write(1, u64::MAX, "a");
         assert_eq!(judge(&[lost.clone(), read(3, 4, None), read(5, 6, Some("a"))]), Some(true));
         assert_eq!(judge(&[lost.clone(), read(3, 4, None)]), Some(true));

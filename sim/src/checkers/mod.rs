@@ -134,7 +134,7 @@ pub struct Checkers {
     /// Nodes that run on an empty store because their damaged one was set aside.
     set_aside: BTreeSet<u64>,
     /// Nodes that send forged messages, by the plan of faults.
-    liars: BTreeSet<u64>,
+    forgers: BTreeSet<u64>,
     /// Difference that a node has reported in this step. It counts after the commands of the step, which explain it better.
     difference: Option<String>,
     has_forgiven: bool,
@@ -167,8 +167,8 @@ impl Checkers {
     }
 
     /// Expects alarms about this node, since it sends forged messages.
-    pub fn expect_lies_of(&mut self, node: u64) {
-        self.liars.insert(node);
+    pub fn expect_forgeries_of(&mut self, node: u64) {
+        self.forgers.insert(node);
     }
 
     /// Expects the clients of the coordination workload. The clocks are even if none of them jumps or drifts.
@@ -447,7 +447,7 @@ impl Checkers {
             }
             Output::Event(Event::Halted { reason: Halt::Outdated(_) }) => self.outdated(node),
             Output::Event(Event::Formed { .. } | Event::TakenIn) => self.features.joined(node),
-            Output::Event(Event::Alarm { from, refusal }) if !self.liars.contains(&from.value()) => {
+            Output::Event(Event::Alarm { from, refusal }) if !self.forgers.contains(&from.value()) => {
                 let what = format!("node {node} refuses what node {from} says: {refusal:?}");
                 self.broken(Rule::Alarm, what);
             }
@@ -739,12 +739,12 @@ impl Checkers {
     pub fn with_stranded(&self, shape: &Shape, mut lost: BTreeSet<u64>) -> BTreeSet<u64> {
         let members = self.committed.members();
         let is_member = |node: u64| NodeId::new(node).is_some_and(|node| members.contains(node));
-        let knows_nobody = |node: &u64| shape.peers(*node).iter().all(|peer| lost.contains(peer));
+        let has_no_peer = |node: &u64| shape.peers(*node).iter().all(|peer| lost.contains(peer));
         let has_nothing = |node: &u64| {
             !is_member(*node) || self.forgetful.contains(node) || self.commands.has_executed_nothing(*node)
         };
         let newcomers = (shape.founders() + 1..=shape.nodes).filter(has_nothing);
-        let stranded: Vec<u64> = newcomers.filter(knows_nobody).collect();
+        let stranded: Vec<u64> = newcomers.filter(has_no_peer).collect();
         lost.extend(stranded);
         lost
     }

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_nobody_sent_is_a_violation() {
+    fn a_command_that_no_client_sent_is_a_violation() {
         let (mut commands, mut history) = (StateMachineSafety::default(), History::default());
         let app = KeyValueApp::new(&Shape::light(1));
         history.call(ticket(1), Call::Command(put()), 1);

@@ -62,7 +62,7 @@ enum Measurement {
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let Arguments { members, seed, crashes, chaos, hunt: prey, long, ref only } = *arguments;
     if let Some(seeds) = chaos {
-        return Ok(torment(seed, seeds));
+        return Ok(run_with_faults(seed, seeds));
     }
     if let Some(seeds) = prey {
         return one_by_one(seed, seeds, |seed| chaos::play(seed).violation);
@@ -117,7 +117,7 @@ fn measure(what: Measurement, members: usize, seed: u64, crashes: Option<usize>)
 }
 
 /// Tests a few members with random faults from each seed. Returns whether no rule was broken.
-fn torment(from: u64, seeds: u64) -> bool {
+fn run_with_faults(from: u64, seeds: u64) -> bool {
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
     let mut broken = 0;

@@ -7,7 +7,7 @@
 //!
 //! A node whose disk was wiped, rolled back or damaged may never serve again, and may have lost what it promised. So
 //! the damaged nodes of a run, together with those that stay broken when a quorum is healed, are always a minority. All
-//! other faults may strike any number of nodes at once.
+//! other faults may hit any number of nodes at once.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,7 @@ pub fn voters_taken(windows: &[Window]) -> usize {
 /// Returns the nodes whose disks a plan wipes, rolls back or damages.
 pub fn damaged_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet<u64> {
     let damaging = windows.into_iter().filter(|window| window.fault.kind().damages());
-    damaging.filter_map(|window| window.fault.struck()).collect()
+    damaging.filter_map(|window| window.fault.target()).collect()
 }
 
 /// Returns the nodes that never come back under their IDs.
@@ -79,7 +79,7 @@ pub fn damaged_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTree
 pub fn lost_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet<u64> {
     let kinds = [FaultKind::DiskWiped, FaultKind::OldDisk, FaultKind::FounderEmptied];
     let lasting = windows.into_iter().filter(|window| kinds.contains(&window.fault.kind()));
-    lasting.filter_map(|window| window.fault.struck()).collect()
+    lasting.filter_map(|window| window.fault.target()).collect()
 }
 
 /// Draws a random subset of the possible kinds.
@@ -169,7 +169,7 @@ impl Plan<'_> {
             return;
         }
         if window.fault.kind().damages() {
-            let node = window.fault.struck().expect("damage strikes a node");
+            let node = window.fault.target().expect("damage hits a node");
             if !self.damaged.contains(&node) && self.damaged.len() >= self.budget(self.taken) {
                 return;
             }
@@ -293,14 +293,14 @@ impl Plan<'_> {
 
 /// Checks that two faults must not overlap: they are of the same kind, or both stop the same process.
 ///
-/// Faults of the same kind may overlap if they strike different nodes.
+/// Faults of the same kind may overlap if they hit different nodes.
 fn collide(one: &Window, other: &Window) -> bool {
     let overlap = one.ends + 300 >= other.begins && other.ends + 300 >= one.begins;
     let same_kind = one.fault.kind() == other.fault.kind();
-    let same_node = one.fault.struck().is_some() && one.fault.struck() == other.fault.struck();
+    let same_node = one.fault.target().is_some() && one.fault.target() == other.fault.target();
     let stops = |fault: &Fault| stops_process(fault.kind());
     let clash = same_node && stops(&one.fault) && stops(&other.fault);
-    overlap && (clash || same_kind && (same_node || one.fault.struck().is_none()))
+    overlap && (clash || same_kind && (same_node || one.fault.target().is_none()))
 }
 
 /// Checks that the process of the node ends or pauses during the fault.

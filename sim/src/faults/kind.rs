@@ -83,7 +83,7 @@ kinds! {
 }
 
 impl FaultKind {
-    /// Checks that the fault strikes blocks of a disk, which only a store with files has.
+    /// Checks that the fault hits blocks of a disk, which only a store with files has.
     pub fn needs_blocks(self) -> bool {
         use FaultKind::{BitRot, Misdirection, ReadErrors, ReorderedWrites, TornWrites};
         matches!(self, TornWrites | ReorderedWrites | ReadErrors | Misdirection | BitRot)
@@ -109,7 +109,7 @@ impl FaultKind {
         self >= FaultKind::Recovery
     }
 
-    /// Checks that the fault strikes only the network.
+    /// Checks that the fault hits only the network.
     pub fn is_of_network(self) -> bool {
         self < FaultKind::Forgery
     }

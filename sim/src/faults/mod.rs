@@ -281,8 +281,8 @@ impl Fault {
         }
     }
 
-    /// Returns the node whose process, clock or disk is struck; `None` for faults of the network.
-    pub fn struck(&self) -> Option<u64> {
+    /// Returns the node whose process, clock or disk is affected; `None` for faults of the network.
+    pub fn target(&self) -> Option<u64> {
         match self {
             Fault::PowerLoss { node }
             | Fault::TornWrites { node }
@@ -413,7 +413,7 @@ impl Fault {
             | Fault::FounderEmptied { .. }
             | Fault::FounderDamaged { .. }
             | Fault::WallClock { .. }
-            | Fault::Clone { .. } => self.struck().into_iter().collect(),
+            | Fault::Clone { .. } => self.target().into_iter().collect(),
         }
     }
 }

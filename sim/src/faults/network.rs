@@ -39,7 +39,7 @@ pub enum Fate {
         /// Damage to its bytes.
         damage: Option<Damage>,
         /// Third host that also gets a copy.
-        astray: Option<Host>,
+        misdelivered_to: Option<Host>,
     },
 }
 
@@ -54,7 +54,7 @@ pub enum Damage {
 
 impl Damage {
     /// Applies the damage to `bytes`.
-    pub fn strike(self, bytes: &mut Vec<u8>) {
+    pub fn apply(self, bytes: &mut Vec<u8>) {
         let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
         if length == 0 {
             return;
@@ -104,7 +104,7 @@ impl NetworkFaults {
         self.choices = Choices::new(seed);
     }
 
-    /// Starts or ends a fault. Ignores faults that do not strike the network.
+    /// Starts or ends a fault. Ignores faults that do not hit the network.
     pub fn set(&mut self, window: &Window, begins: bool) {
         if !window.fault.kind().is_of_network() {
             return;
@@ -121,15 +121,12 @@ impl NetworkFaults {
     }
 
     /// Decides the fate of a message of `length` bytes that is sent at `now`, in nanoseconds.
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "a fault that does not strike this message lets it be"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a fault that does not hit this message lets it be")]
     pub fn fate(&mut self, from: Host, to: Host, length: usize, now: u64, effects: &mut Effects) -> Fate {
         let path = from.0 * 100 + to.0;
         let calm = self.calm_delay.clone();
         let delay = self.choices.stream(Draw::Delay, path).between(calm.start, calm.end);
-        let (mut overtakes, mut again, mut damage, mut astray) = (false, None, None, None);
+        let (mut overtakes, mut again, mut damage, mut misdelivered_to) = (false, None, None, None);
         let (mut late, mut dropped) = (0, None);
         for window in &self.active {
             let stream = self.choices.stream(Draw::Fault, window.id * 10_000 + path);
@@ -168,9 +165,9 @@ impl NetworkFaults {
                 }
                 Fault::Misdelivery { permille } if stream.chance(*permille, 1000) => {
                     let third = Host(stream.between(1, self.nodes + 1));
-                    astray =
+                    misdelivered_to =
                         (from.is_node() && to.is_node() && third != from && third != to).then_some(third);
-                    astray.is_some()
+                    misdelivered_to.is_some()
                 }
                 fault if is_cut(fault, from, to, self.nodes, length, window.begins, now) => {
                     dropped = dropped.or(Some(kind));
@@ -185,7 +182,7 @@ impl NetworkFaults {
         if let Some(kind) = dropped {
             return Fate::Dropped(kind);
         }
-        Fate::Delivered { delay: delay + late, overtakes, again, damage, astray }
+        Fate::Delivered { delay: delay + late, overtakes, again, damage, misdelivered_to }
     }
 }
 
@@ -290,9 +287,9 @@ mod tests {
         let original = vec![7; 20];
         for salt in 0..500 {
             let mut bytes = original.clone();
-            Damage::Corrupted(salt * 77).strike(&mut bytes);
+            Damage::Corrupted(salt * 77).apply(&mut bytes);
             assert_eq!(bytes.iter().zip(&original).filter(|(a, b)| a != b).count(), 1);
-            Damage::Truncated(salt * 77).strike(&mut bytes);
+            Damage::Truncated(salt * 77).apply(&mut bytes);
             assert!(bytes.len() < 20);
         }
     }

@@ -54,7 +54,7 @@ impl World {
     pub(super) fn join(&mut self) {
         let (session, partitions) = (self.next_entry(None).index, self.count());
         let [commit_interval, hand_over_within] =
-            [self.fate.between(1, 2500), HAND_OVER].map(Duration::from_millis);
+            [self.random.between(1, 2500), HAND_OVER].map(Duration::from_millis);
         let settings = GroupSettings { commit_interval, hand_over_within, ..GroupSettings::default() };
         let group = Group::join(self.keys.clone(), session, settings, partitions, self.instant());
         let readers = BTreeMap::new();
@@ -73,7 +73,7 @@ impl World {
     }
 
     pub(super) fn pause(&mut self, session: LogIndex) {
-        let until = self.now + self.fate.below(1000);
+        let until = self.now + self.random.below(1000);
         self.members.entry(session).and_modify(|member| member.paused_until = until);
     }
 
@@ -92,9 +92,9 @@ impl World {
                 if changes.changes.is_empty() {
                     return self
                         .queue
-                        .push(self.now + self.fate.between(1, TICK), (session, Event::Query(query)));
+                        .push(self.now + self.random.between(1, TICK), (session, Event::Query(query)));
                 }
-                GroupInput::Watched(Some(changes).filter(|_| self.fate.chance(9, 10)))
+                GroupInput::Watched(Some(changes).filter(|_| self.random.chance(9, 10)))
             }
             Event::Read(..)
             | Event::Input(_)
@@ -194,7 +194,7 @@ impl World {
         }
         let Some(records) = member.group.take() else { return };
         member.is_working = true;
-        if self.has_failures && self.now < FAULTS_UNTIL && self.fate.chance(1, 40) {
+        if self.has_failures && self.now < FAULTS_UNTIL && self.random.chance(1, 40) {
             return self.queue.push(self.now + 2 * HAND_OVER, (session, Event::Worked(records)));
         }
         self.later(session, Event::Worked(records));
@@ -235,7 +235,7 @@ impl World {
                 );
             }
             Some((ReaderStep::Records(_), _)) | None => {
-                let waits = self.fate.between(1, if self.now < FAULTS_UNTIL { 200 } else { 3000 });
+                let waits = self.random.between(1, if self.now < FAULTS_UNTIL { 200 } else { 3000 });
                 return self.queue.push(self.now + waits, (session, Event::Read(number, token)));
             }
             Some((ReaderStep::Again, _)) => {}

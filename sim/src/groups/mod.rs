@@ -69,7 +69,7 @@ enum Mark {
 
 struct World {
     now: u64,
-    fate: Stream,
+    random: Stream,
     narrates: bool,
     has_failures: bool,
     /// Whether programs commit a result with each record.
@@ -92,15 +92,15 @@ struct World {
 /// Plays one seed. `narrates` prints each event.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
-    let mut fate = Seed::new(seed).stream("group", 0);
+    let mut random = Seed::new(seed).stream("group", 0);
     // Some topics have more partitions than fit into one transaction.
-    let partitions = if fate.chance(1, 40) { 300 } else { fate.between(1, 6) };
+    let partitions = if random.chance(1, 40) { 300 } else { random.between(1, 6) };
     let mut world = World {
         now: 0,
         narrates,
-        has_failures: fate.chance(2, 3),
-        commits_results: fate.chance(1, 2),
-        fate,
+        has_failures: random.chance(2, 3),
+        commits_results: random.chance(1, 2),
+        random,
         queue: Queue::default(),
         map: KeyValue::default(),
         index: LogIndex::new(1),
@@ -130,7 +130,7 @@ impl World {
     fn run(&mut self) {
         while self.now < FAULTS_UNTIL {
             self.disturb();
-            let next = self.now + self.fate.between(1, 30);
+            let next = self.now + self.random.between(1, 30);
             self.run_until(next);
         }
         self.partitions.values_mut().for_each(|partition| partition.known_end = None);
@@ -164,18 +164,18 @@ impl World {
 
     fn disturb(&mut self) {
         let count = self.count();
-        let number = u32::try_from(self.fate.below(count.into())).unwrap_or_default();
+        let number = u32::try_from(self.random.below(count.into())).unwrap_or_default();
         let session =
-            self.members.keys().nth(usize::try_from(self.fate.below(4)).unwrap_or_default()).copied();
+            self.members.keys().nth(usize::try_from(self.random.below(4)).unwrap_or_default()).copied();
         let partition = self.partitions.get_mut(&number).expect("numbers have no gaps");
-        match (self.fate.below(if self.has_failures { 200 } else { 180 }), session) {
+        match (self.random.below(if self.has_failures { 200 } else { 180 }), session) {
             (0..8, None) => self.join(),
             (0..6, Some(session)) => self.later(session, Event::Leave),
             (8, _) => drop(self.partitions.insert(count, Partition::default())),
-            (9..40, _) => partition.elect(&mut self.fate),
-            (180..187, _) => self.may_repeat.extend(partition.elect_uncleanly(&mut self.fate)),
-            (187..189, _) => partition.trim(&mut self.fate),
-            (189, _) if self.fate.chance(1, 4) => {
+            (9..40, _) => partition.elect(&mut self.random),
+            (180..187, _) => self.may_repeat.extend(partition.elect_uncleanly(&mut self.random)),
+            (187..189, _) => partition.trim(&mut self.random),
+            (189, _) if self.random.chance(1, 4) => {
                 self.topic = self.topic.next();
                 self.partitions = (0..=number).map(|number| (number, Partition::default())).collect();
             }
@@ -187,7 +187,7 @@ impl World {
             (192..195, Some(session)) => self.crash(session),
             (195..198, Some(session)) => self.pause(session),
             (198.., Some(session)) => self.end_session(session),
-            _ => partition.append(self.now, u32::try_from(self.fate.between(1, 3)).unwrap_or(1)),
+            _ => partition.append(self.now, u32::try_from(self.random.between(1, 3)).unwrap_or(1)),
         }
     }
 
@@ -201,8 +201,8 @@ impl World {
 
     /// Schedules an event after the time of a message.
     fn later(&mut self, session: LogIndex, event: Event) {
-        let longest = if self.now < FAULTS_UNTIL && self.fate.chance(1, 8) { 300 } else { 5 };
-        self.queue.push(self.now + self.fate.between(1, longest), (session, event));
+        let longest = if self.now < FAULTS_UNTIL && self.random.chance(1, 8) { 300 } else { 5 };
+        self.queue.push(self.now + self.random.between(1, longest), (session, event));
     }
 
     fn next_entry(&mut self, session: Option<LogIndex>) -> Context {

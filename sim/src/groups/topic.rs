@@ -35,30 +35,30 @@ impl Partition {
         self.known_end = None;
     }
 
-    pub(super) fn elect(&mut self, fate: &mut Stream) {
+    pub(super) fn elect(&mut self, random: &mut Stream) {
         self.epoch = self.epoch.next();
-        self.known_end = Some(self.any_boundary(fate)).filter(|_| fate.chance(1, 2));
+        self.known_end = Some(self.any_boundary(random)).filter(|_| random.chance(1, 2));
     }
 
     /// Elects a leader with a shorter log, or with that of an earlier leader. Returns the records that are gone.
-    pub(super) fn elect_uncleanly(&mut self, fate: &mut Stream) -> Vec<Bytes> {
-        let (before, end) = (self.values(), self.any_boundary(fate));
-        if self.other.is_empty() || fate.chance(1, 2) {
+    pub(super) fn elect_uncleanly(&mut self, random: &mut Stream) -> Vec<Bytes> {
+        let (before, end) = (self.values(), self.any_boundary(random));
+        if self.other.is_empty() || random.chance(1, 2) {
             self.other = self.batches.iter().filter(|batch| batch.end() <= end).cloned().collect();
         }
         core::mem::swap(&mut self.batches, &mut self.other);
-        self.elect(fate);
+        self.elect(random);
         let after = self.values();
         before.into_iter().filter(|value| !after.contains(value)).collect()
     }
 
-    pub(super) fn trim(&mut self, fate: &mut Stream) {
-        (self.start, self.known_end) = (self.any_boundary(fate), None);
+    pub(super) fn trim(&mut self, random: &mut Stream) {
+        (self.start, self.known_end) = (self.any_boundary(random), None);
         self.other.clear();
     }
 
-    fn any_boundary(&self, fate: &mut Stream) -> Offset {
-        let any = Offset::new(fate.between(self.start.value(), self.end().value() + 1));
+    fn any_boundary(&self, random: &mut Stream) -> Offset {
+        let any = Offset::new(random.between(self.start.value(), self.end().value() + 1));
         self.batches.iter().map(Batch::end).rfind(|end| *end <= any).unwrap_or_default()
     }
 

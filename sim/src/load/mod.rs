@@ -36,9 +36,9 @@ const PLAYS: [(&str, Play); 7] = [
 #[must_use]
 pub fn play(seed: u64) -> (&'static str, Option<String>) {
     let (name, play) = PLAYS[usize::try_from(seed).unwrap_or_default() % PLAYS.len()];
-    let mut fate = Seed::new(seed).stream("load", 0);
-    let limits = Limits { lease_reads: fate.chance(1, 2), retained_entries: 0, ..Limits::default() };
-    (name, caught(|| play(&mut World::start(fate, limits))).err())
+    let mut random = Seed::new(seed).stream("load", 0);
+    let limits = Limits { lease_reads: random.chance(1, 2), retained_entries: 0, ..Limits::default() };
+    (name, caught(|| play(&mut World::start(random, limits))).err())
 }
 
 fn put(key: u64, bytes: usize) -> Request {
@@ -66,7 +66,7 @@ impl World {
     }
 
     fn rest(&mut self, least_micros: u64, most_micros: u64) {
-        let time = Duration::from_micros(self.fate.between(least_micros, most_micros));
+        let time = Duration::from_micros(self.random.between(least_micros, most_micros));
         self.pass(time);
     }
 }
@@ -74,7 +74,7 @@ impl World {
 fn flood(world: &mut World) {
     let [leader, ..] = world.roles();
     let standing = world.host(leader).node.standing();
-    for key in 0..world.fate.between(5000, 30_000) {
+    for key in 0..world.random.between(5000, 30_000) {
         world.ask(leader, if key % 2 == 0 { put(key, 50) } else { get() });
     }
     world.pass(SECOND * 2);
@@ -135,7 +135,7 @@ fn pause(world: &mut World) {
         world.rest(3_000_000, 4_000_000);
         let [leader, followers @ ..] = world.roles();
         let (standing, pause) =
-            (world.host(leader).node.standing(), Duration::from_millis(world.fate.between(100, 900)));
+            (world.host(leader).node.standing(), Duration::from_millis(world.random.between(100, 900)));
         world.host(leader).busy_until = world.now + pause;
         world.pass(pause + world.latency * 2);
         let follows =
@@ -155,12 +155,12 @@ fn pause(world: &mut World) {
 fn begin_transfer(world: &mut World) -> [NodeId; 3] {
     let roles @ [leader, follower, _] = world.roles();
     world.host(follower).is_cut_off = true;
-    (0..world.fate.between(16, 30)).for_each(|key| world.write(leader, key, 512 * 1024));
+    (0..world.random.between(16, 30)).for_each(|key| world.write(leader, key, 512 * 1024));
     world.pass(SECOND * 2);
     world.ask(leader, Request::snapshot());
     world.pass(SECOND);
     world.host(follower).is_cut_off = false;
-    let part = world.fate.between(2 << 20, 6 << 20);
+    let part = world.random.between(2 << 20, 6 << 20);
     assert!(
         world.reaches(SECOND * 3, |world| world.hosts[&follower].node.snapshot_bytes_received() >= part),
         "no snapshot is sent"

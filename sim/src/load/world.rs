@@ -37,7 +37,7 @@ pub(super) struct Host {
 
 pub(super) struct World {
     pub(super) now: Instant,
-    pub(super) fate: Stream,
+    pub(super) random: Stream,
     pub(super) hosts: BTreeMap<NodeId, Host>,
     /// Longest time that a message takes. It takes at least half as long.
     pub(super) latency: Duration,
@@ -61,12 +61,12 @@ fn name(id: NodeId) -> PeerName {
 
 impl World {
     /// Forms a cluster, and lets it come to rest.
-    pub(super) fn start(mut fate: Stream, limits: Limits) -> World {
-        let latency = Duration::from_micros(fate.between(100, 2000));
+    pub(super) fn start(mut random: Stream, limits: Limits) -> World {
+        let latency = Duration::from_micros(random.between(100, 2000));
         let (hosts, queue, links, request) = Default::default();
         let mut world = World {
             now: Instant::ORIGIN,
-            fate,
+            random,
             hosts,
             latency,
             served: 0,
@@ -86,9 +86,14 @@ impl World {
             self.hosts.remove(&id).map(|host| (host.durable, host.process + 1)).unwrap_or_default();
         let peers = || ids().filter(move |peer| *peer != id);
         let config = Config { limits: self.limits, ..Config::new(id, name(id), peers().map(name).collect()) };
-        let node =
-            Node::start(config, Seed::new(self.fate.draw()), durable.clone(), KeyValue::default(), self.now)
-                .expect("a sound disk");
+        let node = Node::start(
+            config,
+            Seed::new(self.random.draw()),
+            durable.clone(),
+            KeyValue::default(),
+            self.now,
+        )
+        .expect("a sound disk");
         let inbox =
             peers().map(|node| Input::Link { name: name(node), state: LinkState::Up { node } }).collect();
         self.hosts.values_mut().for_each(|peer| peer.inbox.push_back(Input::Unreachable(id)));
@@ -184,7 +189,7 @@ impl World {
                 if self.hosts[&id].is_cut_off || self.hosts[&to].is_cut_off {
                     return self.host(id).inbox.push_back(Input::Unreachable(to));
                 }
-                let delay = self.latency * u32::try_from(self.fate.between(50, 100)).unwrap_or(100) / 100;
+                let delay = self.latency * u32::try_from(self.random.between(50, 100)).unwrap_or(100) / 100;
                 let arrival = self.links.entry((id, to)).or_insert(now);
                 *arrival = (now + delay).max(*arrival);
                 (to, *arrival, Input::Message { from: id, message })

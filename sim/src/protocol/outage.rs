@@ -22,7 +22,7 @@ impl<P: Protocol> Run<'_, P> {
         let record = Record::Fault { id: window.id, fault: &window.fault, begins };
         self.trace.draw(|picture| picture.record(self.world.now, &record));
         self.network.set(window, begins);
-        let Some(node) = window.fault.struck() else { return Ok(()) };
+        let Some(node) = window.fault.target() else { return Ok(()) };
         if begins {
             self.begin(node, place, window);
             return Ok(());
@@ -30,7 +30,7 @@ impl<P: Protocol> Run<'_, P> {
         self.end(node, place, window)
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds strike the network")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds hit the network")]
     fn begin(&mut self, number: u64, place: usize, window: &Window) {
         let now = self.world.now;
         let node = self.world.node(number);

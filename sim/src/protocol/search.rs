@@ -130,8 +130,8 @@ pub fn inevitable<P: Protocol + Sync>(
     let report = run(protocol, scenario, Trace::off());
     let rule = report.violation?.rule;
     let breaks = |at: Duration, attempt: u64| {
-        let luck = scenario.root().child("other luck", attempt);
-        let report = run_with(protocol, scenario, Trace::off(), Some((at, luck)));
+        let choices = scenario.root().child("other luck", attempt);
+        let report = run_with(protocol, scenario, Trace::off(), Some((at, choices)));
         report.violation.is_some_and(|violation| violation.rule == rule)
     };
     Some(search(report.simulated, question, &breaks))

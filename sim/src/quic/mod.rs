@@ -140,7 +140,7 @@ impl Network {
     /// If the fault does not affect datagrams, has a number that is out of range, or names a host that does not exist.
     #[must_use]
     pub fn with_fault(self, during: Range<u64>, fault: Fault) -> Network {
-        assert!(strikes_datagrams(fault.kind()), "{} is no fault between QUIC endpoints", fault.kind());
+        assert!(affects_datagrams(fault.kind()), "{} is no fault between QUIC endpoints", fault.kind());
         assert!(fault.has_sound_sizes(), "a number of {fault:?} is out of range");
         let nodes = 1..=self.nodes();
         assert!(
@@ -157,7 +157,7 @@ impl Network {
         let shape =
             Shape { nodes: self.nodes(), faults_until: until, quorum_until: until, ..Shape::light(0) };
         let kinds = FaultKind::ALL.iter().copied();
-        let without: BTreeSet<FaultKind> = kinds.filter(|kind| !strikes_datagrams(*kind)).collect();
+        let without: BTreeSet<FaultKind> = kinds.filter(|kind| !affects_datagrams(*kind)).collect();
         let faults = faults::plan(self.seed.stream("plan", 0), WorldKind::Turmoil, &shape, &without);
         for window in faults.into_iter().filter(|window| window.begins < window.ends) {
             self.plan.add(window.begins, window.ends, window.fault);
@@ -260,6 +260,6 @@ impl Network {
 }
 
 /// Checks that faults of this kind affect datagrams, and not whole messages, processes or disks.
-fn strikes_datagrams(kind: FaultKind) -> bool {
+fn affects_datagrams(kind: FaultKind) -> bool {
     kind.is_of_network() && !kind.needs_messages() && kind != FaultKind::Unreachable
 }

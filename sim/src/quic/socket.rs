@@ -92,7 +92,7 @@ impl Datagrams {
         let Fate::Delivered { delay, again, damage, .. } = fate else { return };
         let mut datagram = datagram.to_vec();
         if let Some(damage) = damage {
-            damage.strike(&mut datagram);
+            damage.apply(&mut datagram);
         }
         for delay in [again, Some(delay)].into_iter().flatten() {
             carry(delay, &datagram);

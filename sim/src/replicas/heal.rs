@@ -19,7 +19,7 @@ impl World {
     /// Ends all faults, lets all nodes catch up, and checks the result.
     pub(super) fn heal(&mut self) {
         self.check_logs_match();
-        self.lose_somebody();
+        self.lose_a_node();
         let loses_late = self.draws.chance(1, 3);
         self.wire.clear();
         self.is_calm = true;
@@ -53,7 +53,7 @@ impl World {
     }
 
     /// Crashes a node for good in one run of three, if it is not needed.
-    fn lose_somebody(&mut self) {
+    fn lose_a_node(&mut self) {
         let hosts = u64::try_from(self.hosts.len()).expect("a few");
         let host = usize::try_from(self.draws.below(hosts)).expect("a few");
         if self.draws.chance(1, 3) {
@@ -105,8 +105,8 @@ impl World {
     fn judge(&self, last: Option<u64>) {
         let record = self.record();
         let Some(leader) = record.leader else {
-            let nobody_may = record.in_sync.is_empty() && record.eligible.is_empty();
-            assert!(nobody_may, "no leader, though a replica is eligible: {record:?}");
+            let has_no_candidate = record.in_sync.is_empty() && record.eligible.is_empty();
+            assert!(has_no_candidate, "no leader, though a replica is eligible: {record:?}");
             assert!(self.gave_up_copies, "no eligible replica is left: {record:?}");
             return;
         };

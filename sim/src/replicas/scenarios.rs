@@ -31,7 +31,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario { name: "a-session-that-ends-while-it-is-admitted", play: sessions::session_ends_in_flight },
     Scenario { name: "the-last-one-in-sync-loses-its-disk", play: sessions::last_in_sync_loses_disk },
     Scenario { name: "all-lose-power-and-one-its-disk", play: sessions::all_lose_power },
-    Scenario { name: "nobody-is-left-who-has-everything", play: sessions::nobody_is_left },
+    Scenario { name: "nobody-is-left-who-has-everything", play: sessions::no_complete_replica_is_left },
     Scenario { name: "too-few-in-sync-before-and-after-a-write", play: replication::too_few_in_sync },
     Scenario { name: "a-write-that-only-its-leader-had", play: replication::leader_only_write },
     Scenario {

@@ -17,7 +17,7 @@ const LOG_MAX: u64 = 14;
 /// Maximum number of messages in flight.
 const WIRE_MAX: usize = 40;
 /// Maximum number of delayed copies of messages.
-const ASTRAY_MAX: usize = 12;
+const DUPLICATES_MAX: usize = 12;
 
 impl World {
     /// Applies one random event.
@@ -101,7 +101,7 @@ impl World {
     /// twenty is lost. Some messages are also copied, and the copy arrives much later.
     fn deliver_one(&mut self) {
         if self.draws.chance(1, 20)
-            && let Some(packet) = self.pick_astray()
+            && let Some(packet) = self.pick_duplicate()
         {
             self.deliver(packet);
             return;
@@ -115,10 +115,10 @@ impl World {
         let packet = if comes_again { self.wire[place].clone() } else { self.wire.swap_remove(place) };
         let packet = packet.into_inner();
         if self.draws.chance(1, 10) {
-            if self.astray.len() == ASTRAY_MAX {
-                self.pick_astray();
+            if self.duplicates.len() == DUPLICATES_MAX {
+                self.pick_duplicate();
             }
-            self.astray.push(packet.clone());
+            self.duplicates.push(packet.clone());
         }
         if !self.draws.chance(1, 20) {
             self.deliver(packet);
@@ -130,10 +130,10 @@ impl World {
         }
     }
 
-    fn pick_astray(&mut self) -> Option<Packet> {
-        let bound = u64::try_from(self.astray.len()).ok().filter(|count| *count > 0)?;
+    fn pick_duplicate(&mut self) -> Option<Packet> {
+        let bound = u64::try_from(self.duplicates.len()).ok().filter(|count| *count > 0)?;
         let place = usize::try_from(self.draws.below(bound)).expect("a few");
-        Some(self.astray.swap_remove(place))
+        Some(self.duplicates.swap_remove(place))
     }
 
     pub(super) fn deliver(&mut self, packet: Packet) {

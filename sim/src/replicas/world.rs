@@ -60,7 +60,7 @@ pub(super) struct World {
     pub(super) hosts: Vec<Shared<Host>>,
     pub(super) wire: Vec<Shared<Packet>>,
     /// Copies of messages that are delayed for a long time.
-    pub(super) astray: Vec<Packet>,
+    pub(super) duplicates: Vec<Packet>,
     /// Committed records by offset.
     pub(super) committed: BTreeMap<u64, Record>,
     /// Leader of each epoch.
@@ -123,7 +123,7 @@ impl World {
             history: Vec::new(),
             hosts: (1..=nodes).filter_map(NodeId::new).map(Host::new).map(Shared::new).collect(),
             wire: Vec::new(),
-            astray: Vec::new(),
+            duplicates: Vec::new(),
             committed: BTreeMap::new(),
             leaders: BTreeMap::new(),
             asked: BTreeMap::new(),

@@ -269,8 +269,8 @@ impl LaneData {
 
 impl FaultData<'_> {
     fn of<'a>(band: &'a Band, lanes: &BTreeMap<Lane, usize>) -> FaultData<'a> {
-        let Band { kind, begins, ends, lanes: struck, text, .. } = band;
-        let lanes = struck.iter().filter_map(|lane| lanes.get(lane).copied()).collect();
+        let Band { kind, begins, ends, lanes: affected, text, .. } = band;
+        let lanes = affected.iter().filter_map(|lane| lanes.get(lane).copied()).collect();
         FaultData { kind, begins: *begins, ends: *ends, lanes, text }
     }
 }

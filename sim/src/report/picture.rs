@@ -298,7 +298,7 @@ impl Picture {
         let verb = if begins { "begins" } else { "ends" };
         self.push(at, Lane::World, Kind::Fault, format!("{fault} {verb}"));
         if begins {
-            let lanes = fault.struck().map_or_else(|| fault.nodes(), |node| vec![node]);
+            let lanes = fault.target().map_or_else(|| fault.nodes(), |node| vec![node]);
             let lanes = lanes.into_iter().map(Lane::Node).collect();
             let (kind, text) = (fault.kind().to_string(), fault.to_string());
             self.bands.push(Band { id, kind, begins: at, ends: None, lanes, text });

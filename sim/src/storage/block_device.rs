@@ -133,9 +133,9 @@ impl Contents for CachedFile {
         }
     }
 
-    fn apply_some(&mut self, command: &Command, fate: &mut Stream) {
+    fn apply_some(&mut self, command: &Command, random: &mut Stream) {
         if let Command::Write(offset, data) = command {
-            self.write_some(*offset, data, fate);
+            self.write_some(*offset, data, random);
         }
     }
 
@@ -150,8 +150,8 @@ impl Contents for CachedFile {
         CachedFile::evict(self);
     }
 
-    fn lose_power(&mut self, cut: Cut, fate: &mut Stream) -> Loss {
-        CachedFile::lose_power(self, cut, fate)
+    fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
+        CachedFile::lose_power(self, cut, random)
     }
 }
 
@@ -167,7 +167,7 @@ impl Device {
         lock(&self.disk).settle();
     }
 
-    /// Returns the current faults of the device. A fault that strikes once clears itself.
+    /// Returns the current faults of the device. A fault that hits once clears itself.
     pub fn disk_faults(&self) -> DiskFaults {
         lock(&self.disk).disk_faults
     }
@@ -180,10 +180,10 @@ impl Device {
     /// Ends the process at a random point of its recent commands. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the device.
-    pub fn cut(&self, cut: Cut, fate: &mut Stream) -> Loss {
+    pub fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
         let mut disk = lock(&self.disk);
-        let after = below(fate, disk.pending() + 1);
-        disk.cut_after(after, cut, fate)
+        let after = below(random, disk.pending() + 1);
+        disk.cut_after(after, cut, random)
     }
 
     /// Creates the store of `owner` if the device is empty.
@@ -215,19 +215,19 @@ impl Device {
     }
 
     /// Flips a few stored bits permanently. Returns how many.
-    pub fn rot(&self, fate: &mut Stream) -> u64 {
+    pub fn rot(&self, random: &mut Stream) -> u64 {
         let image = self.image();
         if image.is_empty() {
             return 0;
         }
         // Most of the file is empty. Bytes in use are hit more often than empty ones.
         let used: Vec<usize> = (0..image.len()).filter(|place| image[*place] != 0).collect();
-        let flips = fate.between(1, 9);
+        let flips = random.between(1, 9);
         for _ in 0..flips {
-            let anywhere = below(fate, image.len());
-            let in_use = below(fate, used.len().max(1));
-            let place = used.get(in_use).copied().filter(|_| fate.chance(3, 4)).unwrap_or(anywhere);
-            let bit = 1 << fate.below(8);
+            let anywhere = below(random, image.len());
+            let in_use = below(random, used.len().max(1));
+            let place = used.get(in_use).copied().filter(|_| random.chance(3, 4)).unwrap_or(anywhere);
+            let bit = 1 << random.below(8);
             lock(&self.disk).change(|file| file.flip(place, bit));
         }
         flips

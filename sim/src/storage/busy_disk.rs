@@ -17,13 +17,13 @@ pub trait Contents: Clone + Default {
     /// Carries out a command.
     fn apply(&mut self, command: &Self::Command);
     /// Carries out a part of a command: its process was killed in the middle of it.
-    fn apply_some(&mut self, command: &Self::Command, fate: &mut Stream);
+    fn apply_some(&mut self, command: &Self::Command, random: &mut Stream);
     /// Returns how many sectors a command writes.
     fn sectors(command: &Self::Command) -> u64;
     /// Drops cached data that the system takes for clean. This may happen after a process was killed.
     fn evict(&mut self);
     /// Drops unsynced data in a power loss, as `cut` describes.
-    fn lose_power(&mut self, cut: Cut, fate: &mut Stream) -> Loss;
+    fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss;
 }
 
 /// A disk, with the commands that it has not yet reported as done.
@@ -88,7 +88,7 @@ impl<C: Contents> BusyDisk<C> {
     }
 
     /// Ends the process after the first `after` of the recent commands. Returns what was lost.
-    pub fn cut_after(&mut self, after: usize, cut: Cut, fate: &mut Stream) -> Loss {
+    pub fn cut_after(&mut self, after: usize, cut: Cut, random: &mut Stream) -> Loss {
         self.ended += 1;
         let recent = core::mem::take(&mut self.recent);
         let (done, never) = recent.split_at(after.min(recent.len()));
@@ -96,13 +96,13 @@ impl<C: Contents> BusyDisk<C> {
         let mut loss = Loss::default();
         if cut == Cut::Killed {
             if let Some(command) = never.first() {
-                self.settled.apply_some(command, fate);
+                self.settled.apply_some(command, random);
             }
-            if fate.chance(1, 2) {
+            if random.chance(1, 2) {
                 self.settled.evict();
             }
         } else {
-            loss = self.settled.lose_power(cut, fate);
+            loss = self.settled.lose_power(cut, random);
         }
         // The process waits for each sync, so the disk never received the rest.
         loss.undone = never.iter().map(C::sectors).sum::<u64>();
@@ -124,7 +124,7 @@ impl<C: Contents> BusyDisk<C> {
 }
 
 /// Draws a number below `bound`.
-pub fn below(fate: &mut Stream, bound: usize) -> usize {
+pub fn below(random: &mut Stream, bound: usize) -> usize {
     let bound = u64::try_from(bound).unwrap_or(u64::MAX);
-    usize::try_from(fate.below(bound)).unwrap_or_default()
+    usize::try_from(random.below(bound)).unwrap_or_default()
 }

@@ -114,14 +114,14 @@ impl SimFolder {
     /// Ends the process at a random point of its recent changes. Returns what was lost.
     ///
     /// Call it before the process is dropped, so that writes from its destructors do not reach the disk.
-    pub fn cut(&self, cut: Cut, fate: &mut Stream) -> Loss {
-        let after = below(fate, self.pending() + 1);
-        self.cut_after(after, cut, fate)
+    pub fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
+        let after = below(random, self.pending() + 1);
+        self.cut_after(after, cut, random)
     }
 
     /// Ends the process after the first `after` of its recent changes. Returns what was lost.
-    pub fn cut_after(&self, after: usize, cut: Cut, fate: &mut Stream) -> Loss {
-        lock(&self.disk).cut_after(after, cut, fate)
+    pub fn cut_after(&self, after: usize, cut: Cut, random: &mut Stream) -> Loss {
+        lock(&self.disk).cut_after(after, cut, random)
     }
 
     /// Returns the durable contents.
@@ -139,7 +139,7 @@ impl SimFolder {
         lock(&self.disk).replace(Files::of(image));
     }
 
-    /// Returns the current faults of the disk. A fault that strikes once clears itself.
+    /// Returns the current faults of the disk. A fault that hits once clears itself.
     pub fn disk_faults(&self) -> DiskFaults {
         lock(&self.disk).disk_faults
     }
@@ -151,23 +151,23 @@ impl SimFolder {
 
     /// Damages a few stored bytes permanently, and returns how many. The disk reports some of them when they are read. Others
     /// have a flipped bit.
-    pub fn rot(&self, fate: &mut Stream) -> u64 {
+    pub fn rot(&self, random: &mut Stream) -> u64 {
         let image = self.image();
         let files: Vec<u64> = image.names.values().copied().collect();
         let (latest, offset, length) = lock(&self.disk).settled().last_write;
         // Damage to the last write looks like a write that was never finished.
-        let hits_latest = files.contains(&latest) && fate.chance(1, 3);
-        let flips = fate.between(1, 5);
+        let hits_latest = files.contains(&latest) && random.chance(1, 3);
+        let flips = random.between(1, 5);
         for _ in 0..flips {
-            let file = if hits_latest { Some(&latest) } else { files.get(below(fate, files.len().max(1))) };
+            let file = if hits_latest { Some(&latest) } else { files.get(below(random, files.len().max(1))) };
             let Some(file) = file else { return 0 };
             let Some(bytes) = image.files.get(file).filter(|bytes| !bytes.is_empty()) else { continue };
             // The used part of a file is hit more often than the empty rest.
             let used = (0..bytes.len()).rfind(|place| bytes[*place] != 0).unwrap_or(0) + 1;
-            let end = if fate.chance(3, 4) { used } else { bytes.len() };
-            let place = if hits_latest { offset + below(fate, length.max(1)) } else { below(fate, end) };
+            let end = if random.chance(3, 4) { used } else { bytes.len() };
+            let place = if hits_latest { offset + below(random, length.max(1)) } else { below(random, end) };
             // Disks usually notice what they have lost.
-            let bit = fate.below(16);
+            let bit = random.below(16);
             lock(&self.disk).change(|files| match bit {
                 0..8 => files.file(*file).flip(place, 1 << bit),
                 _ => files.file(*file).lose_sector(place),
@@ -307,9 +307,9 @@ impl Contents for Files {
         }
     }
 
-    fn apply_some(&mut self, Change(what): &Change, fate: &mut Stream) {
+    fn apply_some(&mut self, Change(what): &Change, random: &mut Stream) {
         if let What::Write(file, offset, bytes) = what {
-            self.file(*file).write_some(*offset, bytes, fate);
+            self.file(*file).write_some(*offset, bytes, random);
         }
     }
 
@@ -324,18 +324,18 @@ impl Contents for Files {
         self.files.values_mut().for_each(CachedFile::evict);
     }
 
-    fn lose_power(&mut self, cut: Cut, fate: &mut Stream) -> Loss {
-        let keeps_all_names = fate.chance(1, 2);
+    fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
+        let keeps_all_names = random.chance(1, 2);
         if !self.is_named && (cut == Cut::Lost || !keeps_all_names) {
             *self = Files { last_file: self.last_file, ..Files::default() };
             return Loss::default();
         }
-        let kept = if cut == Cut::Lost { 0 } else { below(fate, self.unsynced.len() + 1) };
+        let kept = if cut == Cut::Lost { 0 } else { below(random, self.unsynced.len() + 1) };
         self.unsynced[..kept].iter().for_each(|change| rename(&mut self.disk, change));
         self.unsynced.clear();
         let mut loss = Loss::default();
         for file in self.files.values_mut() {
-            loss += file.lose_power(cut, fate);
+            loss += file.lose_power(cut, random);
         }
         let named: Vec<u64> = self.disk.values().copied().collect();
         self.files.retain(|file, _| named.contains(file));
@@ -438,8 +438,8 @@ mod tests {
             folder.sync_name().unwrap();
             file.write(0, b"newer!").unwrap();
             folder.create("new").unwrap();
-            let mut fate = Seed::new(number).stream("fate", 0);
-            folder.cut_after(folder.pending(), Cut::Torn, &mut fate);
+            let mut random = Seed::new(number).stream("fate", 0);
+            folder.cut_after(folder.pending(), Cut::Torn, &mut random);
             assert!(file.write(0, b"late").is_err(), "the process has ended");
             let after = folder.attach();
             let mut content = [0; 6];

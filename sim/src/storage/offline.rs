@@ -47,7 +47,7 @@ const NAME: &str = "backup";
 
 /// Returns a power loss that drops everything unsynced.
 ///
-/// It strikes as soon as a command of the operator has ended, because all results of the command must be durable by
+/// It hits as soon as a command of the operator has ended, because all results of the command must be durable by
 /// then.
 pub fn power_loss() -> (Cut, Stream) {
     (Cut::Lost, Seed::new(0).stream("power", 0))
@@ -62,8 +62,8 @@ pub fn copy(storage: &mut impl Storage, owner: &Owner, durable: Durable) -> Resu
     let folder = SimFolder::default();
     back_up_to(storage, owner, &folder.attach(), NAME)?;
     folder.settle();
-    let (cut, mut fate) = power_loss();
-    folder.cut(cut, &mut fate);
+    let (cut, mut random) = power_loss();
+    folder.cut(cut, &mut random);
     let written = folder.attach().open(NAME)?;
     let mut file = vec![0; usize::try_from(written.length()?).unwrap_or(usize::MAX)];
     written.read(0, &mut file)?;

@@ -89,8 +89,8 @@ impl CachedFile {
     }
 
     /// Writes only some of the pages, because the process is killed during the write.
-    pub fn write_some(&mut self, offset: usize, bytes: &Bytes, fate: &mut Stream) {
-        let pages = below(fate, bytes.len().div_ceil(PAGE_BYTES) + 1);
+    pub fn write_some(&mut self, offset: usize, bytes: &Bytes, random: &mut Stream) {
+        let pages = below(random, bytes.len().div_ceil(PAGE_BYTES) + 1);
         let end = (offset / PAGE_BYTES + pages) * PAGE_BYTES;
         let copied = end.saturating_sub(offset).min(bytes.len());
         if copied > 0 {
@@ -143,10 +143,10 @@ impl CachedFile {
     }
 
     /// Drops unsynced changes in a power loss, as far as `cut` demands.
-    pub fn lose_power(&mut self, cut: Cut, fate: &mut Stream) -> Loss {
+    pub fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
         let mut loss = Loss::default();
         for change in core::mem::take(&mut self.dirty) {
-            let stays_whole = fate.chance(1, 2);
+            let stays_whole = random.chance(1, 2);
             let Change::Write(offset, bytes) = &change else {
                 if cut != Cut::Lost && stays_whole {
                     apply(&mut self.disk, &change);
@@ -160,7 +160,7 @@ impl CachedFile {
                     Cut::Killed => true,
                     Cut::Lost => false,
                     Cut::Reordered => stays_whole,
-                    Cut::Torn => fate.chance(1, 2),
+                    Cut::Torn => random.chance(1, 2),
                 };
                 if stays {
                     self.disk.write(offset + begin, &sector);

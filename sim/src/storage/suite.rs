@@ -57,13 +57,13 @@ pub trait Rig: Sized {
     fn cuts(&self) -> usize;
 
     /// Cuts the power at one of these points.
-    fn cut(&self, place: usize, fate: &mut Stream);
+    fn cut(&self, place: usize, random: &mut Stream);
 
     /// Kills the process at one of these points. Its writes stay visible, but unsynced ones can still be lost.
     ///
     /// A disk without a page cache does not need this method.
-    fn kill(&self, place: usize, fate: &mut Stream) {
-        self.cut(place, fate);
+    fn kill(&self, place: usize, random: &mut Stream) {
+        self.cut(place, random);
     }
 
     /// Makes the next sync fail. Its data does not reach the disk, but may still be in memory.
@@ -73,7 +73,7 @@ pub trait Rig: Sized {
     fn drop_pages(&self) {}
 
     /// Flips some stored bits.
-    fn rot(&self, fate: &mut Stream);
+    fn rot(&self, random: &mut Stream);
 }
 
 /// Returns the owner of the store in all tests.
@@ -315,7 +315,7 @@ pub fn reads_back<R: Rig>(seed: u64, steps: u64) {
 /// Checks that a power loss at any write leaves all of an operation or none of it, and that the store still works.
 pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
-    let mut fate = Seed::new(seed).stream("fate", 0);
+    let mut random = Seed::new(seed).stream("fate", 0);
     for _ in 0..steps {
         let step = life.step();
         let before = life.durable.clone();
@@ -332,7 +332,7 @@ pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
             if place >= copy.cuts() {
                 break;
             }
-            copy.cut(place, &mut fate);
+            copy.cut(place, &mut random);
             drop(store);
             let mut store = copy.open().unwrap_or_else(|error| panic!("cut {place} of {step:?}: {error}"));
             let found = store.recover().expect("it was opened");
@@ -382,7 +382,7 @@ fn goes_on<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, mut
 /// Checks that what a process finds after the last one was killed survives a power loss right after its start.
 pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, steps: u64) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
-    let mut fate = Seed::new(seed).stream("fate", 0);
+    let mut random = Seed::new(seed).stream("fate", 0);
     for _ in 0..steps {
         let step = life.step();
         let mut place = 0;
@@ -394,9 +394,9 @@ pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, steps: u64) {
             if place >= copy.cuts() {
                 break;
             }
-            copy.kill(place, &mut fate);
+            copy.kill(place, &mut random);
             drop(store);
-            stays(&copy, &mut fate, &format!("killed at {place} of {step:?}"));
+            stays(&copy, &mut random, &format!("killed at {place} of {step:?}"));
             place += 1;
         }
         let mut store = rig.open().expect("a sound disk");
@@ -410,12 +410,12 @@ pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, steps: u64) {
 /// Runs processes one after the other. Each ends at a random moment, and the next one must find what was acknowledged.
 pub fn survives_its_ends<R: Rig>(seed: u64) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
-    let mut fate = Seed::new(seed).stream("fate", 0);
+    let mut random = Seed::new(seed).stream("fate", 0);
     let mut in_flight = None;
     for process in 0..6 {
-        if fate.chance(1, 2) {
+        if random.chance(1, 2) {
             // The power fails right after a start.
-            stays(&rig, &mut fate, &format!("process {process}"));
+            stays(&rig, &mut random, &format!("process {process}"));
         }
         let mut store = rig.open().unwrap_or_else(|error| panic!("process {process}: {error}"));
         rig.settle();
@@ -427,36 +427,36 @@ pub fn survives_its_ends<R: Rig>(seed: u64) {
         // No batch of this process refers to a snapshot that the last one has saved.
         life.take_saved();
         life.check_records(&mut store);
-        for _ in 0..fate.between(1, 12) {
+        for _ in 0..random.between(1, 12) {
             let step = life.step();
             carry_out(&mut store, &step).expect("a sound disk");
             rig.settle();
             life.done(&step);
         }
         let step = life.step();
-        if fate.chance(1, 3) {
+        if random.chance(1, 3) {
             rig.fail_next_sync();
             let _ = carry_out(&mut store, &step);
             rig.settle();
         } else {
             carry_out(&mut store, &step).expect("a sound disk");
         }
-        let place = below(&mut fate, rig.cuts());
-        if fate.chance(1, 2) {
-            rig.kill(place, &mut fate)
+        let place = below(&mut random, rig.cuts());
+        if random.chance(1, 2) {
+            rig.kill(place, &mut random)
         } else {
-            rig.cut(place, &mut fate)
+            rig.cut(place, &mut random)
         }
         in_flight = Some(step);
     }
 }
 
 /// Reads the contents, cuts the power, and checks that the next process reads the same. Returns the contents.
-fn stays<R: Rig>(rig: &R, fate: &mut Stream, what: &str) -> Durable {
+fn stays<R: Rig>(rig: &R, random: &mut Stream, what: &str) -> Durable {
     let read = || rig.open().and_then(|mut store| store.recover().map(|found| (store, found)));
     let (store, found) = read().unwrap_or_else(|error| panic!("{what}: {error}"));
     rig.settle();
-    rig.cut(0, fate);
+    rig.cut(0, random);
     drop(store);
     let (_, again) = read().unwrap_or_else(|error| panic!("{what}, then a power loss: {error}"));
     assert_eq!(again, found, "{what}, then a power loss");
@@ -468,7 +468,7 @@ fn stays<R: Rig>(rig: &R, fate: &mut Stream, what: &str) -> Durable {
 /// What it finds must also survive a power loss, although every later sync succeeds.
 pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
-    let mut fate = Seed::new(seed).stream("fate", 0);
+    let mut random = Seed::new(seed).stream("fate", 0);
     let mut store = rig.open().expect("an empty disk");
     for _ in 0..6 {
         let step = life.step();
@@ -490,9 +490,9 @@ pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     rig.fail_next_sync();
     assert!(carry_out(&mut store, &step).is_err(), "the sync failed");
     rig.settle();
-    rig.kill(0, &mut fate);
+    rig.kill(0, &mut random);
     drop(store);
-    let found = stays(&rig, &mut fate, "a failed sync");
+    let found = stays(&rig, &mut random, "a failed sync");
     let before = life.durable.clone();
     life.done(&step);
     assert!(found == before || found == life.durable, "{found:?}");

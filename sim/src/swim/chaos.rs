@@ -24,7 +24,7 @@ use super::world::{Setting, World, id_of, is_death, slot_of};
 use crate::runtime::panics::caught;
 
 /// Duration of the faults.
-const TORMENT: Duration = Duration::from_secs(60);
+const FAULTS_LAST: Duration = Duration::from_secs(60);
 /// Maximum time until all members agree: the longest suspicion, twice, and some periods.
 const PEACE_MAX: Duration = Duration::from_secs(150);
 
@@ -43,7 +43,7 @@ pub fn play(seed: u64) -> Outcome {
     let violation = contain(|| match seed % 8 {
         0 => part(seed, &mut trace),
         4 => double(seed, &mut trace),
-        _ => torment(Seed::new(seed).stream("chaos", 0), seed, &mut trace),
+        _ => run_with_faults(Seed::new(seed).stream("chaos", 0), seed, &mut trace),
     });
     Outcome { trace, violation }
 }
@@ -55,7 +55,7 @@ pub fn play_tape(tape: &[u8]) -> Outcome {
     let mut trace = 0;
     let seed = tape.first().copied().unwrap_or_default().into();
     let draws = Seed::new(seed).stream("chaos", 0).behind(tape);
-    let violation = contain(|| torment(draws, seed, &mut trace));
+    let violation = contain(|| run_with_faults(draws, seed, &mut trace));
     Outcome { trace, violation }
 }
 
@@ -64,7 +64,7 @@ fn contain(play: impl FnOnce() -> Option<String>) -> Option<String> {
     caught(play).unwrap_or_else(Some)
 }
 
-fn torment(mut draws: Stream, seed: u64, trace: &mut u64) -> Option<String> {
+fn run_with_faults(mut draws: Stream, seed: u64, trace: &mut u64) -> Option<String> {
     let members = usize::try_from(draws.between(3, 12)).expect("a few");
     let setting = Setting {
         is_warm: draws.chance(1, 2),
@@ -76,7 +76,7 @@ fn torment(mut draws: Stream, seed: u64, trace: &mut u64) -> Option<String> {
     let forges = draws.chance(1, 4);
     world.forges_ppm = if forges { 20_000 } else { 0 };
     world.keeps = is_conflict;
-    while world.now().as_nanos() < u64::try_from(TORMENT.as_nanos()).expect("a minute") {
+    while world.now().as_nanos() < u64::try_from(FAULTS_LAST.as_nanos()).expect("a minute") {
         world.run_for(Duration::from_millis(draws.between(50, 4000)));
         happen(&mut world, &mut draws);
         *trace = world.trace();

@@ -25,7 +25,7 @@ const LARGE: &str = "large";
 pub const CONTENT: (u64, u64) = (150, 900);
 
 /// Draws the next command for a cluster with this metadata.
-pub fn wish(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
+pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
     let count = u64::try_from(metadata.partitions()).unwrap_or(u64::MAX);
     let place = usize::try_from(choices.below(count.max(1))).unwrap_or_default();
     let found = metadata.all_partitions().nth(place);

@@ -92,8 +92,8 @@ impl Workload {
     ///
     /// Returns `None` if that one still waits for an answer, or there is no partition to ask.
     pub fn next(&mut self, now: Instant, metadata: &Metadata, choices: &mut Stream) -> Option<Question> {
-        let everybody = u64::try_from(PRODUCERS + CONSUMERS).unwrap_or_default();
-        let place = usize::try_from(choices.below(everybody)).unwrap_or_default();
+        let clients = u64::try_from(PRODUCERS + CONSUMERS).unwrap_or_default();
+        let place = usize::try_from(choices.below(clients)).unwrap_or_default();
         let (partition, ask) = match self.producers.get_mut(place) {
             Some(producer) => producer.next(now, metadata, choices)?,
             None => self.consumers.get_mut(place - PRODUCERS)?.next(metadata, choices)?,

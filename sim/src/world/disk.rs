@@ -200,10 +200,10 @@ impl NodeDisk {
     }
 
     /// Ends the process, and decides what happens to the write in progress.
-    pub(super) fn cut(&mut self, cut: Cut, fate: &mut Stream) -> Ended {
+    pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> Ended {
         match self {
-            NodeDisk::Batches(disk) => disk.cut(fate),
-            NodeDisk::Stored(disk) => disk.cut(cut, fate),
+            NodeDisk::Batches(disk) => disk.cut(random),
+            NodeDisk::Stored(disk) => disk.cut(cut, random),
         }
     }
 
@@ -257,10 +257,10 @@ impl NodeDisk {
     }
 
     /// Flips bits of the stored data and returns their number, which is 0 for [`NodeDisk::Batches`].
-    pub(super) fn rot(&mut self, fate: &mut Stream) -> u64 {
+    pub(super) fn rot(&mut self, random: &mut Stream) -> u64 {
         match self {
             NodeDisk::Batches(_) => 0,
-            NodeDisk::Stored(disk) => disk.rot(fate),
+            NodeDisk::Stored(disk) => disk.rot(random),
         }
     }
 
@@ -320,10 +320,10 @@ impl BatchDisk {
         batch.logs.iter().for_each(|change| self.records.apply(change));
     }
 
-    fn cut(&mut self, fate: &mut Stream) -> Ended {
+    fn cut(&mut self, random: &mut Stream) -> Ended {
         let Some(batch) = self.in_flight.take() else { return Ended::Idle };
         let fails = self.disk_faults.is_full || self.disk_faults.fails_next_sync;
-        if fails || fate.chance(1, 2) {
+        if fails || random.chance(1, 2) {
             return Ended::Lost { shows: true };
         }
         self.keep(&batch);

@@ -33,10 +33,10 @@ pub(super) trait Medium: Default + Send {
     fn set_aside(&self) -> Result<(), StorageError>;
     fn settle(&self);
     fn is_renaming(&self) -> bool;
-    fn cut(&self, cut: Cut, fate: &mut Stream) -> Loss;
+    fn cut(&self, cut: Cut, random: &mut Stream) -> Loss;
     fn image(&self) -> Image;
     fn replace(&self, image: Image);
-    fn rot(&self, fate: &mut Stream) -> u64;
+    fn rot(&self, random: &mut Stream) -> u64;
     fn disk_faults(&self) -> DiskFaults;
     fn set_disk_faults(&self, disk_faults: DiskFaults);
 }
@@ -62,10 +62,10 @@ pub(super) trait Stored: Send {
     fn complete(&mut self) -> Result<(), StorageError>;
     fn is_busy(&self) -> bool;
     fn is_renaming(&self) -> bool;
-    fn cut(&mut self, cut: Cut, fate: &mut Stream) -> Ended;
+    fn cut(&mut self, cut: Cut, random: &mut Stream) -> Ended;
     fn image(&self) -> Image;
     fn replace(&mut self, image: Image);
-    fn rot(&mut self, fate: &mut Stream) -> u64;
+    fn rot(&mut self, random: &mut Stream) -> u64;
     fn disk_faults(&self) -> DiskFaults;
     fn set_disk_faults(&mut self, disk_faults: DiskFaults);
 }
@@ -88,8 +88,8 @@ impl<M: Medium> StoredDisk<M> {
     /// Cuts the power right after the command of an operator. All that the command did must be durable.
     fn end_command(&self) {
         self.medium.settle();
-        let (cut, mut fate) = offline::power_loss();
-        self.medium.cut(cut, &mut fate);
+        let (cut, mut random) = offline::power_loss();
+        self.medium.cut(cut, &mut random);
     }
 
     /// Writes the batch that is late.
@@ -190,13 +190,13 @@ impl<M: Medium> Stored for StoredDisk<M> {
         self.medium.is_renaming()
     }
 
-    fn cut(&mut self, cut: Cut, fate: &mut Stream) -> Ended {
+    fn cut(&mut self, cut: Cut, random: &mut Stream) -> Ended {
         if self.store.is_some() {
             self.catch_up();
         }
         let was_busy = self.in_flight.take().is_some();
         // Cut the medium first: writes that the store makes while it is dropped must not be saved.
-        let lost = self.medium.cut(cut, fate);
+        let lost = self.medium.cut(cut, random);
         self.store = None;
         match was_busy {
             _ if lost.is_any() => Ended::Lost { shows: lost.shows(cut) },
@@ -214,8 +214,8 @@ impl<M: Medium> Stored for StoredDisk<M> {
         self.medium.replace(image);
     }
 
-    fn rot(&mut self, fate: &mut Stream) -> u64 {
-        self.medium.rot(fate)
+    fn rot(&mut self, random: &mut Stream) -> u64 {
+        self.medium.rot(random)
     }
 
     fn disk_faults(&self) -> DiskFaults {
@@ -260,8 +260,8 @@ impl Medium for Device {
         false
     }
 
-    fn cut(&self, cut: Cut, fate: &mut Stream) -> Loss {
-        Device::cut(self, cut, fate)
+    fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
+        Device::cut(self, cut, random)
     }
 
     fn image(&self) -> Image {
@@ -275,8 +275,8 @@ impl Medium for Device {
         }
     }
 
-    fn rot(&self, fate: &mut Stream) -> u64 {
-        Device::rot(self, fate)
+    fn rot(&self, random: &mut Stream) -> u64 {
+        Device::rot(self, random)
     }
 
     fn disk_faults(&self) -> DiskFaults {
@@ -331,8 +331,8 @@ impl Medium for SimFolder {
         SimFolder::is_renaming(self)
     }
 
-    fn cut(&self, cut: Cut, fate: &mut Stream) -> Loss {
-        SimFolder::cut(self, cut, fate)
+    fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
+        SimFolder::cut(self, cut, random)
     }
 
     fn image(&self) -> Image {
@@ -346,8 +346,8 @@ impl Medium for SimFolder {
         }
     }
 
-    fn rot(&self, fate: &mut Stream) -> u64 {
-        SimFolder::rot(self, fate)
+    fn rot(&self, random: &mut Stream) -> u64 {
+        SimFolder::rot(self, random)
     }
 
     fn disk_faults(&self) -> DiskFaults {

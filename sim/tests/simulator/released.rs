@@ -20,6 +20,6 @@ mod paths_of_the_released_guide {
     use rivven_sim::page_cache::CachedFile;
     use rivven_sim::records::Workload;
     use rivven_sim::shrink::shrink;
-    use rivven_sim::steward::wish;
+    use rivven_sim::steward::draw_command;
     use rivven_sim::storage_suite::reads_back;
 }

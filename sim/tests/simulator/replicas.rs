@@ -3,11 +3,11 @@
 use std::panic::catch_unwind;
 
 use rivven_sim::replicas::scenarios::{SCENARIOS, Scenario};
-use rivven_sim::replicas::{Coverage, play};
+use rivven_sim::replicas::{Counts, play};
 
 #[test]
 fn everything_at_once_breaks_nothing_and_happens_again_the_same_way() {
-    let mut marks = Coverage::default();
+    let mut marks = Counts::default();
     for seed in 1..=2000 {
         let outcome = play(seed, 600, false);
         assert_eq!(outcome.violation, None, "seed {seed}");

@@ -1,4 +1,4 @@
-//! A program with a state machine of its own is upgraded while faults strike the cluster.
+//! A program with a state machine of its own is upgraded while faults hit the cluster.
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;

@@ -110,7 +110,7 @@ fn luck_that_is_drawn_anew_too_late_changes_nothing() {
     one.play_until(end / 2);
     other.play_until(end / 2);
     other.redraw(scenario.root().child("other luck", 0));
-    assert_ne!(one.run().hash, other.run().hash, "the luck is another one");
+    assert_ne!(one.run().hash, other.run().hash, "the random choices differ");
 }
 
 #[test]

@@ -65,8 +65,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use serde::{Deserialize, Serialize};
-
 use self::checkpoint::Checkpoints;
 use self::current::{Current, Full, Mover};
 use self::format::{Change, Mark, Record, State};

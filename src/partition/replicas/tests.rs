@@ -1,5 +1,7 @@
 //! Three nodes with real metadata and disks in memory, whose messages are delivered by hand.
 
+use core::time::Duration;
+
 use bytes::Bytes;
 
 use super::io::{Answer, Consume, PartitionRequest, Produce};
@@ -9,6 +11,7 @@ use crate::partition::log::Logs;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Command, Delta, Election, FenceReason, Outcome, Recovery, TopicSpec};
 use crate::partition::records::{self, Record};
+use crate::partition::replica;
 use crate::partition::replica::io::{Acks, Stamp};
 use crate::partition::retention::Retention;
 

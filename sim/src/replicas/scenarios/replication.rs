@@ -4,7 +4,7 @@ use core::time::Duration;
 
 use rivven_cluster::partition::replica::io::Acks;
 
-use super::stage::{Fate, LAG, Stage};
+use super::stage::{LAG, Stage, WriteOutcome};
 
 /// Lets node 3 lag until it is removed from the ISR.
 fn put_out_3(stage: &mut Stage) {
@@ -34,7 +34,11 @@ pub(super) fn expansion_in_flight(stage: &mut Stage) {
     let proposal = admit_3(stage);
     let (before, written) = (stage.committed(1), stage.write(1));
     stage.flow_without(&[3]);
-    assert_eq!((stage.fate(written), stage.committed(1)), (Fate::Open, before), "it waits for node 3");
+    assert_eq!(
+        (stage.outcome(written), stage.committed(1)),
+        (WriteOutcome::Open, before),
+        "it waits for node 3"
+    );
     proposal.into_iter().for_each(|packet| stage.arrive(packet));
     assert_eq!(stage.in_sync(), [1, 2, 3]);
     stage.crash(1);
@@ -53,10 +57,10 @@ pub(super) fn shrink_lost(stage: &mut Stage) {
     stage.jump(LAG * 2);
     assert!(!stage.intercept(Stage::is_proposal).is_empty(), "it asks");
     stage.flow_without(&[3]);
-    assert_eq!((stage.fate(written), stage.in_sync()), (Fate::Open, vec![1, 2, 3]));
+    assert_eq!((stage.outcome(written), stage.in_sync()), (WriteOutcome::Open, vec![1, 2, 3]));
     stage.jump(LAG * 2);
     stage.flow_without(&[3]);
-    assert_eq!((stage.fate(written), stage.in_sync()), (Fate::Written, vec![1, 2]));
+    assert_eq!((stage.outcome(written), stage.in_sync()), (WriteOutcome::Written, vec![1, 2]));
 }
 
 /// Node 3 is fenced while the proposal to add it is in flight, so the proposal is rejected. A second copy of it
@@ -77,12 +81,12 @@ pub(super) fn refused_expansion_twice(stage: &mut Stage) {
             stage.fetch(node);
             stage.arrive_all();
         }
-        assert_eq!(stage.fate(written), Fate::Open, "node 3 may still be admitted");
+        assert_eq!(stage.outcome(written), WriteOutcome::Open, "node 3 may still be admitted");
         let (first, second) = if is_void_first { (void, proposal) } else { (proposal, void) };
         first.into_iter().chain(second).for_each(|packet| stage.arrive(packet));
         assert_eq!(stage.in_sync().contains(&3), !is_void_first);
         stage.pass(LAG);
-        assert_eq!((stage.fate(written), stage.in_sync()), (Fate::Written, vec![1, 2, 3]));
+        assert_eq!((stage.outcome(written), stage.in_sync()), (WriteOutcome::Written, vec![1, 2, 3]));
     }
 }
 
@@ -95,12 +99,12 @@ pub(super) fn leader_cut_off(stage: &mut Stage) {
     stage.flow();
     let (vain, written) = (stage.write(1), stage.write(2));
     stage.pass(LAG * 3);
-    assert_eq!((stage.fate(vain), stage.fate(written)), (Fate::Open, Fate::Written));
+    assert_eq!((stage.outcome(vain), stage.outcome(written)), (WriteOutcome::Open, WriteOutcome::Written));
     assert_eq!((stage.leader(), stage.in_sync()), (Some(2), vec![2, 3]));
     stage.can_hear(1);
     stage.unfence(1);
     stage.flow();
-    assert_eq!(stage.fate(vain), Fate::Ambiguous);
+    assert_eq!(stage.outcome(vain), WriteOutcome::Ambiguous);
     assert_eq!((stage.values(1), stage.stats(1).cut), (vec![kept, written], 1));
 }
 
@@ -109,9 +113,9 @@ pub(super) fn follower_cut_off(stage: &mut Stage) {
     stage.cut(1, 3);
     let written = stage.write(1);
     stage.flow();
-    assert_eq!(stage.fate(written), Fate::Open);
+    assert_eq!(stage.outcome(written), WriteOutcome::Open);
     stage.pass(LAG * 2);
-    assert_eq!((stage.fate(written), stage.in_sync()), (Fate::Written, vec![1, 2]));
+    assert_eq!((stage.outcome(written), stage.in_sync()), (WriteOutcome::Written, vec![1, 2]));
     stage.join();
     stage.pass(LAG);
     assert_eq!(stage.in_sync(), [1, 2, 3]);
@@ -123,7 +127,7 @@ pub(super) fn elections_without_writes(stage: &mut Stage) {
     stage.flow();
     let vain = stage.write_with(1, Acks::Leader);
     stage.sync(1);
-    assert_eq!(stage.fate(vain), Fate::Written, "the leader alone was enough");
+    assert_eq!(stage.outcome(vain), WriteOutcome::Written, "the leader alone was enough");
     for node in [2, 3, 2] {
         stage.elect(node);
         stage.hear(2);
@@ -131,7 +135,7 @@ pub(super) fn elections_without_writes(stage: &mut Stage) {
     }
     let written = stage.write(2);
     stage.flow();
-    assert_eq!(stage.fate(written), Fate::Written);
+    assert_eq!(stage.outcome(written), WriteOutcome::Written);
     for node in [1, 2, 3] {
         assert_eq!(stage.values(node), [kept, written]);
         assert_eq!((stage.stats(node).cut, stage.stats(node).answers_malformed), (u64::from(node == 1), 0));
@@ -147,7 +151,7 @@ pub(super) fn old_watermark(stage: &mut Stage) {
     stage.flow();
     let second = stage.write(1);
     stage.flow();
-    assert_eq!((stage.fate(second), stage.end_of(3)), (Fate::Written, 2));
+    assert_eq!((stage.outcome(second), stage.end_of(3)), (WriteOutcome::Written, 2));
     // Node 2 has the third record, and reports it. The answer to that fetch does not arrive.
     let third = stage.write(1);
     stage.sync(1);
@@ -156,7 +160,7 @@ pub(super) fn old_watermark(stage: &mut Stage) {
     stage.sync(2);
     stage.fetch(2);
     stage.arrive_all_but(Stage::is_answer);
-    assert_eq!((stage.fate(third), stage.committed(1), stage.committed(2)), (Fate::Written, 3, 2));
+    assert_eq!((stage.outcome(third), stage.committed(1), stage.committed(2)), (WriteOutcome::Written, 3, 2));
     stage.unfence(3);
     stage.crash(1);
     stage.fence(1);
@@ -178,7 +182,7 @@ pub(super) fn too_few_in_sync(stage: &mut Stage) {
     stage.fence(3);
     stage.hear(1);
     let refused = stage.write(1);
-    assert_eq!((stage.fate(refused), stage.end_of(1)), (Fate::Refused, 0));
+    assert_eq!((stage.outcome(refused), stage.end_of(1)), (WriteOutcome::Refused, 0));
     stage.unfence(2);
     stage.unfence(3);
     stage.pass(LAG);
@@ -186,7 +190,7 @@ pub(super) fn too_few_in_sync(stage: &mut Stage) {
     stage.fence(2);
     stage.fence(3);
     stage.hear(1);
-    assert_eq!((stage.fate(open), stage.end_of(1)), (Fate::Ambiguous, 1));
+    assert_eq!((stage.outcome(open), stage.end_of(1)), (WriteOutcome::Ambiguous, 1));
     stage.unfence(2);
     stage.unfence(3);
     stage.pass(LAG);
@@ -197,7 +201,7 @@ pub(super) fn too_few_in_sync(stage: &mut Stage) {
 pub(super) fn leader_only_write(stage: &mut Stage) {
     let lost = stage.write_with(1, Acks::Leader);
     stage.sync(1);
-    assert_eq!((stage.fate(lost), stage.committed(1)), (Fate::Written, 0));
+    assert_eq!((stage.outcome(lost), stage.committed(1)), (WriteOutcome::Written, 0));
     stage.crash(1);
     stage.fence(1);
     stage.flow_without(&[1]);
@@ -205,7 +209,7 @@ pub(super) fn leader_only_write(stage: &mut Stage) {
     stage.flow_without(&[1]);
     stage.restart(1);
     stage.pass(LAG);
-    assert_eq!((stage.values(1), stage.fate(written)), (vec![written], Fate::Written));
+    assert_eq!((stage.values(1), stage.outcome(written)), (vec![written], WriteOutcome::Written));
 }
 
 /// While nothing can be committed, every replica has all committed records. A replica that does not keep up must not
@@ -265,5 +269,5 @@ pub(super) fn first_write(stage: &mut Stage) {
     stage.jump(LAG - Duration::from_millis(50));
     assert!(stage.intercept(Stage::is_proposal).is_empty(), "no replica is dropped from the ISR");
     stage.flow();
-    assert_eq!((stage.fate(written), stage.stats(2).put_out), (Fate::Written, 0));
+    assert_eq!((stage.outcome(written), stage.stats(2).put_out), (WriteOutcome::Written, 0));
 }

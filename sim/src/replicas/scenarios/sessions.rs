@@ -2,7 +2,7 @@
 
 use rivven_cluster::partition::metadata::{Command, Election};
 
-use super::stage::{Fate, LAG, Stage, id};
+use super::stage::{LAG, Stage, WriteOutcome, id};
 
 fn sorted(mut nodes: Vec<u64>) -> Vec<u64> {
     nodes.sort_unstable();
@@ -60,7 +60,7 @@ pub(super) fn last_in_sync_loses_disk(stage: &mut Stage) {
     stage.flow();
     let open = stage.write(1);
     stage.pass_without(LAG * 2, &[2, 3]);
-    assert_eq!((stage.in_sync(), stage.fate(open)), (vec![1], Fate::Ambiguous));
+    assert_eq!((stage.in_sync(), stage.outcome(open)), (vec![1], WriteOutcome::Ambiguous));
     stage.crash(1);
     stage.lose_disk(1, 0);
     stage.fence(1);
@@ -91,7 +91,7 @@ pub(super) fn all_lose_power(stage: &mut Stage) {
 
 /// No replica is left that has all records. There is no leader until an operator elects one, whatever records it
 /// lacks.
-pub(super) fn nobody_is_left(stage: &mut Stage) {
+pub(super) fn no_complete_replica_is_left(stage: &mut Stage) {
     for node in [1, 2, 3] {
         stage.crash(node);
         stage.fence(node);
@@ -124,7 +124,7 @@ pub(super) fn fewer_in_sync_needed(stage: &mut Stage) {
     stage.hear(1);
     let written = stage.write(1);
     stage.flow_without(&[2, 3]);
-    assert_eq!(stage.fate(written), Fate::Written);
+    assert_eq!(stage.outcome(written), WriteOutcome::Written);
     stage.crash(1);
     stage.fence(1);
     stage.unfence(2);
@@ -185,7 +185,7 @@ pub(super) fn target_dies(stage: &mut Stage) {
     stage.fence(4);
     let written = stage.write(1);
     stage.flow();
-    assert_eq!(stage.fate(written), Fate::Written);
+    assert_eq!(stage.outcome(written), WriteOutcome::Written);
     stage.take_back_move();
     stage.flow();
     assert_eq!((replicas(stage), stage.in_sync()), (vec![1, 2, 3], vec![1, 2, 3]));
@@ -208,10 +208,10 @@ pub(super) fn move_drops_leader(stage: &mut Stage) {
     assert!(stage.record().leader_epoch > before && stage.leader() != Some(1));
     let vain = stage.write(1);
     stage.pass(LAG);
-    assert_eq!(stage.fate(vain), Fate::Open);
+    assert_eq!(stage.outcome(vain), WriteOutcome::Open);
     stage.can_hear(1);
     stage.flow();
-    assert_eq!(stage.fate(vain), Fate::Ambiguous);
+    assert_eq!(stage.outcome(vain), WriteOutcome::Ambiguous);
     assert!(!stage.has_replica(1));
     assert_eq!(stage.values(4), [kept]);
 }
@@ -226,7 +226,7 @@ pub(super) fn shut_down_in_turn(stage: &mut Stage) {
         assert!(leader != node && stage.in_sync().len() == 2);
         let value = stage.write(leader);
         stage.flow();
-        assert_eq!(stage.fate(value), Fate::Written);
+        assert_eq!(stage.outcome(value), WriteOutcome::Written);
         written.push(value);
         stage.crash(node);
         stage.fence(node);
@@ -248,7 +248,11 @@ pub(super) fn skipped_views(stage: &mut Stage) {
     stage.elect(1);
     [1, 2, 3].into_iter().for_each(|node| stage.hear(node));
     late.into_iter().for_each(|packet| stage.arrive(packet));
-    assert_eq!((stage.committed(1), stage.fate(first)), (0, Fate::Open));
+    assert_eq!((stage.committed(1), stage.outcome(first)), (0, WriteOutcome::Open));
     stage.flow();
-    assert_eq!((stage.committed(1), stage.fate(first)), (1, Fate::Written), "its producers wait on");
+    assert_eq!(
+        (stage.committed(1), stage.outcome(first)),
+        (1, WriteOutcome::Written),
+        "its producers wait on"
+    );
 }

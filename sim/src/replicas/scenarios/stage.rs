@@ -21,7 +21,7 @@ const ROUNDS: usize = 12;
 
 /// Result of a write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Fate {
+pub enum WriteOutcome {
     /// There is no answer yet.
     Open,
     /// The record was acknowledged.
@@ -39,7 +39,7 @@ pub struct Stage {
     deaf: Vec<u64>,
     /// Pairs of nodes that cannot reach each other.
     cut: Vec<(u64, u64)>,
-    fates: BTreeMap<u64, Fate>,
+    fates: BTreeMap<u64, WriteOutcome>,
 }
 
 fn place(node: u64) -> usize {
@@ -207,19 +207,21 @@ impl Stage {
     }
 
     /// Returns the result of a write.
-    pub(super) fn fate(&mut self, value: u64) -> Fate {
+    pub(super) fn outcome(&mut self, value: u64) -> WriteOutcome {
         self.note_fates();
-        self.fates.get(&value).copied().unwrap_or(Fate::Open)
+        self.fates.get(&value).copied().unwrap_or(WriteOutcome::Open)
     }
 
     fn note_fates(&mut self) {
         for (request, result) in core::mem::take(&mut self.world.answers) {
-            let fate = match result {
-                Ok(_) => Fate::Written,
-                Err(ProduceError::NotLeader { .. } | ProduceError::NotEnoughReplicas { .. }) => Fate::Refused,
-                Err(_) => Fate::Ambiguous,
+            let outcome = match result {
+                Ok(_) => WriteOutcome::Written,
+                Err(ProduceError::NotLeader { .. } | ProduceError::NotEnoughReplicas { .. }) => {
+                    WriteOutcome::Refused
+                }
+                Err(_) => WriteOutcome::Ambiguous,
             };
-            self.fates.insert(request.value(), fate);
+            self.fates.insert(request.value(), outcome);
         }
     }
 

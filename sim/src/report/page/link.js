@@ -32,33 +32,33 @@ function remember() {
 /** What is shown, as a fragment. What is as it would be anyway is left out. */
 function fragmentOf(app) {
   const { run, cursor, view, past, found } = app;
-  const wishes = new URLSearchParams();
-  wishes.set('at', String(Math.round(cursor.at)));
-  wishes.set('lane', String(cursor.lane));
-  if (cursor.event !== lastEventBy(run.lanes[cursor.lane], cursor.at)) wishes.set('event', String(cursor.event));
+  const parameters = new URLSearchParams();
+  parameters.set('at', String(Math.round(cursor.at)));
+  parameters.set('lane', String(cursor.lane));
+  if (cursor.event !== lastEventBy(run.lanes[cursor.lane], cursor.at)) parameters.set('event', String(cursor.event));
   if (!isWhole(app)) {
-    wishes.set('from', String(Math.round(view.from)));
-    wishes.set('to', String(Math.round(view.to)));
+    parameters.set('from', String(Math.round(view.from)));
+    parameters.set('to', String(Math.round(view.to)));
   }
-  if (past) wishes.set('past', '1');
-  if (past && past.event !== pastTarget()) wishes.set('of', String(past.event));
-  if (found.query !== '') wishes.set('q', found.query);
-  return wishes.toString();
+  if (past) parameters.set('past', '1');
+  if (past && past.event !== pastTarget()) parameters.set('of', String(past.event));
+  if (found.query !== '') parameters.set('q', found.query);
+  return parameters.toString();
 }
 
 /** Shows what the address asks for; what it does not name is as at the start. */
 function readFragment() {
   memory.isReading = true;
   memory.known = location.hash;
-  const wishes = new URLSearchParams(location.hash.replace(/^#/, ''));
+  const parameters = new URLSearchParams(location.hash.replace(/^#/, ''));
   const number = (name, least, most) => {
-    const value = Number(wishes.get(name) ?? NaN);
+    const value = Number(parameters.get(name) ?? NaN);
     return Number.isFinite(value) && value >= least && value <= most ? value : null;
   };
   readStretch(number('from', -Infinity, Infinity), number('to', -Infinity, Infinity));
   readCursor(number);
-  readPast(wishes.get('past') === '1', number('of', 0, app.run.count - 1));
-  const query = wishes.get('q') ?? '';
+  readPast(parameters.get('past') === '1', number('of', 0, app.run.count - 1));
+  const query = parameters.get('q') ?? '';
   part('search').value = query;
   setSearch(query);
   memory.isReading = false;

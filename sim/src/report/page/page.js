@@ -1,5 +1,5 @@
 'use strict';
-// The page itself: its elements, the facts it tells to whoever watches it from outside, how it says that
+// The page itself: its elements, the facts it reports to tests, how it says that
 // something is wrong, and how it writes numbers and times.
 //
 // The facts stand in the data attributes of the root element. Errors are counted from the first line on.

@@ -41,7 +41,7 @@ function wholeRun(run) {
   return { from: -room, to: run.end + room };
 }
 
-/** Shows a stretch of time, as near to the wish as the limits allow. */
+/** Shows a stretch of time, as far as the limits allow. */
 function showStretch(app, from, to) {
   const whole = wholeRun(app.run);
   const length = limited(to - from, SHORTEST_VIEW, whole.to - whole.from);

@@ -38,12 +38,12 @@ impl Rig for SegmentRig {
         self.0.pending() + 1
     }
 
-    fn cut(&self, place: usize, fate: &mut Stream) {
-        self.0.cut_after(place, Cut::Torn, fate);
+    fn cut(&self, place: usize, random: &mut Stream) {
+        self.0.cut_after(place, Cut::Torn, random);
     }
 
-    fn kill(&self, place: usize, fate: &mut Stream) {
-        self.0.cut_after(place, Cut::Killed, fate);
+    fn kill(&self, place: usize, random: &mut Stream) {
+        self.0.cut_after(place, Cut::Killed, random);
     }
 
     fn fail_next_sync(&self) {
@@ -54,8 +54,8 @@ impl Rig for SegmentRig {
         self.0.set_disk_faults(DiskFaults { drops_pages: true, ..self.0.disk_faults() });
     }
 
-    fn rot(&self, fate: &mut Stream) {
-        self.0.rot(fate);
+    fn rot(&self, random: &mut Stream) {
+        self.0.rot(random);
     }
 }
 
@@ -89,13 +89,13 @@ impl Rig for RedbRig {
         6
     }
 
-    fn cut(&self, place: usize, fate: &mut Stream) {
+    fn cut(&self, place: usize, random: &mut Stream) {
         let cut = [Cut::Torn, Cut::Reordered, Cut::Lost][place % 3];
-        self.0.cut(cut, fate);
+        self.0.cut(cut, random);
     }
 
-    fn kill(&self, _place: usize, fate: &mut Stream) {
-        self.0.cut(Cut::Killed, fate);
+    fn kill(&self, _place: usize, random: &mut Stream) {
+        self.0.cut(Cut::Killed, random);
     }
 
     fn fail_next_sync(&self) {
@@ -106,7 +106,7 @@ impl Rig for RedbRig {
         self.0.set_disk_faults(DiskFaults { drops_pages: true, ..self.0.disk_faults() });
     }
 
-    fn rot(&self, fate: &mut Stream) {
-        self.0.rot(fate);
+    fn rot(&self, random: &mut Stream) {
+        self.0.rot(random);
     }
 }

@@ -15,7 +15,7 @@ use crate::storage::folder::{SimFile, SimFolder};
 
 /// What happens to a process, and when.
 #[derive(Clone, Debug)]
-pub(super) struct Fate {
+pub(super) struct ProcessFaults {
     /// Number of calls until the process ends.
     pub(super) ends_after: u64,
     pub(super) cut: Cut,
@@ -30,7 +30,7 @@ pub(super) struct Fate {
 pub(super) struct TurnFolder {
     pub(super) folder: SimFolder,
     pub(super) turns: Turns,
-    pub(super) fate: Arc<Mutex<Fate>>,
+    pub(super) faults: Arc<Mutex<ProcessFaults>>,
     pub(super) counts: Arc<Counts>,
     pub(super) narrates: bool,
 }
@@ -68,19 +68,19 @@ impl TurnFolder {
         if self.narrates {
             println!("{call}");
         }
-        let mut fate = lock(&self.fate);
-        fate.ends_after = fate.ends_after.saturating_sub(1);
-        if fate.ends_after == 0 && !self.has_ended() {
-            let cut = fate.cut;
-            self.folder.cut(cut, &mut fate.choices);
+        let mut faults = lock(&self.faults);
+        faults.ends_after = faults.ends_after.saturating_sub(1);
+        if faults.ends_after == 0 && !self.has_ended() {
+            let cut = faults.cut;
+            self.folder.cut(cut, &mut faults.choices);
         }
-        if let Some(left) = &mut fate.fails_after {
+        if let Some(left) = &mut faults.fails_after {
             *left = left.saturating_sub(1);
             if *left == 0 {
-                fate.fails_after = None;
+                faults.fails_after = None;
                 let disk_faults = DiskFaults {
                     fails_next_sync: true,
-                    drops_pages: fate.drops_pages,
+                    drops_pages: faults.drops_pages,
                     ..DiskFaults::default()
                 };
                 self.folder.set_disk_faults(disk_faults);

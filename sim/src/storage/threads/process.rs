@@ -10,7 +10,7 @@ use rivven_cluster::rng::{Seed, Stream};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Coverage;
-use super::folder::{Counts, Fate, TurnFolder};
+use super::folder::{Counts, ProcessFaults, TurnFolder};
 use crate::runtime::lock::lock;
 use crate::runtime::turns::Turns;
 use crate::storage::block_device::{Cut, DiskFaults};
@@ -90,7 +90,7 @@ impl Processes {
         self.disk.set_disk_faults(DiskFaults::default());
         let choices = &mut self.choices;
         let longest = 1 << choices.between(3, 12);
-        let fate = Fate {
+        let faults = ProcessFaults {
             ends_after: choices.between(1, longest + 1),
             cut: [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered]
                 [usize::try_from(choices.below(4)).unwrap_or_default()],
@@ -101,7 +101,7 @@ impl Processes {
         TurnFolder {
             folder: self.disk.attach(),
             turns: Turns::new(self.seed.stream("turns", number)),
-            fate: Arc::new(Mutex::new(fate)),
+            faults: Arc::new(Mutex::new(faults)),
             counts: Arc::clone(&self.counts),
             narrates: self.narrates,
         }

@@ -8,7 +8,7 @@ use super::event::Event;
 use super::process::Process;
 use super::{MILLISECOND, World};
 use crate::runtime::choice::Draw;
-use crate::workload::admin::{create_large, rest, wish};
+use crate::workload::admin::{create_large, draw_command, rest};
 use crate::workload::app::Application;
 
 /// First request ID of the admin workload. No client waits for the answers.
@@ -30,7 +30,7 @@ impl<A: Application> World<A> {
         let process = host.process.as_ref().filter(|_| host.waiting.is_none());
         let large = |metadata| create_large(metadata, partitions).filter(|_| partitions > 0);
         let wanted = process.and_then(Process::metadata);
-        let wanted = wanted.and_then(|metadata| large(metadata).or_else(|| wish(metadata, choices)));
+        let wanted = wanted.and_then(|metadata| large(metadata).or_else(|| draw_command(metadata, choices)));
         let rests = u64::try_from(rest(choices).as_nanos()).unwrap_or(u64::MAX);
         if let Some(command) = wanted {
             let request = Request::Propose(Proposal::Metadata(Box::new(command)));

@@ -37,23 +37,25 @@ impl<A: Application> World<A> {
     /// Sends a forged message to a random node, and schedules the next one while the fault lasts.
     pub(super) fn forge(&mut self, place: usize) {
         let window = self.scenario.faults[place].clone();
-        let Fault::Forgery { node: liar } = window.fault else { return };
+        let Fault::Forgery { node: forger } = window.fault else { return };
         if self.now >= window.ends * MILLISECOND {
             return;
         }
         let mut choices = self.choices.stream(Draw::Fault, window.id * 10_000).clone();
         let victim = choices.between(1, self.scenario.shape.nodes + 1);
         let pause = choices.between(2, 20);
-        if victim != liar && self.host(victim).waiting.is_none() {
+        if victim != forger && self.host(victim).waiting.is_none() {
             let before = self.refused_and_stalled(victim);
-            let told = self.lie(liar, victim, &mut choices);
+            let told = self.lie(forger, victim, &mut choices);
             let after = self.refused_and_stalled(victim);
             if after.0 > before.0 {
                 self.effects.count(window.id, FaultKind::Forgery);
                 reachable!(self.marks, ForgeryRefused);
             } else if let Some(lie) = told.filter(|_| after == before) {
-                self.checkers
-                    .broken(Rule::Lies, format!("node {victim} believes node {liar}, who lies: {lie:?}"));
+                self.checkers.broken(
+                    Rule::Lies,
+                    format!("node {victim} accepts a forged message of node {forger}: {lie:?}"),
+                );
             }
         }
         *self.choices.stream(Draw::Fault, window.id * 10_000) = choices;
@@ -69,13 +71,13 @@ impl<A: Application> World<A> {
 
     /// Sends a forged message to the victim and returns it. Returns `None` if the victim does not run or has no Raft
     /// state.
-    fn lie(&mut self, liar: u64, victim: u64, choices: &mut Stream) -> Option<Message> {
+    fn lie(&mut self, forger: u64, victim: u64, choices: &mut Stream) -> Option<Message> {
         let nodes = self.scenario.shape.nodes;
         let process = self.host(victim).process.as_ref()?;
         let (standing, indexes) = (process.standing()?, process.indexes()?);
-        let third = (1..=nodes).find(|node| *node != liar && *node != victim).unwrap_or(STRANGER);
+        let third = (1..=nodes).find(|node| *node != forger && *node != victim).unwrap_or(STRANGER);
         let victim = Victim { id: node_id(victim), standing, indexes, third: node_id(third) };
-        let (from, to) = (node_id(liar), victim.id);
+        let (from, to) = (node_id(forger), victim.id);
         let (from, message) = invent(from, &victim, choices);
         let told = message.clone();
         self.deliver(to.value(), Input::Message { from, message: NodeMessage::Raft(message) });
@@ -84,7 +86,7 @@ impl<A: Application> World<A> {
 }
 
 /// Builds a random forged message. Returns it with the node ID that it claims to come from.
-fn invent(liar: NodeId, victim: &Victim, choices: &mut Stream) -> (NodeId, Message) {
+fn invent(forger: NodeId, victim: &Victim, choices: &mut Stream) -> (NodeId, Message) {
     let (to, term) = (victim.id, victim.standing.term);
     let later = Term::new(term.value() + 1);
     let say = |term: Term, body: Body| Message { to, term, body };
@@ -115,7 +117,7 @@ fn invent(liar: NodeId, victim: &Victim, choices: &mut Stream) -> (NodeId, Messa
             say(term, Body::AppendRejected { index, hint, commit: LogIndex::default() })
         }
         13 if leads => say(term, heartbeat(0)),
-        14 if victim.standing.leader != Some(liar) => say(term, Body::TimeoutNow),
+        14 if victim.standing.leader != Some(forger) => say(term, Body::TimeoutNow),
         15 if !leads && victim.indexes.persisted < victim.indexes.last => {
             say(term, Body::VoteResponse(granted))
         }
@@ -129,7 +131,7 @@ fn invent(liar: NodeId, victim: &Victim, choices: &mut Stream) -> (NodeId, Messa
             say(later, Body::Vote(ballot))
         }
     };
-    (liar, message)
+    (forger, message)
 }
 
 fn at(index: LogIndex, term: Term) -> Position {

@@ -157,7 +157,7 @@ impl<A: Application> World<A> {
         let mut checkers = Checkers::new(shape.founders(), ignored);
         for window in &scenario.faults {
             if let Fault::Forgery { node } = window.fault {
-                checkers.expect_lies_of(node);
+                checkers.expect_forgeries_of(node);
             }
         }
         let network_faults = network_faults.without_copies_for_clients();
@@ -434,9 +434,9 @@ impl<A: Application> World<A> {
     /// Returns the nodes that never serve again under their ID: those that were removed or refused to start, and
     /// those whose disk was emptied or rolled back.
     fn lost(&self) -> BTreeSet<u64> {
-        let struck = self.scenario.faults.iter().filter(|window| self.effects.had(window.id));
+        let affected = self.scenario.faults.iter().filter(|window| self.effects.had(window.id));
         let out = (1..).zip(&self.hosts).filter(|(_, host)| host.is_out).map(|(node, _)| node);
-        let lost = lost_nodes(struck).into_iter().chain(out).chain(self.checkers.removed()).collect();
+        let lost = lost_nodes(affected).into_iter().chain(out).chain(self.checkers.removed()).collect();
         self.checkers.with_stranded(&self.scenario.shape, lost)
     }
 

@@ -20,13 +20,13 @@ impl<A: Application> World<A> {
             return false;
         }
         let fate = self.fate(from, to, || length_of(&message));
-        let Fate::Delivered { delay, overtakes, again, damage, astray } = fate else { return true };
+        let Fate::Delivered { delay, overtakes, again, damage, misdelivered_to } = fate else { return true };
         // A wrong receiver of an earlier version drops what it cannot decode. That is no violation.
-        if let Some(Host(astray)) = astray
-            && level_of(&message) <= self.host(astray).features
+        if let Some(Host(misdelivered_to)) = misdelivered_to
+            && level_of(&message) <= self.host(misdelivered_to).features
         {
             let at = self.now + delay * MICROSECOND;
-            self.queue.push(at, Event::Message { from, to: astray, message: message.clone() });
+            self.queue.push(at, Event::Message { from, to: misdelivered_to, message: message.clone() });
         }
         let Some(message) = damaged(message, damage) else { return true };
         if let Some(again) = again {
@@ -143,7 +143,7 @@ fn length_of(message: &Message) -> usize {
 fn damaged(message: Message, damage: Option<Damage>) -> Option<Message> {
     let Some(damage) = damage else { return Some(message) };
     let mut bytes = Frame::Message(message).encode().ok()?.to_vec();
-    damage.strike(&mut bytes);
+    damage.apply(&mut bytes);
     match wire::decode(&mut bytes::BytesMut::from(&bytes[..])) {
         Ok(Decoded::Frame(Frame::Message(message))) => Some(message),
         Ok(Decoded::Frame(_) | Decoded::Skipped { .. } | Decoded::Incomplete { .. }) | Err(_) => None,

@@ -128,7 +128,7 @@ impl<A: Application> World<A> {
     /// Records that a node has set its damaged store aside. On a disk without faults this is a violation.
     fn note_set_aside(&mut self, node: u64) {
         if self.checkers.store_set_aside(node) {
-            reachable!(self.marks, StoreSetAside);
+            reachable!(self.marks, StoreQuarantined);
         } else {
             let what = format!("node {node} takes a sound disk for a damaged one");
             self.checkers.broken(Rule::Invariant, what);
@@ -140,7 +140,7 @@ impl<A: Application> World<A> {
     fn disk_refuses(&mut self, node: u64, disk_faults: DiskFaults, error: &str) {
         if disk_faults.is_unreadable || disk_faults.is_full || disk_faults.fails_next_sync {
             if disk_faults.is_unreadable {
-                self.count_struck(node, FaultKind::ReadErrors);
+                self.count_effect(node, FaultKind::ReadErrors);
             }
             let delay = self.pause(node, 300, 700);
             self.queue.push(self.now + delay, Event::Start { node });
@@ -166,7 +166,7 @@ impl<A: Application> World<A> {
     /// Ends the process of a node. Returns what happened to the write in progress.
     pub(super) fn end_process(&mut self, node: u64, cut: Cut) -> Ended {
         let now = self.now;
-        let mut fate = {
+        let mut random = {
             let host = self.host(node);
             let key = node * 10_000 + host.started;
             self.choices.stream(Draw::PowerLoss, key).clone()
@@ -174,7 +174,7 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         host.pending_crash = None;
         let before = host.disk.disk_faults();
-        let ended = host.disk.cut(cut, &mut fate);
+        let ended = host.disk.cut(cut, &mut random);
         self.note_misdirection(node, before);
         let host = self.host(node);
         let Some(mut process) = host.process.take() else { return ended };
@@ -184,7 +184,7 @@ impl<A: Application> World<A> {
         host.works_until = 0;
         host.waiting = host.is_paused.then(Vec::new);
         let requests = core::mem::take(&mut process.requests);
-        let is_lost = process.is_writing && fate.chance(1, 2);
+        let is_lost = process.is_writing && random.chance(1, 2);
         if let Some(files) = process.into_files(is_lost) {
             self.host(node).disk.replace_files(files);
         }
@@ -420,7 +420,7 @@ impl<A: Application> World<A> {
         let done = self.now + micros * MICROSECOND;
         let host = &mut self.hosts[place];
         let (id, process) = (batch.id, host.started);
-        // A power loss that waits for this write is to strike in the middle of it.
+        // A power loss that waits for this write is to hit in the middle of it.
         let is_late = is_late && host.pending_crash.is_none();
         let before = host.disk.disk_faults();
         host.faults_at_write = before;
@@ -501,7 +501,7 @@ impl<A: Application> World<A> {
     fn note_misdirection(&mut self, node: u64, before: DiskFaults) {
         if before.misdirects_by.is_some() && self.host(node).disk.disk_faults().misdirects_by.is_none() {
             self.checkers.suspect(node);
-            self.count_struck(node, FaultKind::Misdirection);
+            self.count_effect(node, FaultKind::Misdirection);
         }
     }
 
@@ -530,12 +530,12 @@ impl<A: Application> World<A> {
             return;
         }
         if before.is_full {
-            self.count_struck(node, FaultKind::FullDisk);
+            self.count_effect(node, FaultKind::FullDisk);
         } else if before.is_unreadable {
-            self.count_struck(node, FaultKind::ReadErrors);
+            self.count_effect(node, FaultKind::ReadErrors);
         } else if before.fails_next_sync {
             self.host(node).is_exposed = true;
-            self.count_struck(node, FaultKind::FailedSync);
+            self.count_effect(node, FaultKind::FailedSync);
         } else if !self.checkers.suspects(node) {
             let what = format!("node {node} halts: a write failed on a sound disk: {reason}");
             self.checkers.broken(Rule::Invariant, what);
@@ -543,12 +543,12 @@ impl<A: Application> World<A> {
     }
 
     /// Counts an effect of the latest fault of this kind at a node.
-    pub(super) fn count_struck(&mut self, node: u64, kind: FaultKind) {
+    pub(super) fn count_effect(&mut self, node: u64, kind: FaultKind) {
         let now = self.now / MILLISECOND;
         let windows = self.scenario.faults.iter();
-        let mut striking =
-            windows.filter(|window| window.fault.struck() == Some(node) && window.fault.kind() == kind);
-        if let Some(window) = striking.rfind(|window| window.begins <= now) {
+        let mut matching =
+            windows.filter(|window| window.fault.target() == Some(node) && window.fault.kind() == kind);
+        if let Some(window) = matching.rfind(|window| window.begins <= now) {
             self.effects.count(window.id, kind);
         }
     }

@@ -28,7 +28,7 @@ impl<A: Application> World<A> {
             (1..=self.scenario.shape.nodes).filter(|node| self.is_led_by(*node)).collect();
         for leader in leaders {
             let Some(membership) = self.members_of(leader) else { continue };
-            match wish(&window.fault, leader, &membership) {
+            match request_for(&window.fault, leader, &membership) {
                 Some(request) => {
                     if let Fault::JointRemoval { nodes } = &window.fault {
                         self.checkers.wants_removed(nodes);
@@ -60,7 +60,7 @@ impl<A: Application> World<A> {
 }
 
 /// Returns the request that is still needed, or `None` if the change is done or makes no sense.
-fn wish(fault: &Fault, leader: u64, membership: &Membership) -> Option<Request> {
+fn request_for(fault: &Fault, leader: u64, membership: &Membership) -> Option<Request> {
     if let Fault::HandOver { node } = fault {
         let wanted = *node != leader && membership.voters().contains(&node_id(*node));
         return wanted.then(|| Request::HandOver { to: Some(node_id(*node)) });

@@ -168,7 +168,7 @@ impl<A: Application> World<A> {
     /// Cuts the power of a node, unless that has happened already or the fault is over.
     pub(super) fn cut_power(&mut self, place: usize) {
         let window = self.scenario.faults[place].clone();
-        let Some(node) = window.fault.struck() else { return };
+        let Some(node) = window.fault.target() else { return };
         if self.host(node).pending_crash != Some(place) {
             return;
         }
@@ -205,7 +205,7 @@ impl<A: Application> World<A> {
     }
 
     pub(super) fn copy_disk(&mut self, place: usize) {
-        if let Some(node) = self.scenario.faults[place].fault.struck() {
+        if let Some(node) = self.scenario.faults[place].fault.target() {
             let host = self.host(node);
             let image = host.disk.image();
             host.images.insert(place, image);
@@ -227,8 +227,8 @@ impl<A: Application> World<A> {
     fn rot(&mut self, node: u64, window: &Window) {
         self.host(node).is_off = true;
         self.end_process(node, Cut::Killed);
-        let mut fate = self.choices.stream(Draw::Fault, window.id * 10_000).clone();
-        if self.host(node).disk.rot(&mut fate) > 0 {
+        let mut random = self.choices.stream(Draw::Fault, window.id * 10_000).clone();
+        if self.host(node).disk.rot(&mut random) > 0 {
             self.effects.count(window.id, FaultKind::BitRot);
             self.checkers.damaged(node);
         }

@@ -57,7 +57,7 @@ impl SimDisk {
         let was_aiming = disk.disk_faults().misdirects_by.is_some();
         let result = work(&mut disk);
         if was_aiming && disk.disk_faults().misdirects_by.is_none() {
-            lock(&self.node_faults).strike(self.node, FaultKind::Misdirection);
+            lock(&self.node_faults).count_effect(self.node, FaultKind::Misdirection);
             lock(&self.checkers).suspect(self.node);
         }
         result

@@ -146,11 +146,11 @@ where
             return core::future::pending().await;
         }
         if disk_faults.is_unreadable {
-            lock(&shared.node_faults).strike(node, FaultKind::ReadErrors);
+            lock(&shared.node_faults).count_effect(node, FaultKind::ReadErrors);
         }
         tracing::debug!(node, failure, "the process ended");
-        let mut fate = shared.seed.stream("halt", node * 10_000 + *lock(&hardware.started));
-        lock(&hardware.disk).cut(Cut::Killed, &mut fate);
+        let mut random = shared.seed.stream("halt", node * 10_000 + *lock(&hardware.started));
+        lock(&hardware.disk).cut(Cut::Killed, &mut random);
         tokio::time::sleep(Duration::from_millis(pauses.between(100, 1000))).await;
     }
 }
@@ -289,7 +289,7 @@ fn open_disk<A>(
     let was_aiming = disk.disk_faults().misdirects_by.is_some();
     let opened = disk.open(owner);
     if was_aiming && disk.disk_faults().misdirects_by.is_none() {
-        lock(&shared.node_faults).strike(node, FaultKind::Misdirection);
+        lock(&shared.node_faults).count_effect(node, FaultKind::Misdirection);
         lock(&shared.checkers).suspect(node);
     }
     let durable = opened?;
@@ -306,7 +306,7 @@ fn open_disk<A>(
 fn note_set_aside<A>(shared: &Shared<A>, node: u64) {
     let mut checkers = lock(&shared.checkers);
     if checkers.store_set_aside(node) {
-        reachable!(lock(&shared.marks), StoreSetAside);
+        reachable!(lock(&shared.marks), StoreQuarantined);
     } else {
         checkers.broken(Rule::Invariant, format!("node {node} takes a sound disk for a damaged one"));
     }
@@ -486,7 +486,7 @@ impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
         self.record(|| Step::Timeout(now));
         let mut node_faults = lock(&self.shared.node_faults);
         if node_faults.is_on(self.node, FaultKind::ClockDrift) {
-            node_faults.strike(self.node, FaultKind::ClockDrift);
+            node_faults.count_effect(self.node, FaultKind::ClockDrift);
         }
     }
 

@@ -70,7 +70,7 @@ impl Resolver for SimResolver {
             return Box::pin(async { Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) });
         }
         if named.is_second() {
-            lock(&self.0.node_faults).strike_operation(FaultKind::TwoNames);
+            lock(&self.0.node_faults).count_operation(FaultKind::TwoNames);
         }
         let mut addresses = vec![SocketAddr::new(turmoil::lookup(host_name(named.node)), name.port())];
         if names.are_stale {

@@ -113,7 +113,7 @@ where
             Fault::TwoNames => lock(&self.shared.wires.names).are_two = false,
             Fault::Relocation => {
                 lock(&self.shared.wires.names).have_moved = true;
-                lock(&self.shared.node_faults).strike_operation(FaultKind::Relocation);
+                lock(&self.shared.node_faults).count_operation(FaultKind::Relocation);
                 (1..=self.scenario.shape.nodes).for_each(|node| self.return_soon(node));
             }
             _ => {}
@@ -130,7 +130,7 @@ where
             let checkers = lock(&self.shared.checkers);
             !checkers.members().is_joint() && checkers.members().voters().len() == all
         };
-        let Some(node) = window.fault.struck().filter(|_| can_spare) else { return };
+        let Some(node) = window.fault.target().filter(|_| can_spare) else { return };
         self.operation.founder = None;
         self.crash(sim, node, Cut::Killed);
         if window.fault.kind() == FaultKind::FounderDamaged {
@@ -143,7 +143,7 @@ where
             lock(&self.hardware(node).disk).empty();
             lock(&self.shared.checkers).disk_emptied(node);
         }
-        lock(&self.shared.node_faults).strike_operation(window.fault.kind());
+        lock(&self.shared.node_faults).count_operation(window.fault.kind());
         self.return_soon(node);
     }
 
@@ -170,7 +170,7 @@ where
         let read = held.and_then(|held| Ok((held, lock(&self.hardware(node).disk).read_all(&owner(node))?)));
         match read {
             Ok((held, durable)) => {
-                lock(&self.shared.node_faults).strike_operation(window.fault.kind());
+                lock(&self.shared.node_faults).count_operation(window.fault.kind());
                 lock(&self.shared.checkers).goes_on_alone(node, &held, &durable);
                 self.return_soon(node);
             }

@@ -86,7 +86,7 @@ async fn ask(client: &Client, fault: &Fault) -> Result<bool, ClientError> {
         let steps: Vec<Step> = members.map(Step::Remove).collect();
         return if steps.is_empty() { Ok(true) } else { client.change_members(steps).await.map(|_| true) };
     }
-    let Some(node) = fault.struck().and_then(NodeId::new) else { return Ok(false) };
+    let Some(node) = fault.target().and_then(NodeId::new) else { return Ok(false) };
     let steps = match fault {
         Fault::HandOver { .. } => {
             if part(node) != Some(Part::Voter) || members.leader == Some(node) {

@@ -25,7 +25,7 @@ impl NodeFaults {
         if begins && window.fault.kind().is_operation() {
             self.operation = Some(window.clone());
         }
-        let Some(node) = window.fault.struck() else { return };
+        let Some(node) = window.fault.target() else { return };
         let key = (node, window.fault.kind());
         if begins {
             self.last.insert(key, window.clone());
@@ -36,14 +36,14 @@ impl NodeFaults {
     }
 
     /// Counts an effect of the latest fault of this kind at a node. Returns `false` if there was no such fault.
-    pub(super) fn strike(&mut self, node: u64, kind: FaultKind) -> bool {
+    pub(super) fn count_effect(&mut self, node: u64, kind: FaultKind) -> bool {
         let Some(window) = self.last.get(&(node, kind)) else { return false };
         lock(&self.effects).count(window.id, kind);
         true
     }
 
     /// Counts an effect of the operator's action on the whole cluster, if it is of this kind.
-    pub(super) fn strike_operation(&mut self, kind: FaultKind) {
+    pub(super) fn count_operation(&mut self, kind: FaultKind) {
         if let Some(window) = self.operation.as_ref().filter(|window| window.fault.kind() == kind) {
             lock(&self.effects).count(window.id, kind);
         }
@@ -76,7 +76,7 @@ impl NodeFaults {
         let at_once = [FaultKind::FailedSync, FaultKind::FullDisk, FaultKind::ReadErrors];
         let mut recent = at_once.into_iter().filter(|kind| self.last.contains_key(&(node, *kind)));
         match cause.or_else(|| recent.next()) {
-            Some(kind) => self.strike(node, kind),
+            Some(kind) => self.count_effect(node, kind),
             None => false,
         }
     }

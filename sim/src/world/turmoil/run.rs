@@ -210,9 +210,9 @@ where
     /// those whose disk was emptied or rolled back.
     fn lost(&self, checkers: &Checkers) -> BTreeSet<u64> {
         let node_faults = lock(&self.shared.node_faults);
-        let struck = self.scenario.faults.iter().filter(|window| node_faults.had_effect(window.id));
+        let affected = self.scenario.faults.iter().filter(|window| node_faults.had_effect(window.id));
         let out = lock(&self.shared.out).clone().into_iter().chain(self.operation.gone.iter().copied());
-        let lost = lost_nodes(struck).into_iter().chain(out).chain(checkers.removed()).collect();
+        let lost = lost_nodes(affected).into_iter().chain(out).chain(checkers.removed()).collect();
         checkers.with_stranded(&self.scenario.shape, lost)
     }
 
@@ -264,7 +264,7 @@ where
             let Some(Switch { place, change, .. }) = self.switches.pop() else { return };
             let window = self.scenario.faults[place].clone();
             if change == Change::Copies {
-                if let Some(node) = window.fault.struck() {
+                if let Some(node) = window.fault.target() {
                     let image = lock(&self.hardware(node).disk).image();
                     self.images.insert(place, image);
                 }
@@ -307,7 +307,7 @@ where
             }
             Fault::Restart { node } => {
                 self.crash(sim, *node, Cut::Killed);
-                self.strike(*node, kind);
+                self.count_effect(*node, kind);
             }
             Fault::DiskWiped { node } => {
                 self.crash(sim, *node, Cut::Killed);
@@ -315,7 +315,7 @@ where
                 self.shared.wires.outdate(*node, self.scenario.shape.faults_until);
                 lock(&self.shared.checkers).disk_emptied(*node);
                 if held {
-                    self.strike(*node, kind);
+                    self.count_effect(*node, kind);
                 }
             }
             Fault::OldDisk { node, .. } => {
@@ -323,24 +323,24 @@ where
                 let Some(image) = self.images.remove(&place) else { return };
                 if lock(&self.hardware(*node).disk).replace(image) {
                     lock(&self.shared.checkers).roll_back(*node);
-                    self.strike(*node, kind);
+                    self.count_effect(*node, kind);
                 }
             }
             Fault::BitRot { node } => {
                 self.crash(sim, *node, Cut::Killed);
-                let mut fate = self.shared.seed.stream("bit rot", window.id);
-                if lock(&self.hardware(*node).disk).rot(&mut fate) > 0 {
+                let mut random = self.shared.seed.stream("bit rot", window.id);
+                if lock(&self.hardware(*node).disk).rot(&mut random) > 0 {
                     lock(&self.shared.checkers).damaged(*node);
-                    self.strike(*node, kind);
+                    self.count_effect(*node, kind);
                 }
             }
             Fault::Pause { node } => {
                 self.hardware(*node).turnstile.close();
-                self.strike(*node, kind);
+                self.count_effect(*node, kind);
             }
             Fault::ClockJump { node, ahead } => {
                 self.hardware(*node).clock.jump(self.now * 1_000_000, ahead * 1_000_000);
-                self.strike(*node, kind);
+                self.count_effect(*node, kind);
             }
             Fault::ClockDrift { node, ppm } => self.hardware(*node).clock.drift(self.now * 1_000_000, *ppm),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
@@ -351,7 +351,7 @@ where
                 let by = self.shared.seed.stream("misdirection", window.id).between(1, 65);
                 self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = Some(by));
             }
-            // The network reads its faults from `network_faults`, and the disk reads slow syncs from `strikes`.
+            // The network reads its faults from `network_faults`, and the disk reads slow syncs from `node_faults`.
             _ => self.begin_operation(sim, place, &window.fault),
         }
     }
@@ -363,8 +363,8 @@ where
     fn end(&mut self, sim: &mut Sim<'_>, window: &Window) {
         match &window.fault {
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
-                let has_struck = self.pending_crash.remove(node).is_none();
-                if has_struck {
+                let has_crashed = self.pending_crash.remove(node).is_none();
+                if has_crashed {
                     self.bounce(sim, *node);
                 }
             }
@@ -397,8 +397,8 @@ where
         disk.set_disk_faults(disk_faults);
     }
 
-    fn strike(&self, node: u64, kind: FaultKind) {
-        lock(&self.shared.node_faults).strike(node, kind);
+    fn count_effect(&self, node: u64, kind: FaultKind) {
+        lock(&self.shared.node_faults).count_effect(node, kind);
     }
 
     /// Cuts the power of the nodes that are due. It waits for a write in progress, where a power loss does the most
@@ -415,7 +415,7 @@ where
             self.pending_crash.remove(&node);
             let fault = self.scenario.faults[place].fault.clone();
             if let Ended::Lost { shows: true } = self.crash(sim, node, fault.power_cut()) {
-                self.strike(node, fault.kind());
+                self.count_effect(node, fault.kind());
             }
         }
     }
@@ -426,9 +426,9 @@ where
         self.pending_crash.remove(&node);
         let hardware = self.hardware(node).clone();
         let key = node * 10_000 + *lock(&hardware.started);
-        let mut fate = self.shared.seed.stream("power loss", key);
+        let mut random = self.shared.seed.stream("power loss", key);
         // Cut the disk first: writes that a process makes while it ends must not be saved.
-        let ended = lock(&hardware.disk).cut(cut, &mut fate);
+        let ended = lock(&hardware.disk).cut(cut, &mut random);
         lock(&self.shared.marks).started(node);
         hardware.turnstile.open();
         sim.crash(host_name(node));

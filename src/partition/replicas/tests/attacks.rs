@@ -1,5 +1,7 @@
 //! What a reader's attack has found.
 
+use core::time::Duration;
+
 use super::*;
 
 #[test]

@@ -1,5 +1,7 @@
 //! What is read from the disk, for consumers that are behind.
 
+use core::time::Duration;
+
 use super::*;
 use crate::partition::log::Read;
 
