@@ -7,8 +7,7 @@
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
-    clippy::wildcard_enum_match_arm,
-    reason = "it measures with the clock and the system's word, and names the few inputs that are long"
+    reason = "it measures with the clock and the system's word"
 )]
 
 use std::fmt::{self, Debug, Write};
