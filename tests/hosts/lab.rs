@@ -82,9 +82,10 @@ impl Lab {
     pub fn open() -> Option<Lab> {
         let lab = Machine::start().and_then(|switch| {
             let addresses = "ip addr add 10.77.0.2/24 dev br0; ip addr add 10.77.0.3/24 dev br0";
-            switch.shell(&format!(
-                "ip link set lo up; ip link add br0 type bridge; {addresses}; ip link set br0 up"
-            ))?;
+            // Without a MAC address of its own, a bridge takes that of a port. When that machine ends, the others would not reach
+            // the name servers until their ARP entries expire.
+            let bridge = "ip link add br0 address 02:00:0a:4d:00:02 type bridge";
+            switch.shell(&format!("ip link set lo up; {bridge}; {addresses}; ip link set br0 up"))?;
             Ok(switch)
         });
         match lab {
