@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Equal logs give equal states only if all nodes execute them in the same way. A program that corrects a bug without a new
-//! [version](crate::state_machine::StateMachine::rules) breaks that, and so does one that uses a clock. Nothing else would show it: each node goes on
-//! with its own state, and reads depend on the node that answers.
+//! [version](crate::state_machine::StateMachine::rules) breaks that, and so does one that uses a clock.
+//! Nothing else would show it: each node goes on with its own state, and reads depend on the node that answers.
 //!
 //! A mark follows a second after a command, so an idle cluster writes nothing. The hashes are in the log, so a node that starts
 //! again also compares what it replays.

@@ -32,6 +32,7 @@ pub enum Draw {
 }
 
 impl Draw {
+    /// Returns the name of the random stream. Every seed depends on it, so it never changes.
     fn name(self) -> &'static str {
         match self {
             Draw::Delay => "delay",

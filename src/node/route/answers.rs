@@ -67,15 +67,13 @@ impl<S: StateMachine> Node<S> {
                 self.tap.answer(&answer);
                 Reply::Answer { applied: self.cx.applied, answer }
             }
-            Question::Metadata => match self.state.metadata_cache.encoded(
-                &self.cx,
-                &self.state.control,
-                &self.state.watchers,
-                id,
-            ) {
-                Some(state) => Reply::Metadata { applied: self.cx.applied, state },
-                None => return true,
-            },
+            Question::Metadata => {
+                let State { metadata_cache, control, watchers, .. } = &mut self.state;
+                let Some(state) = metadata_cache.encoded(&self.cx, control, watchers, id) else {
+                    return true;
+                };
+                Reply::Metadata { applied: self.cx.applied, state }
+            }
             Question::News { after } => self.state.watchers.news(&mut self.cx, after),
             Question::Status => Reply::Status(Box::new(self.status())),
             Question::Entries { from, limit } => self.entries(from, limit),

@@ -14,7 +14,8 @@ impl<S: StateMachine> Node<S> {
         self.take_job().map(Job::Snapshot).or_else(|| self.take_background_job().map(Job::Background))
     }
 
-    /// Works as [`poll_job`](Node::poll_job), but only for the job that [`BuildSnapshot`](crate::node::Output::BuildSnapshot) announces.
+    /// Works as [`poll_job`](Node::poll_job), but only for the job that
+    /// [`BuildSnapshot`](crate::node::Output::BuildSnapshot) announces.
     pub fn take_job(&mut self) -> Option<Frozen> {
         self.cx.jobs.waiting.take()
     }

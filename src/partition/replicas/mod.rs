@@ -72,10 +72,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use self::hosted::Hosted;
-use self::hosted::Reading;
+use self::hosted::{Hosted, Reading};
 use self::io::{Message, Output, PartitionRequestError};
-pub use self::settings::Settings;
 use self::tail::Tails;
 use self::upstreams::Upstreams;
 use self::wall::WallClock;
@@ -88,6 +86,8 @@ use super::retention::{Keep, Retention};
 use crate::effort;
 use crate::id::{NodeEpoch, NodeId, PartitionId, ReadId, RequestId, TopicId};
 use crate::time::{Instant, WallSeconds};
+
+pub use self::settings::Settings;
 
 pub use self::writing::Marks;
 

@@ -22,7 +22,6 @@ use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-pub use self::follower::News;
 use self::follower::{Copy, Follower};
 use crate::client::{ClientError, PartitionError};
 use crate::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
@@ -38,6 +37,8 @@ use crate::partition::planning;
 use crate::partition::retention::Retention;
 use crate::partition::{HashRing, RingError, RingNode};
 use crate::quic::Client;
+
+pub use self::follower::News;
 
 /// Maximum number of changes that are buffered for a slow subscriber.
 const NEWS_KEPT: usize = 1024;
