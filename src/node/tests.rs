@@ -585,3 +585,19 @@ fn no_snapshot_is_saved_while_the_record_of_the_one_before_is_not_durable() {
     let outputs: Vec<Output> = core::iter::from_fn(|| node.poll()).collect();
     assert!(outputs.iter().any(|output| matches!(output, Output::SaveSnapshot(_))), "{outputs:?}");
 }
+
+#[test]
+fn a_snapshot_does_not_replace_the_state_if_its_leader_is_lost_while_it_is_saved() {
+    let mut node = follower();
+    let before = value_of_k(&node);
+    for part in parts().0 {
+        node.handle(node.cx.now, Input::Message { from: id(2), message: part });
+    }
+    assert!(core::iter::from_fn(|| node.poll()).any(|output| matches!(output, Output::SaveSnapshot(_))));
+    hear(&mut node, 3, Body::TimeoutNow);
+    settle(&mut node);
+    assert_eq!(node.cx.leader(), None);
+    node.handle(node.cx.now, Input::SnapshotSaved);
+    settle(&mut node);
+    assert_eq!((value_of_k(&node), node.cx.applied), (before, BIRTH.index));
+}
