@@ -42,6 +42,8 @@ impl<A: Application> World<A> {
         host.clock.restart(now);
         host.features = release.feature_level;
         let (local, files) = (host.clock.local(now), host.disk.files());
+        // It gets only what is durable, as after a reboot. If it refuses to start, the next process must not find more.
+        host.disk.replace_files(files.clone());
         // The present release must be able to read whatever the earlier one has written.
         let found = match host.disk.look(&owner) {
             Ok(found) => found,
