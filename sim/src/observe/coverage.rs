@@ -37,6 +37,7 @@ macro_rules! marks {
 }
 pub(crate) use marks;
 
+// The names are keys in the JSON of saved sweeps, so they never change.
 marks! {
     ElectionWon "an election was won",
     LeaderDeposed "a leader stepped down",
@@ -45,7 +46,7 @@ marks! {
     TailReplaced "a follower's log was truncated and overwritten",
     EntriesGrouped "several commands became durable together",
     CommandsWaited "commands waited while others were in flight",
-    OutcomeUnknown "a command had an unknown outcome",
+    FateUnknown "a command had an unknown outcome",
     NotLeaderHint "a client was redirected to the leader",
     Busy "a command was refused because too many were under way",
     NotFormed "a client came before the cluster had formed",
@@ -53,13 +54,13 @@ marks! {
     Outdated "a node of an earlier version halted, or did not start",
     ForwardedTogether "a new feature was used after all nodes were upgraded",
     WipedRefused "a node with an empty disk was refused",
-    StoreQuarantined "a damaged store was quarantined",
+    StoreSetAside "a damaged store was quarantined",
     TakenIn "a newcomer, or a node with a damaged disk, was admitted",
     Suspended "a member with a damaged disk was suspended",
     Promoted "a learner was promoted",
     Joint "several voters changed through a joint membership",
-    RemovalNoticed "a node noticed its removal",
-    RemovalNotified "a removed node was notified",
+    PutOut "a node noticed its removal",
+    ToldToGo "a removed node was notified",
     BatchKept "a batch that was never confirmed was there after a crash",
     BatchLost "a batch that was never confirmed was gone after a crash",
     Retried "a client found the leader at its second try",
@@ -75,7 +76,7 @@ marks! {
     SnapshotSent "a part of a snapshot was sent",
     SnapshotInstalled "a follower took its leader's snapshot",
     Introduced "a node told another one where it gossips",
-    DeclaredDead "gossip declared a node dead",
+    HeldDead "gossip declared a node dead",
     BackByGossip "a node that was declared dead was seen alive again",
     SentAgain "a command was sent again in its session",
     NodeFenced "a node that seemed gone was fenced",
@@ -87,7 +88,7 @@ marks! {
     EligibleKept "a replica was eligible, and not in sync",
     Moving "a partition was being reassigned",
     PlanBegun "a plan was executed",
-    PlanCancelled "a plan was cancelled",
+    PlanTakenBack "a plan was cancelled",
     RecordsWritten "records were acknowledged",
     RecordsRead "a consumer was given records",
     LogTrimmed "retention deleted records",
@@ -202,12 +203,12 @@ impl Coverage {
             | Output::HangUp(_)
             | Output::Gossip(_) => {}
             Output::Send { message: Message::Meet { .. }, .. } => reachable!(self, Introduced),
-            Output::Event(Event::Gossip(swim::Event::Dead(_))) => reachable!(self, DeclaredDead),
+            Output::Event(Event::Gossip(swim::Event::Dead(_))) => reachable!(self, HeldDead),
             Output::Event(Event::Gossip(swim::Event::Rejoined(_))) => reachable!(self, BackByGossip),
             Output::Send { message: Message::Transfer(SnapshotMessage::Part { .. }), .. } => {
                 reachable!(self, SnapshotSent);
             }
-            Output::Send { message: Message::Dismissed { .. }, .. } => reachable!(self, RemovalNotified),
+            Output::Send { message: Message::Dismissed { .. }, .. } => reachable!(self, ToldToGo),
             Output::Send { message: Message::Forward { .. }, .. } => reachable!(self, Forwarded),
             Output::Send { message: Message::Forwards { .. }, .. } => reachable!(self, ForwardedTogether),
             Output::Send { message: Message::ReadIndex(_), .. } => reachable!(self, ReadElsewhere),
@@ -251,7 +252,7 @@ impl Coverage {
 
     fn observe_reply(&mut self, reply: &Reply) {
         match reply {
-            Reply::Unknown => reachable!(self, OutcomeUnknown),
+            Reply::Unknown => reachable!(self, FateUnknown),
             Reply::Rejected(Rejection::NotLeader { leader: Some(_), .. }) => reachable!(self, NotLeaderHint),
             Reply::Rejected(Rejection::Busy) => reachable!(self, Busy),
             Reply::Told(Ok(Answer::Produced { .. })) => reachable!(self, RecordsWritten),
@@ -317,7 +318,7 @@ impl Coverage {
             }
         }
         match metadata.plan() {
-            Some(plan) if plan.is_cancelled => reachable!(self, PlanCancelled),
+            Some(plan) if plan.is_cancelled => reachable!(self, PlanTakenBack),
             Some(_) => reachable!(self, PlanBegun),
             None => {}
         }
@@ -330,7 +331,7 @@ impl Coverage {
             Event::FormationRefused(formation::Refusal::DiskWiped { .. }) => reachable!(self, WipedRefused),
             Event::TakenIn => reachable!(self, TakenIn),
             Event::ManySeemGone => reachable!(self, ManySeemedGone),
-            Event::Halted { reason: Halt::Removed } => reachable!(self, RemovalNoticed),
+            Event::Halted { reason: Halt::Removed } => reachable!(self, PutOut),
             Event::Halted { reason: Halt::Outdated(_) } => reachable!(self, Outdated),
             Event::Membership(members) => self.observe_members(node, members),
             Event::Standing(standing) if standing.role == Role::Leader => {

@@ -171,7 +171,7 @@ impl Answer {
         match self.step {
             Some((before, after)) => self.describe_step(before, after, picture, &mut text),
             None => text.push_str(
-                "it rises nowhere by more than chance: either choices plays no part under this plan of faults, or more\n\
+                "it rises nowhere by more than chance: either timing plays no part under this plan of faults, or more\n\
                  --draws are needed to see it\n",
             ),
         }

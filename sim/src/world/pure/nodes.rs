@@ -128,7 +128,7 @@ impl<A: Application> World<A> {
     /// Records that a node has set its damaged store aside. On a disk without faults this is a violation.
     fn note_set_aside(&mut self, node: u64) {
         if self.checkers.store_set_aside(node) {
-            reachable!(self.marks, StoreQuarantined);
+            reachable!(self.marks, StoreSetAside);
         } else {
             let what = format!("node {node} takes a sound disk for a damaged one");
             self.checkers.broken(Rule::Invariant, what);

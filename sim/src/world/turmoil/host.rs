@@ -306,7 +306,7 @@ fn open_disk<A>(
 fn note_set_aside<A>(shared: &Shared<A>, node: u64) {
     let mut checkers = lock(&shared.checkers);
     if checkers.store_set_aside(node) {
-        reachable!(lock(&shared.marks), StoreQuarantined);
+        reachable!(lock(&shared.marks), StoreSetAside);
     } else {
         checkers.broken(Rule::Invariant, format!("node {node} takes a sound disk for a damaged one"));
     }
