@@ -75,6 +75,7 @@ impl World {
                 Output::Dial(_) | Output::HangUp(_) | Output::Gossip(_) | Output::Read { .. } => {}
                 Output::Reply { id, reply } => self.replies.push((id, reply)),
                 Output::Event(event) => println!("{:>10}  node {number}: {event:?}", self.now),
+                // `poll_job` returns its job after the drain.
                 Output::BuildSnapshot => {}
                 Output::SaveSnapshot(_) => self.under_way.push_back((number, Input::SnapshotSaved)),
             }

@@ -492,6 +492,7 @@ where
                 Output::Write(batch) => self.disk.submit(batch),
                 Output::Read { id, read } => self.disk.read(id, read),
                 Output::SaveSnapshot(snapshot) => self.disk.save(snapshot),
+                // `poll_job` returns its job after the drain.
                 Output::BuildSnapshot => {}
                 Output::Send { to, message } => {
                     // Followers request records again, and a full queue for records does not mean that the peer is

@@ -21,6 +21,7 @@
 //! Work that has to wait for something is a *part*: a type in a file of its own, which implements the trait in `part`. `state`
 //! lists the parts, and `context` is what they share. A part changes only itself and the context. It may read other parts.
 //! Every output of an inner machine and every message from a peer passes through `route`, which connects them.
+//! `links` and `replies` are in the context, because many parts use them.
 //!
 //! - `requests`: which requests a caller may send. `proposals` and `reads` wait for a majority, `replies` for the reply's turn,
 //!   `forward` for the leader, and `metadata_watch` for the next change of the metadata.

@@ -12,7 +12,7 @@ use crate::time::Instant;
 
 /// Number of changes of a plan that are processed in one heartbeat interval. The next ones follow when nothing is left
 /// to do for these.
-pub(super) const PART: usize = 4096;
+const PART: usize = 4096;
 
 /// What the controller remembers of plans.
 #[derive(Clone, Debug, Deserialize, Serialize)]

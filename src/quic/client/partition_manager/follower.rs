@@ -11,7 +11,7 @@ use crate::partition::metadata::{Delta, Metadata};
 use crate::quic::{Client, Followed};
 
 /// Delay before the client contacts an unreachable cluster again.
-pub(super) const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE: Duration = Duration::from_millis(200);
 
 /// Change of the metadata.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
