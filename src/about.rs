@@ -1,60 +1,10 @@
-//! Questions about the state machine of a node: its rules, differences from other nodes, and its snapshots.
-//!
-//! They are queries that begin with bytes of their own, so earlier versions can receive them: they pass them to their state
-//! machines, whose answers do not begin like those of a node.
+//! Status of the state machine of a node: its rules, differences from other nodes, and its snapshots.
 
-use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::directory::AddressConflict;
-use crate::enrollment::Order;
 use crate::id::{LogIndex, NodeId};
 use crate::rules::{Rules, RulesInForce};
-use crate::wire::codec;
-
-/// First bytes of a question, and of its answer.
-const MARK: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
-
-/// A question to a node itself.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum About {
-    /// What it supports, and how far it is.
-    Machine,
-    /// The same, and build a snapshot if there is something new.
-    Snapshot,
-    /// A request about join tokens.
-    Enroll(Order),
-}
-
-impl About {
-    /// Encodes the question as a query.
-    pub(crate) fn query(self) -> Bytes {
-        mark(&self)
-    }
-
-    /// Decodes a query, if it is such a question.
-    pub(crate) fn read(query: &[u8]) -> Option<About> {
-        codec::decode_borrowed(query.strip_prefix(MARK)?).ok()
-    }
-}
-
-/// Encodes something that is for nodes and not for users, so recordings may show it.
-pub(crate) fn mark(value: &impl Serialize) -> Bytes {
-    let mut bytes = MARK.to_vec();
-    codec::encode_into(value, &mut bytes);
-    bytes.into()
-}
-
-/// Decodes what [`mark`] has encoded. Later versions may have added something to it.
-pub(crate) fn unmark<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    codec::decode_prefix(bytes.strip_prefix(MARK)?).ok().map(|(value, _)| value)
-}
-
-/// Checks whether the bytes are for a node and not for its state machine. They contain no user data.
-pub(crate) fn is_for_node(query: &[u8]) -> bool {
-    query.starts_with(MARK)
-}
 
 /// State machine of a node, and what the node knows about those of the others.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -74,19 +24,6 @@ pub struct MachineStatus {
     pub snapshot: LogIndex,
     /// Addresses of members that do not fit together.
     pub address_conflicts: Vec<AddressConflict>,
-}
-
-impl MachineStatus {
-    /// Encodes the answer of a node.
-    pub(crate) fn encode(&self) -> Bytes {
-        mark(self)
-    }
-
-    /// Decodes the answer of a node; `None` if it runs an earlier version.
-    #[cfg(any(test, feature = "quic-core"))]
-    pub(crate) fn decode(answer: &[u8]) -> Option<MachineStatus> {
-        unmark(answer)
-    }
 }
 
 /// The state machines of two nodes have become different: they answered the same commands differently, or have other states.

@@ -241,6 +241,14 @@ impl Enrollment {
         self.admissions.iter().find(|(_, open)| open.newcomer.key == newcomer.key)
     }
 
+    /// Iterates over the nodes that an open admission replaces. If a newcomer is lost before it has replaced its predecessor,
+    /// the next newcomer replaces both.
+    pub(crate) fn predecessors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+        let replaced =
+            |node: &NodeId| self.admissions.get(node)?.newcomer.replaces.filter(|former| former < node);
+        core::iter::successors(replaced(&node), replaced)
+    }
+
     /// Returns the times at which the tokens expire that are valid at `now`.
     pub(crate) fn expiries(&self, now: Duration) -> impl Iterator<Item = Duration> {
         self.tokens.values().filter(move |token| token.is_valid(now)).map(|token| token.expires)

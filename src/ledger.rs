@@ -222,6 +222,11 @@ impl ClusterState {
         ))
     }
 
+    /// Returns the state of the state machine in a snapshot, without decoding the rest.
+    pub(crate) fn state_in(snapshot: &[u8]) -> Result<&[u8], RestoreError> {
+        parts_of(snapshot).map(|(_, _, state)| state)
+    }
+
     /// Returns the rules that were in force when a snapshot was made, without decoding the rest.
     pub(crate) fn rules_in(snapshot: &[u8]) -> Result<Option<RulesInForce>, RestoreError> {
         parts_of(snapshot).map(|(rules, _, _)| rules)

@@ -117,20 +117,19 @@ pub(crate) fn checksum<S: Serializer>(checksum: &u64, serializer: S) -> Result<S
     written.serialize(serializer)
 }
 
+/// Returns a message of a state machine as it may be written now.
+pub(crate) fn shown(text: &str) -> &str {
+    ACTIVE_DISGUISE.with_borrow(|disguise| disguise.as_ref().map_or(text, |disguise| disguise.text()))
+}
+
 /// Writes a message of a state machine.
 pub(crate) fn text<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
-    ACTIVE_DISGUISE.with_borrow(|active_disguise| {
-        serializer
-            .serialize_str(active_disguise.as_ref().map_or(text, |active_disguise| active_disguise.text()))
-    })
+    serializer.serialize_str(shown(text))
 }
 
 /// Writes a result whose error is a message of a state machine.
 pub(crate) fn result<S: Serializer>(result: &Result<(), String>, serializer: S) -> Result<S::Ok, S::Error> {
-    let hidden = ACTIVE_DISGUISE.with_borrow(|active_disguise| {
-        active_disguise.as_ref().map(|active_disguise| active_disguise.text())
-    });
-    result.as_ref().map_err(|text| hidden.unwrap_or(text)).serialize(serializer)
+    result.as_ref().map_err(|text| shown(text)).serialize(serializer)
 }
 
 #[cfg(test)]

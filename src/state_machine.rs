@@ -24,6 +24,7 @@
 //! [state machines](crate::guide::state_machine) leads from the first version to the third.
 
 mod decoder;
+mod panics;
 
 use core::time::Duration;
 
@@ -31,6 +32,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::decoder::{Decoded, Decoder};
+pub(crate) use self::panics::catch_panic;
 use crate::id::LogIndex;
 pub use crate::rules::{OtherRules, Rules, RulesInForce};
 
@@ -140,6 +142,8 @@ pub trait StateMachine {
     }
 
     /// Answers a query without changing the state.
+    ///
+    /// If it panics, the client gets [`Rejection::QueryPanicked`](crate::node::Rejection::QueryPanicked), and the node continues.
     #[must_use]
     fn query(&self, query: &[u8]) -> Bytes;
 
@@ -148,6 +152,16 @@ pub trait StateMachine {
     /// During an upgrade, nodes with an earlier program must be able to restore it. So use the format of the version in force.
     #[must_use]
     fn snapshot(&self) -> Bytes;
+
+    /// Returns whether the [`snapshot`](StateMachine::snapshot) would be longer than about this many bytes. It must take no longer
+    /// than to encode that many.
+    ///
+    /// Nodes compare small states, and ask this before they encode one. With `None`, the default, a node finds out by encoding the
+    /// state, which blocks it once when the state has become large.
+    #[must_use]
+    fn is_larger_than(&self, _bytes: usize) -> Option<bool> {
+        None
+    }
 
     /// Copies the current state, so that it can be encoded on another thread while this one continues.
     ///
@@ -186,6 +200,13 @@ pub trait StateMachine {
     /// `restore_as`. The earlier state is freed on another thread. Returns `false` if nothing was changed.
     fn exchange(&mut self, _decoded: &mut Decoded) -> bool {
         false
+    }
+
+    /// Returns a function with which the node decodes its own snapshot before it compacts the log with it. The result is dropped,
+    /// so the function must have no side effects. If it fails, the node keeps its log, and reports
+    /// [`Event::StateUnreadable`](crate::node::Event::StateUnreadable). By default there is none, and snapshots are not read back.
+    fn verifier(&self) -> Option<Decoder> {
+        None
     }
 
     /// Returns the hashes that a node computed when it was recorded. Only the replay of a recording has them.

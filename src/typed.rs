@@ -74,6 +74,9 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     }
 
     /// Encodes the state as programs of this version can decode it. Override it when the state gets a new form.
+    ///
+    /// The default format is bincode, which has no field names or types. It cannot decode `skip_serializing_if`, `flatten`, `tag`,
+    /// `untagged`, or `serde_json::Value`. For these, override `save` and [`load`](Replicated::load) with a self-describing format.
     #[must_use]
     fn save(&self, _version: u16) -> Vec<u8> {
         codec::encode(self)
@@ -85,11 +88,12 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     ///
     /// [`RestoreError`] if the bytes are no such state.
     fn load(_version: u16, state: &[u8]) -> Result<Self, RestoreError> {
-        codec::decode_prefix(state)
-            .ok()
-            .filter(|(_, used)| *used == state.len())
-            .map(|(state, _)| state)
-            .ok_or_else(|| RestoreError("the state has another type".to_owned()))
+        codec::decode_state(state).map_err(|error| {
+            RestoreError(format!(
+                "the state has another type, or uses a serde feature that bincode cannot decode, such as \
+                 `skip_serializing_if`, `tag`, `untagged` or `serde_json::Value` ({error})"
+            ))
+        })
     }
 }
 
@@ -205,6 +209,14 @@ impl<T: Replicated> StateMachine for Typed<T> {
         self.state.save(self.version).into()
     }
 
+    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
+        codec::is_longer_than(&self.state, bytes)
+    }
+
+    fn verifier(&self) -> Option<Decoder> {
+        self.decoder()
+    }
+
     fn freeze(&self) -> Frozen {
         let (state, version) = (self.state.clone(), self.version);
         Frozen::new(move || state.save(version).into())
@@ -310,6 +322,12 @@ mod tests {
         let query = Typed::<Counter>::query_of(&());
         assert_eq!(Typed::new(Counter(0)).waits_for(&query), Some(Bytes::new()));
         assert_eq!(Typed::new(Counter(7)).waits_for(&query), None);
+    }
+
+    #[test]
+    fn it_knows_whether_its_state_is_large_without_encoding_all_of_it() {
+        let counter = Typed::new(Counter(u64::MAX));
+        assert_eq!([8, 9].map(|bytes| counter.is_larger_than(bytes)), [Some(true), Some(false)]);
     }
 
     #[test]

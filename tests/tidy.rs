@@ -25,7 +25,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("rng", &[]),
     ("machine", &["time"]),
     ("rules", &[]),
-    ("about", &["directory", "enrollment", "id", "rules", "wire"]),
+    ("about", &["directory", "id", "rules"]),
     ("state_machine", &["id", "rules"]),
     ("typed", &["id", "kv", "state_machine", "wire"]),
     ("shared_map", &["rng", "wire"]),
@@ -76,12 +76,12 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "state_machine",
             "swim",
             "time",
+            "wire",
         ],
     ),
     (
         "flight",
         &[
-            "about",
             "id",
             "ledger",
             "machine",
@@ -133,7 +133,6 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "config",
         &[
-            "about",
             "driver",
             "enrollment",
             "flight",
@@ -151,7 +150,6 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "quic",
         &[
-            "about",
             "client",
             "driver",
             "enrollment",

@@ -131,6 +131,7 @@ impl Nodes {
             | Rejection::NotRecorded(_)
             | Rejection::YoungerCluster { .. }
             | Rejection::DiskFull
+            | Rejection::QueryPanicked(_)
             | Rejection::NoSuccessor
             | Rejection::StillLeads => return false,
         }

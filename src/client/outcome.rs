@@ -96,6 +96,12 @@ pub enum ClientError {
     /// A compare-and-set found this value instead of the expected one, and changed nothing.
     #[error("the key does not have the expected value; nothing was changed")]
     Conflict(Option<Bytes>),
+    /// The node has taken no snapshot, because its state machine cannot decode the state that it encoded at this index. The
+    /// node keeps its log.
+    #[error(
+        "the state machine cannot decode its own state at index {0}, so the node keeps its log; the node has logged the reason"
+    )]
+    StateUnreadable(LogIndex),
 }
 
 impl ClientError {

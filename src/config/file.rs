@@ -13,10 +13,9 @@ use tokio::time::sleep;
 use super::http::Port;
 use super::prepare::prepare;
 use super::{Runnable, Settings, TlsPaths, decode, template};
-use crate::about;
 use crate::driver::{Handle, Observer};
 use crate::enrollment::Answer;
-use crate::node::{Caller, Reply, Request};
+use crate::node::{Caller, Reply, Request, extension};
 use crate::quic::{
     Authority, Client, CredentialFiles, Credentials, CredentialsError, RaftNode, RaftNodeError,
 };
@@ -253,7 +252,7 @@ async fn sign(client: Client, folder: PathBuf) {
 
 async fn record_first_token(node: Handle, request: Request, path: PathBuf) {
     while let Some(reply) = node.request(Caller::Operator, request.clone()).await {
-        if matches!(reply, Reply::Answer { answer, .. } if about::unmark(&answer) == Some(Answer::Done)) {
+        if matches!(reply, Reply::Answer { answer, .. } if extension::decode(&answer) == Some(Answer::Done)) {
             if let Ok(Err(error)) = spawn_blocking(|| fs::remove_file(path)).await {
                 tracing::error!(
                     "remove {FIRST_TOKEN}, or a later start may make the first token valid again: {error}"

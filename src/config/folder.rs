@@ -12,15 +12,15 @@ use std::path::{Path, PathBuf};
 use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile, NodeFileError};
 use super::template::{self, NodeOptions};
 use super::{Settings, decode};
-use crate::about::About;
 use crate::driver::{Folder as _, Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
 use crate::enrollment::{Change, Order};
 use crate::formation::FormationState;
 use crate::id::{ClusterName, NodeId, PeerName};
 use crate::node::Caller;
+use crate::node::extension::{self, NodeRequest};
 use crate::quic::{
-    Authority, CredentialsError, Environment, Identity, JoinConfig, JoinError, JoinToken, SharedSettings,
-    Welcome, generate_key,
+    Authority, Credentials, CredentialsError, Environment, Identity, JoinConfig, JoinError, JoinToken,
+    SharedSettings, Welcome, generate_key,
 };
 
 const FILE: &str = "node.yaml";
@@ -112,7 +112,7 @@ impl NodeFolder {
         if file.has_lost_its_data() {
             return Ok(FolderState::DataLost(node));
         }
-        let owner = Owner { cluster: self.cluster()?, node };
+        let owner = Owner { cluster: self.credentials()?.identity().cluster.clone(), node };
         let store = SystemFolder::look(&file.runnable.data_dir)
             .and_then(|data| SegmentStorage::resume(data, &owner, 0, |_| {}));
         // A store that is new, in use or damaged is a matter for the node.
@@ -163,7 +163,7 @@ impl NodeFolder {
             let (key, authority) = (token.public_key(), token.authority);
             let create =
                 Change::Create { key, authority, uses: FIRST_TOKEN_USES, lifetime: FIRST_TOKEN_LIFETIME };
-            self.write(FIRST_TOKEN, About::Enroll(Order::Change(create)).query())?;
+            self.write(FIRST_TOKEN, extension::encode(&NodeRequest::Enroll(Order::Change(create))))?;
             self.write("ca.pem", fs::read(keys.join("ca.pem"))?)?;
             let shared =
                 SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
@@ -181,9 +181,7 @@ impl NodeFolder {
     /// [`FolderError`], also if the folder belongs to another cluster.
     pub async fn join(&self, config: &JoinConfig, options: &NodeOptions) -> Result<NodeId, FolderError> {
         let (state, mut config) = (self.state()?, config.clone());
-        if let Some(other) = self.cluster().ok().filter(|cluster| *cluster != config.token.cluster) {
-            return Err(self.occupied(format!("belongs to cluster {other}: use an empty folder")));
-        }
+        self.check_token(&config.token)?;
         match state {
             FolderState::Ready(node) => return Ok(node),
             FolderState::DataLost(former) => config.replaces = config.replaces.or(Some(former)),
@@ -207,6 +205,28 @@ impl NodeFolder {
             fs::remove_file(self.0.join(NEXT_KEY))
         };
         write().map(|()| welcome.node).map_err(|error| self.failed(error))
+    }
+
+    /// Checks that the folder does not belong to another cluster than that of the token.
+    ///
+    /// The name alone does not identify a cluster: a second `init` makes another one with the same name, and a new authority.
+    ///
+    /// # Errors
+    ///
+    /// [`FolderError::Occupied`] if its certificate names another cluster, or if it does not trust the authority of the token.
+    pub fn check_token(&self, token: &JoinToken) -> Result<(), FolderError> {
+        let Ok(credentials) = self.credentials() else { return Ok(()) };
+        let cluster = &credentials.identity().cluster;
+        if *cluster != token.cluster {
+            return Err(self.occupied(format!("belongs to cluster {cluster}: use an empty folder")));
+        }
+        if !token.is_trusted_by(&credentials) {
+            return Err(self.occupied(format!(
+                "belongs to another cluster that is also named {cluster}, whose authority is not that of the token: use an \
+                 empty folder; if you have replaced the authority of this cluster, copy its current ca.pem here instead"
+            )));
+        }
+        Ok(())
     }
 
     /// Returns the YAML file of a newcomer. An earlier one is updated if that is enough, and otherwise kept under another name.
@@ -247,8 +267,8 @@ impl NodeFolder {
         fs::File::open(path.parent().unwrap_or(&self.0))?.sync_all()
     }
 
-    fn cluster(&self) -> Result<ClusterName, FolderError> {
-        Ok(NodeFile::read(&self.file())?.runnable.tls.files().read()?.identity().cluster.clone())
+    fn credentials(&self) -> Result<Credentials, FolderError> {
+        Ok(NodeFile::read(&self.file())?.runnable.tls.files().read()?)
     }
 
     fn occupied(&self, reason: String) -> FolderError {

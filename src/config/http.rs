@@ -3,7 +3,7 @@
 //! | path | answer |
 //! |---|---|
 //! | `/health` | 200 if the node answers within five seconds, else 503 |
-//! | `/ready` | 200 if the node belongs to a cluster with a leader and has executed its log, else 503 with the reason |
+//! | `/ready` | 200 if the node is [ready](Health::ready), else 503 with the reason |
 //! | all others | the metrics |
 //!
 //! It has a thread of its own, so that its callers never delay the node. A connection serves one request.
@@ -15,7 +15,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::driver::{Handle, meter};
-use crate::node::{self, Caller, Reply, Status};
+use crate::node::extension::NodeRequest;
+use crate::node::{Caller, Health};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
@@ -98,11 +99,8 @@ async fn answer(
     metrics: &PrometheusHandle,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let checked = match request.uri().path() {
-        "/health" => status(node).await.map(drop),
-        "/ready" => match status(node).await {
-            Ok(status) => status.check_ready().map_err(|reason| reason.to_string()),
-            Err(reason) => Err(reason),
-        },
+        "/health" => health(node).await.map(drop),
+        "/ready" => health(node).await.and_then(|health| health.ready.map_err(|reason| reason.to_string())),
         _ => return Ok(Response::new(metrics.render().into())),
     };
     let (code, text) = match checked {
@@ -114,10 +112,11 @@ async fn answer(
     Ok(response)
 }
 
-async fn status(node: &Handle) -> Result<Status, String> {
-    match timeout(ANSWER_TIMEOUT, node.request(Caller::Operator, node::Request::Status)).await {
-        Ok(Some(Reply::Status(status))) => Ok(*status),
-        Ok(Some(_) | None) => Err("the node has stopped".to_owned()),
+async fn health(node: &Handle) -> Result<Health, String> {
+    match timeout(ANSWER_TIMEOUT, node.request(Caller::Operator, NodeRequest::Machine.into())).await {
+        Ok(reply) => {
+            reply.as_ref().and_then(Health::of_reply).ok_or_else(|| "the node has stopped".to_owned())
+        }
         Err(_) => Err(format!("the node has not answered for {} s", ANSWER_TIMEOUT.as_secs())),
     }
 }

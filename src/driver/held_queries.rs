@@ -9,6 +9,8 @@
 //! The node answers each query at once. The driver then holds the reply back if the state machine
 //! [waits](StateMachine::waits_for) for a change. So waiting clients cost the node nothing, and a write looks only at
 //! those that wait for its key.
+//!
+//! As in the node, a panic of the state machine fails only the query that caused it.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use crate::id::{LogIndex, RequestId};
-use crate::node::{Reply, Request};
-use crate::state_machine::StateMachine;
+use crate::node::{Rejection, Reply, Request};
+use crate::state_machine::{StateMachine, catch_panic};
 use crate::time::Instant;
 
 /// Function that receives the reply to one request, in this process or on the way to a remote caller.
@@ -66,7 +68,7 @@ impl HeldQueries {
     /// Notes a request, if it is a query that has nothing to report yet.
     pub(super) fn note(&mut self, id: RequestId, request: &Request, machine: &impl StateMachine) {
         if let Request::Query { query } | Request::QueryStale { query } = request
-            && machine.waits_for(query).is_some()
+            && catch_panic(|| machine.waits_for(query)) != Ok(None)
         {
             self.asked.insert(id, query.clone());
         }
@@ -89,9 +91,11 @@ impl HeldQueries {
         if !matches!(reply, Reply::Answer { .. }) || self.waiting.len() >= WAITING_MAX {
             return reply_to(reply);
         }
-        let Some(prefix) = machine.waits_for(&query) else {
+        let prefix = match catch_panic(|| machine.waits_for(&query)) {
+            Ok(Some(prefix)) => prefix,
             // Something has changed since the node answered.
-            return reply_to(Reply::Answer { applied, answer: machine.query(&query) });
+            Ok(None) => return reply_to(answer(applied, || machine.query(&query))),
+            Err(reason) => return reply_to(rejected(reason)),
         };
         if self.waiting.is_empty() {
             self.seen = applied;
@@ -132,7 +136,7 @@ impl HeldQueries {
         }
         let seen = self.seen;
         if applied > seen {
-            let due = match machine.changed_keys(seen) {
+            let due = match catch_panic(|| machine.changed_keys(seen)).unwrap_or_default() {
                 Some(keys) => keys.iter().flat_map(|key| self.waiting_for(key)).collect(),
                 None => self.waiting.keys().copied().collect::<BTreeSet<u64>>(),
             };
@@ -144,7 +148,7 @@ impl HeldQueries {
         self.make_due(late);
         let turn = self.due.len().min(ANSWERED_AT_ONCE);
         for (WaitingQuery { query, reply_to, .. }, seen) in self.due.drain(..turn) {
-            reply_to(Reply::Answer { applied, answer: machine.query_again(&query, seen) });
+            reply_to(answer(applied, || machine.query_again(&query, seen)));
         }
     }
 
@@ -160,6 +164,15 @@ impl HeldQueries {
             self.due.extend(released.map(|waiting| (waiting, self.seen)));
         }
     }
+}
+
+fn answer(applied: LogIndex, query: impl FnOnce() -> Bytes) -> Reply {
+    catch_panic(query).map_or_else(rejected, |answer| Reply::Answer { applied, answer })
+}
+
+fn rejected(reason: String) -> Reply {
+    tracing::error!(?reason, "a waiting query was rejected, because the state machine panicked on it");
+    Reply::Rejected(Rejection::QueryPanicked(reason))
 }
 
 #[cfg(test)]

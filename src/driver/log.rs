@@ -36,6 +36,13 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
         Event::Diverged(difference) => tracing::error!(
             "{difference}; run the same program on all nodes, and see \"your state machine\" in the guide"
         ),
+        Event::QueryPanicked { reason } => {
+            tracing::error!(?reason, "a query was rejected, because the state machine panicked on it")
+        }
+        Event::StateUnreadable { at, reason } => tracing::error!(
+            "the state machine cannot decode its own state at index {at}, so the log is not compacted; correct `save` and \
+             `load`: {reason}"
+        ),
         Event::Halted { reason } => tracing::error!("the node has halted: {reason}"),
         Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced) => {
             tracing::error!(?event, "another process uses this node's id and certificate; stop one of them");

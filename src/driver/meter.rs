@@ -118,6 +118,9 @@ fn export<S: StateMachine>(node: &Node<S>) {
     let machine = node.machine_status();
     gauge!("rivven_diverged").set(flag(machine.difference.is_some()));
     gauge!("rivven_address_conflicts").set(float(machine.address_conflicts.len()));
+    let health = node.health();
+    gauge!("rivven_ready").set(flag(health.ready.is_ok()));
+    gauge!("rivven_state_unreadable").set(flag(health.unreadable_state.is_some()));
     gauge!("rivven_disk_full").set(flag(node.accepts_only_deletions()));
     gauge!("rivven_sessions").set(float(node.sessions()));
     gauge!("rivven_topics").set(float(node.metadata().topics().count()));

@@ -35,7 +35,6 @@ pub mod watch;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -565,9 +564,5 @@ fn into_input(done: Completion) -> Input {
 
 /// Calls into the node, and turns a panic into an error.
 fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, DriverError> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-        DriverError::Panicked(text.unwrap_or("no message").to_owned())
-    })
+    crate::state_machine::catch_panic(work).map_err(DriverError::Panicked)
 }

@@ -18,8 +18,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
-use crate::about;
 use crate::ledger::ClusterState;
+use crate::node::extension;
 use crate::partition::records;
 use crate::payload::{Cover, Disguise};
 use crate::rng::Stream;
@@ -90,7 +90,7 @@ impl Hashes {
 impl Disguise for Hashes {
     fn plain(&self, bytes: &[u8]) -> Cover {
         // The replay has to answer it again.
-        let is_for_node = about::is_for_node(bytes);
+        let is_for_node = extension::is_extension(bytes);
         Cover::Long(if is_for_node { Bytes::copy_from_slice(bytes) } else { self.fill(bytes) })
     }
 

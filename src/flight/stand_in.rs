@@ -6,9 +6,8 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::Step;
-use crate::about;
 use crate::id::LogIndex;
-use crate::node::Said;
+use crate::node::{Said, extension};
 use crate::state_machine::{Frozen, Hashes, RestoreError, StateMachine};
 
 /// A state machine that returns recorded answers in the same order, and empty ones after the last.
@@ -64,7 +63,12 @@ impl StateMachine for StandIn {
         !self.answer().is_empty()
     }
 
+    /// Unwinds if the recorded query panicked.
     fn query(&self, _query: &[u8]) -> Bytes {
+        let failed = self.said.borrow_mut().pop_front_if(|said| matches!(said, Said::Restored(Err(_))));
+        if let Some(Said::Restored(Err(text))) = failed {
+            std::panic::resume_unwind(Box::new(text));
+        }
         self.answer()
     }
 
@@ -90,6 +94,20 @@ impl StateMachine for StandIn {
     }
 
     fn recorded_hashes(&self) -> Option<Hashes> {
-        Some(about::unmark(&self.answer()).unwrap_or_default())
+        Some(extension::decode(&self.answer()).unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state_machine::catch_panic;
+
+    #[test]
+    fn a_recorded_panic_of_a_query_is_repeated_with_its_message() {
+        let said = [Said::Restored(Err("out of bounds".to_owned())), Said::Answer("next".into())];
+        let stand_in = StandIn::of(&said.map(Step::Said));
+        let query = || catch_panic(|| stand_in.query(b""));
+        assert_eq!([query(), query()], [Err("out of bounds".to_owned()), Ok("next".into())]);
     }
 }

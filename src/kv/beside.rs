@@ -224,6 +224,13 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         self.freeze().write()
     }
 
+    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
+        if self.map.is_larger_than(bytes) == Some(true) {
+            return Some(true);
+        }
+        if self.has_machine(self.version) { self.machine.is_larger_than(bytes) } else { Some(false) }
+    }
+
     fn freeze(&self) -> Frozen {
         if !self.has_both(self.version) {
             return if self.has_map(self.version) { self.map.freeze() } else { self.machine.freeze() };
@@ -266,6 +273,14 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         }))
     }
 
+    fn verifier(&self) -> Option<Decoder> {
+        let verifier = self.machine.verifier().filter(|_| self.has_machine(self.version))?;
+        let has_map = self.has_map(self.version);
+        Some(Decoder::new(move |version, snapshot| {
+            verifier.decode(version, if has_map { both_parts(snapshot)?.1 } else { snapshot })
+        }))
+    }
+
     fn exchange(&mut self, decoded: &mut Decoded) -> bool {
         let Some(DecodedParts { version, map, machine }) = decoded.value() else { return false };
         if machine.as_mut().is_some_and(|machine| !self.machine.exchange(machine)) {
@@ -296,17 +311,22 @@ fn split(
         return Ok((None, Some(snapshot)));
     }
     let (map, machine) = if has_machine {
-        let torn = || RestoreError("it does not begin with the map beside the state machine".to_owned());
-        let rest = snapshot.strip_prefix(&BOTH).ok_or_else(torn)?;
-        let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
-        let length = usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX);
-        rest.split_at_checked(length).map(|(map, machine)| (map, Some(machine))).ok_or_else(torn)?
+        both_parts(snapshot).map(|(map, machine)| (map, Some(machine)))?
     } else {
         (snapshot, None)
     };
     let mut restored = KeyValue::default();
     restored.restore(map)?;
     Ok((Some(restored), machine))
+}
+
+/// Returns the bytes of the map and of the other state machine, in a snapshot of both.
+fn both_parts(snapshot: &[u8]) -> Result<(&[u8], &[u8]), RestoreError> {
+    let torn = || RestoreError("it does not begin with the map beside the state machine".to_owned());
+    let rest = snapshot.strip_prefix(&BOTH).ok_or_else(torn)?;
+    let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
+    let length = usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX);
+    rest.split_at_checked(length).ok_or_else(torn)
 }
 
 #[cfg(test)]

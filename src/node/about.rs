@@ -1,8 +1,8 @@
-//! Answers questions about the state machine of this node.
+//! Answers requests to the node itself: see [`extension`].
 
+use super::api::extension::{self, NodeRequest};
 use super::membership::changes::enrolling::answer_enrollment;
-use super::{Caller, Node, Rejection, Reply, Request};
-use crate::about::{About, MachineStatus};
+use super::{Caller, Health, MachineStatus, Node, NotReady, Rejection, Reply, Request};
 use crate::id::{LogIndex, RequestId};
 use crate::state_machine::{RulesInForce, StateMachine};
 
@@ -10,30 +10,46 @@ impl Request {
     /// Returns the request with which an operator makes a node take a snapshot now.
     #[must_use]
     pub fn snapshot() -> Request {
-        Request::QueryStale { query: About::Snapshot.query() }
+        NodeRequest::Snapshot.into()
     }
 }
 
 impl<S: StateMachine> Node<S> {
-    /// Answers a question about the state machine. Returns false if the request is another one.
-    pub(super) fn answers_about(&mut self, id: RequestId, from: Caller, request: &Request) -> bool {
-        let Request::QueryStale { query } = request else { return false };
-        let Some(about) = About::read(query) else { return false };
-        let reply = if about != About::Machine && from == Caller::Client {
-            self.cx.reject(Rejection::Forbidden)
-        } else if self.cx.raft.is_none() {
-            self.cx.reject(Rejection::NotFormed)
-        } else if let About::Enroll(order) = about {
-            let active = self.state.tracker.active_members(&self.cx);
-            answer_enrollment(&mut self.cx, &active, from, order)
-        } else {
-            if about == About::Snapshot {
-                self.order_snapshot();
+    /// Answers a request to the node itself. It is `None` if it is of a later version.
+    pub(super) fn handle_node_request(&mut self, id: RequestId, from: Caller, request: Option<NodeRequest>) {
+        let reply = match request {
+            None => self.answer_with(&()),
+            Some(NodeRequest::Snapshot | NodeRequest::Enroll(_)) if from == Caller::Client => {
+                self.cx.reject(Rejection::Forbidden)
             }
-            Reply::Answer { applied: self.cx.applied, answer: self.machine_status().encode() }
+            Some(NodeRequest::RoomIsBack) => self.cx.reject(Rejection::Forbidden),
+            Some(_) if self.cx.raft.is_none() => self.cx.reject(Rejection::NotFormed),
+            Some(NodeRequest::Enroll(order)) => {
+                let active = self.state.tracker.active_members(&self.cx);
+                answer_enrollment(&mut self.cx, &active, from, order)
+            }
+            Some(request @ (NodeRequest::Machine | NodeRequest::Snapshot)) => {
+                if request == NodeRequest::Snapshot {
+                    self.order_snapshot();
+                }
+                self.answer_with(&(self.machine_status(), self.health().to_fields()))
+            }
         };
         self.cx.reply(id, reply);
-        true
+    }
+
+    fn answer_with(&self, answer: &impl serde::Serialize) -> Reply {
+        Reply::Answer { applied: self.cx.applied, answer: extension::encode(answer) }
+    }
+
+    /// Returns whether the node is ready, and the problems that [`Node::status`] does not show.
+    #[must_use]
+    pub fn health(&self) -> Health {
+        let ready = match &self.halted {
+            Some(halt) => Err(NotReady::Halted(halt.clone())),
+            None => self.state.readiness.check(&self.cx, self.accepts_only_deletions()),
+        };
+        Health { ready, unreadable_state: self.state.snapshots.unreadable }
     }
 
     /// Returns the rules by which commands are executed; `None` if the state machine has no name.
@@ -54,5 +70,19 @@ impl<S: StateMachine> Node<S> {
             snapshot: self.cx.snapshot.as_ref().map_or(LogIndex::default(), |latest| latest.at.index),
             address_conflicts: self.cx.cluster_state.directory().conflicts(),
         }
+    }
+}
+
+impl Health {
+    /// Decodes the reply to [`NodeRequest::Machine`]; `None` if the node runs an earlier version, or has rejected the request
+    /// for a reason that says nothing about its health.
+    #[cfg(any(test, feature = "quic-core"))]
+    pub(crate) fn of_reply(reply: &Reply) -> Option<Health> {
+        if *reply == Reply::Rejected(Rejection::NotFormed) {
+            return Some(Health { ready: Err(NotReady::NoCluster), unreadable_state: None });
+        }
+        let Reply::Answer { answer, .. } = reply else { return None };
+        let (_, fields): (MachineStatus, _) = extension::decode(answer)?;
+        Health::from_fields(&fields)
     }
 }

@@ -88,17 +88,17 @@ mod tests {
     use crate::kv::KeyValue;
     use crate::machine::Machine as _;
     use crate::node::Node;
-    use crate::node::tests::{formed, hear, settle, start};
+    use crate::node::tests::{formed, hear, propose, settle, start};
     use crate::raft::{BIRTH, Body, Entry, Position, Verdict};
-    use crate::session::{ClusterTime, Proposal};
+    use crate::session::{ClusterTime, Proposal, command_in};
 
     fn at(seconds: u64) -> Instant {
         Instant::ORIGIN + Duration::from_secs(seconds)
     }
 
     /// Node 1 gets an entry of second 100 from its leader, which sends heartbeats for `led` more seconds. Then `silent`
-    /// seconds pass, and node 1 is elected. Returns cluster time.
-    fn time_after(led: u64, silent: u64) -> Duration {
+    /// seconds pass, and node 1 becomes a candidate.
+    fn candidate(led: u64, silent: u64) -> Node<KeyValue> {
         let mut node: Node<KeyValue> = start(formed(), at(0));
         settle(&mut node);
         let command =
@@ -113,15 +113,38 @@ mod tests {
             settle(&mut node);
         }
         node.note_time(at(led + silent));
-        let granted = Verdict { granted: true, commit: Position::default() };
-        while !node.cx.leads() {
+        while node.standing().unwrap().role != Role::Candidate {
             node.handle_timeout(node.deadline().unwrap().max(node.cx.now));
             settle(&mut node);
-            hear(&mut node, 3, Body::PreVoteResponse(granted));
-            hear(&mut node, 3, Body::VoteResponse(granted));
+            hear(&mut node, 3, Body::PreVoteResponse(granted()));
             settle(&mut node);
         }
+        node
+    }
+
+    fn granted() -> Verdict {
+        Verdict { granted: true, commit: Position::default() }
+    }
+
+    /// Returns cluster time after the [`candidate`] is elected.
+    fn time_after(led: u64, silent: u64) -> Duration {
+        let mut node = candidate(led, silent);
+        hear(&mut node, 3, Body::VoteResponse(granted()));
+        settle(&mut node);
         node.cx.cluster_time().elapsed()
+    }
+
+    #[test]
+    fn a_command_in_the_batch_of_the_electing_vote_gets_the_time_of_the_new_leader() {
+        let mut node = candidate(20, 0);
+        hear(&mut node, 3, Body::VoteResponse(granted()));
+        propose(&mut node, 1, 10);
+        settle(&mut node);
+        let command = node.cx.raft.as_ref().and_then(Raft::last_command).unwrap();
+        assert_eq!(
+            (command_in(&command).unwrap().1.len(), time_in(&command).unwrap().elapsed().as_secs()),
+            (10, 120)
+        );
     }
 
     #[test]

@@ -11,27 +11,39 @@
 //!
 //! A mark follows a second after a command, so an idle cluster writes nothing. The hashes are in the log, so a node that starts
 //! again also compares what it replays.
+//!
+//! # Which states are compared
+//!
+//! The state is encoded on the node's task, so only a small one is hashed. The length of the commands says nothing about the
+//! length of the state, so each node asks its [state machine](StateMachine::is_larger_than). If that does not know, the node
+//! relies on the last length that it has measured, at a mark or in a snapshot. It measures a state that is slightly too large
+//! again after some marks, and a much larger one only with the next snapshot.
 
 use core::time::Duration;
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::context::Context;
 use super::part::Part;
 use super::rules::Programs;
+use super::snapshots::read_back;
 use super::{Difference, Event};
+use crate::effort;
 use crate::id::{LogIndex, NodeId};
+use crate::ledger::ClusterState;
 use crate::raft::{self, SoftState};
 use crate::session::{Note, SESSIONS_END};
-use crate::state_machine::Hashes;
+use crate::state_machine::{self, Hashes, RestoreError, StateMachine};
 use crate::time::Instant;
 
 /// Time between a command and the next mark.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Size up to which the state is compared, in bytes. A longer one would keep the node's task busy.
-const STATE_BYTES_MAX: u64 = 256 * 1024;
+const STATE_BYTES_MAX: usize = 256 * 1024;
+/// Size up to which a state that is too large is encoded at a later mark, to find out whether it has shrunk.
+const MEASURED_BYTES_MAX: usize = 16 * STATE_BYTES_MAX;
 /// Number of marks that wait for the leader's hashes.
 const MARKS_MAX: usize = 8;
 
@@ -46,6 +58,10 @@ pub(super) struct Comparison {
     last: LogIndex,
     /// Hashes at the last marks. Each with the index of the mark before it, and its own.
     marks: VecDeque<(LogIndex, LogIndex, Hashes)>,
+    /// Index of the last mark at which the state was encoded, and its length in bytes.
+    measured: (LogIndex, usize),
+    /// Number of marks since then.
+    skipped: usize,
     /// Time at which this leader appends the next mark.
     marks_at: Option<Instant>,
     /// First difference that this node has found.
@@ -70,6 +86,43 @@ impl Comparison {
         {
             self.marks_at = Some(cx.now + INTERVAL);
         }
+    }
+
+    /// Computes the hashes at a mark. Also returns whether the state can be read back, if it is small enough to try.
+    pub(super) fn examine(
+        &mut self,
+        cx: &Context,
+        mark: &state_machine::Context,
+        machine: &impl StateMachine,
+    ) -> (Hashes, Result<(), RestoreError>) {
+        let mut hashes = Hashes { answers: self.answers, state: None };
+        self.skipped += 1;
+        if !self.may_encode(cx, machine.is_larger_than(STATE_BYTES_MAX)) {
+            return (hashes, Ok(()));
+        }
+        let readable = read_back::encode(|| machine.snapshot()).and_then(|state| {
+            effort::spend(u64::try_from(state.len() / 1024).unwrap_or(u64::MAX));
+            (self.measured, self.skipped) = ((mark.index, state.len()), 0);
+            if state.len() > STATE_BYTES_MAX {
+                return Ok(());
+            }
+            hashes.state = Some(xxh3_64(&state));
+            read_back::verify(machine.verifier(), mark.version, &state)
+        });
+        (hashes, readable)
+    }
+
+    /// Decides whether the state may be small. `is_large` is what the state machine says.
+    fn may_encode(&self, cx: &Context, is_large: Option<bool>) -> bool {
+        let (measured_at, measured) = self.measured;
+        let length = match (is_large, cx.snapshot.as_ref().filter(|latest| latest.at.index > measured_at)) {
+            (Some(true), _) => return false,
+            (Some(false), Some(_)) => return true,
+            (None, Some(latest)) => ClusterState::state_in(&latest.state).map_or(0, <[u8]>::len),
+            (Some(false) | None, None) => measured,
+        };
+        // On average, a mark costs no more than that of the largest state that is compared.
+        length <= MEASURED_BYTES_MAX && length <= STATE_BYTES_MAX.saturating_mul(self.skipped)
     }
 
     /// Notes the hashes at a mark. The leader puts its own into the log.
@@ -139,9 +192,8 @@ impl Part for Comparison {
         if self.marks_at.take_if(|due| *due <= cx.now).is_none() {
             return;
         }
-        let before = cx.snapshot.as_ref().map_or(0, |snapshot| snapshot.state.len());
-        let state_bytes = u64::try_from(before).unwrap_or(u64::MAX).saturating_add(cx.applied_bytes);
-        let note = Note::Mark { with_state: state_bytes <= STATE_BYTES_MAX };
+        let note =
+            Note::Mark { with_state: self.marks.back().is_some_and(|(.., hashes)| hashes.state.is_some()) };
         cx.handle_raft(raft::Input::Note(note.seal(cx.cluster_time())));
     }
 

@@ -26,9 +26,10 @@
 //!
 //! # New clusters
 //!
-//! The founders of a cluster are all up when it forms. So its first leader raises the level at once, if all of them understand
-//! it. Later, one node that is down would prevent that. A process that was started again does not do so: it may belong to a
-//! cluster whose operator wants to keep the way back to an earlier version.
+//! The founders of a cluster are all up when it forms. So its first leader raises the level at once, as far as all of them
+//! understand it. Later, one node that is down would prevent that. Proposals wait for it, for two election timeouts at most, so
+//! that the first commands are not executed by the rules of level 1. A process that was started again does not raise the level:
+//! it may belong to a cluster whose operator wants to keep rollback possible.
 //!
 //! # Features of each level
 //!
@@ -40,6 +41,8 @@
 //! - 4: clients end their sessions, and a full table ends none that is in use ([`crate::session`]). The keys of locks are
 //!   apart from the others, the map counts the changes of each key, and a watch needs no history of other keys
 //!   ([`crate::kv`]).
+//! - 5: the map keeps the indexes of keys before its first transaction, and the key of a lock stays in its session when it is
+//!   overwritten ([`crate::kv`]).
 
 use core::time::Duration;
 
@@ -70,8 +73,6 @@ const REGISTRATION_RETRY_FACTOR: u32 = 3;
 /// Registration of the members of a cluster without partitioning, and a leader's attempts to raise the level.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Registrations {
-    /// Time at which this process has founded the cluster together with others.
-    pub(super) founded: Option<Instant>,
     /// Time at which this leader began to wait for them.
     began: Option<Instant>,
     /// Time at which it last asked for them.
@@ -142,17 +143,13 @@ impl Registrations {
 impl Part for Registrations {
     /// Returns the time at which the leader of a new cluster tries to raise its feature level.
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        let is_new = self.founded.is_some_and(|founded| cx.now < founded + NEW);
-        let is_low = is_new && cx.leads() && cx.metadata().feature_level() < cx.understood();
-        is_low.then_some(self.raises_at)
+        founding_level(cx).map(|_| self.raises_at)
     }
 
     /// Raises the feature level of a new cluster as soon as all of its founders have registered.
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if self.deadline(cx).is_none_or(|due| due > cx.now) {
-            return;
-        }
-        let raised = try_to_raise(cx, cx.understood());
+        let Some(level) = founding_level(cx).filter(|_| self.raises_at <= cx.now) else { return };
+        let raised = try_to_raise(cx, level);
         let timing = &cx.config.timing;
         let pause = if raised == Ok(true) { timing.election_timeout.end } else { timing.heartbeat_interval };
         self.raises_at = cx.now + pause;
@@ -162,7 +159,7 @@ impl Part for Registrations {
     }
 
     fn handle_standing(&mut self, _: &mut Context, _: SoftState) {
-        *self = Registrations { founded: self.founded, ..Registrations::default() };
+        *self = Registrations::default();
     }
 
     fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
@@ -170,6 +167,20 @@ impl Part for Registrations {
             report_features(cx);
         }
     }
+}
+
+/// Returns the level to which this leader still has to raise a new cluster: the highest one that all founders understand, as
+/// far as they have registered.
+fn founding_level(cx: &Context) -> Option<u16> {
+    cx.founded.filter(|founded| cx.now < *founded + NEW && cx.leads())?;
+    let registered = cx.metadata().nodes().map(|(_, record)| record.features);
+    Some(registered.fold(cx.understood(), u16::min)).filter(|level| cx.metadata().feature_level() < *level)
+}
+
+/// Returns the time until which the leader of a new cluster holds proposals back, because it has not raised the level yet.
+pub(super) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
+    let (since, _) = founding_level(cx).and(cx.leads_since)?;
+    Some(since + cx.election_timeout() * REGISTRATION_PATIENCE_FACTOR).filter(|until| cx.now < *until)
 }
 
 /// Checks that forwarded proposals may share a message.

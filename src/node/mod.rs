@@ -36,12 +36,20 @@
 //! - `lease_timer`: ends sessions in an idle cluster.
 //! - `leaving`: what a node hands over before it stops.
 //! - `other_cluster`: what happens when two clusters of the same name meet.
+//! - `readiness`: whether the cluster can rely on this node while another one is stopped.
 //! - `recovery`: how an operator continues with one node after a majority is lost.
 //! - `rules`: name and versions of the state machine. `comparison` finds nodes that executed commands differently, and `about`
 //!   answers questions about both.
 //!
 //! Requests are collected and proposed together when the driver drains the node, so a burst of commands is a single
 //! append.
+//!
+//! # Compatibility
+//!
+//! [`Input`], [`Output`], [`Request`], [`Reply`], [`Message`] and [`Caller`] never get another variant, and [`Status`],
+//! [`Config`] and [`Limits`] never get another field. So a driver may match and construct them exhaustively. Later features
+//! travel inside the existing variants, and have methods and `#[non_exhaustive]` types of their own, such as [`Node::health`].
+//! `api/extension.rs` describes how each type is extended.
 
 mod about;
 mod api;
@@ -62,6 +70,7 @@ mod observed;
 mod other_cluster;
 mod part;
 mod partitions;
+mod readiness;
 mod recovery;
 mod requests;
 mod route;
@@ -84,10 +93,11 @@ use crate::rng::Seed;
 use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
+pub(crate) use self::api::extension;
 pub use self::api::{
-    CallId, Caller, Event, GossipMember, GossipStatus, Halt, Input, Lane, Life, LinkState, MemberStatus,
-    Members, Message, NotReady, Notice, Outdated, Output, Part, Peer, PeerStatus, RaftStatus, Rejection,
-    Reply, Request, SnapshotMessage, SnapshotMeta, Status, WriteBatch,
+    CallId, Caller, Event, GossipMember, GossipStatus, Halt, Health, Input, Lane, Life, LinkState,
+    MemberStatus, Members, Message, NotReady, Notice, Outdated, Output, Part, Peer, PeerStatus, RaftStatus,
+    Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, Status, WriteBatch,
 };
 pub use self::background::{BackgroundJob, Job};
 pub use self::checkpoint::Image;
@@ -239,6 +249,7 @@ impl<S: StateMachine> Machine for Node<S> {
         if !matches!(input, Input::Unreachable(_)) {
             self.begin_turn();
         }
+        let standing = self.cx.standing();
         let Node { cx, state, .. } = self;
         match input {
             Input::Link { name, state: link } => self.handle_link(name, link),
@@ -270,6 +281,7 @@ impl<S: StateMachine> Machine for Node<S> {
             Input::WriteFailed { id, reason } => self.halt(Halt::WriteFailed { id, reason }),
             Input::Request { id, from, request } => self.handle_request(id, from, request),
         }
+        self.route_standing(standing);
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
     }
 
@@ -280,7 +292,9 @@ impl<S: StateMachine> Machine for Node<S> {
         }
         self.begin_turn();
         self.cx.formation.handle_timeout(now);
+        let standing = self.cx.standing();
         self.cx.raft.iter_mut().for_each(|raft| raft.handle_timeout(now));
+        self.route_standing(standing);
         self.state.each(|part| part.handle_timeout(&mut self.cx));
         self.consider_snapshot();
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);

@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::about;
+use super::extension;
 use crate::payload;
 use crate::state_machine::{Hashes, RestoreError};
 
@@ -16,7 +16,7 @@ pub enum Said {
     Answer(#[serde(serialize_with = "payload::plain")] Bytes),
     /// The state with which the cluster was formed. States of later snapshots are recorded as inputs.
     State(#[serde(serialize_with = "payload::plain")] Bytes),
-    /// Whether the state machine could restore a snapshot, or the error.
+    /// Whether the state machine could decode a state, or the error. An error in place of an answer is the panic of a query.
     Restored(#[serde(serialize_with = "payload::result")] Result<(), String>),
 }
 
@@ -51,13 +51,17 @@ impl StateMachineTap {
         self.note(|| Said::Answer(answer.clone()));
     }
 
+    pub(super) fn panicked(&self, text: &str) {
+        self.note(|| Said::Restored(Err(text.to_owned())));
+    }
+
     pub(super) fn state(&self, state: &Bytes) {
         self.note(|| Said::State(state.clone()));
     }
 
     /// Notes the hashes for a comparison with other nodes: those of a disguised recording would be others.
     pub(super) fn hashes(&self, hashes: Hashes) {
-        self.note(|| Said::Answer(about::mark(&hashes)));
+        self.note(|| Said::Answer(extension::encode(&hashes)));
     }
 
     pub(super) fn restored(&self, result: &Result<(), RestoreError>) {

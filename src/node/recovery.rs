@@ -34,6 +34,7 @@ use bytes::Bytes;
 
 use super::context::Context;
 use super::rules::check_folder;
+use super::snapshots::read_back::verified_snapshot;
 use super::{StartError, WriteBatch};
 use crate::formation;
 use crate::id::{BootId, LogIndex, NodeId, Term, WriteId};
@@ -285,7 +286,7 @@ pub(super) fn complete(
         ledger.apply_to(at, command, state_machine);
     }
     ledger.keep_only(index, own, &cx.config.address, state_machine);
-    let state = ledger.snapshot(&state_machine.snapshot());
+    let state = verified_snapshot(&ledger, state_machine)()?;
     let at = Position { index, term: hard_state.term };
     let snapshot = Snapshot { at, membership: snapshot.membership, state };
     let hard_state = HardState { commit: index, ..hard_state };

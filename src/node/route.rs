@@ -13,6 +13,7 @@ mod snapshots;
 use super::gate::OutboundMessage;
 use super::membership::join::is_to_us;
 use super::part::Part;
+use super::readiness::{answer_probe, is_probe};
 use super::rules::introduction_in;
 use super::state::State;
 use super::{Event, LinkState, Message, Node, Notice, Output, Peer};
@@ -47,6 +48,7 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         self.finish_incoming_snapshot();
+        self.state.readiness.note_applied(&self.cx);
         self.state.snapshots.free_garbage(&mut self.cx);
         self.flush();
     }
@@ -55,6 +57,21 @@ impl<S: StateMachine> Node<S> {
         // A node that has halted applies no more entries: it may not understand them.
         while self.halted.is_none()
             && let Some(output) = self.cx.raft.as_mut().and_then(Machine::poll)
+        {
+            self.route_raft(output);
+        }
+    }
+
+    /// Raft -> parts: passes on a change of role, term or leader at once, if there was one since `before`.
+    ///
+    /// A driver passes many inputs before it drains the node. Those after the electing vote find a leader, so the parts must
+    /// already know of the election: cluster time, for example, begins to run there.
+    pub(super) fn route_standing(&mut self, before: Option<raft::SoftState>) {
+        if self.cx.standing() == before {
+            return;
+        }
+        while self.halted.is_none()
+            && let Some(output) = self.cx.raft.as_mut().and_then(raft::Raft::poll_queued)
         {
             self.route_raft(output);
         }
@@ -235,6 +252,7 @@ impl<S: StateMachine> Node<S> {
                 }
                 state.join.handle_notice(cx, from, notice);
             }
+            Message::Beat(_) | Message::Alterations(_) | Message::Records(_) if cx.was_removed(from) => {}
             Message::Beat(beat) => state.control.handle_heartbeat(cx, &state.registrations, from, *beat),
             Message::Alterations(alterations) => state.control.take_alterations(cx, from, alterations),
             Message::Records(_) if cx.is_stalled() => cx.stats.stalled += 1,
@@ -261,12 +279,14 @@ impl<S: StateMachine> Node<S> {
                 state.transfers.handle_message(cx, &state.join, &state.snapshots, from, message);
                 self.finish_incoming_snapshot();
             }
+            Message::ReadIndex(call) if is_probe(call) => answer_probe(cx, from, call),
             Message::ReadIndex(call) => state.reads.queue_for(cx, from, call),
-            Message::ReadIndexAt { call, index } => {
-                if call == cx.call_id(call.number) && cx.leader() == Some(from) {
-                    self.end_reads(call.number, index);
-                }
+            Message::ReadIndexAt { call, .. }
+                if call != cx.call_id(call.number) || cx.leader() != Some(from) => {}
+            Message::ReadIndexAt { call, index } if is_probe(call) => {
+                state.readiness.handle_answer(cx, call, index)
             }
+            Message::ReadIndexAt { call, index } => self.end_reads(call.number, index),
         }
     }
 
@@ -279,7 +299,7 @@ impl<S: StateMachine> Node<S> {
         } else if self.cx.is_stalled() {
             self.cx.stats.stalled += 1;
         } else {
-            self.state.tracker.hear(from, self.cx.now);
+            self.state.tracker.hear(&self.cx, from);
             self.state.time_keeper.hear_leader(&self.cx, from);
             self.cx.handle_raft(raft::Input::Message { from, message });
         }

@@ -12,8 +12,7 @@
 //! A node ignores the votes and the log of a node with another state machine, and takes none in. State machines without a name
 //! are not compared.
 //!
-//! An introduction is sent as the answer to a request that was never made, like the times in `other_cluster`: earlier
-//! versions drop it.
+//! An introduction is an [`extension`], which earlier versions drop.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -23,13 +22,13 @@ use serde::{Deserialize, Serialize};
 use super::context::Context;
 use super::other_cluster::is_between_members;
 use super::part::Part;
-use super::{Event, Message, Reply, StartError};
+use super::{Event, Message, Reply, StartError, extension};
 use crate::formation::{self, Refusal};
 use crate::id::{BootId, NodeId};
 use crate::ledger::ClusterState;
-use crate::raft::{self, BIRTH, Content, Entry, Position, Raft, Recovered, SoftState};
+use crate::raft::{self, BIRTH, Raft, Recovered, SoftState};
 use crate::rules::Next;
-use crate::session::{ClusterTime, Note, SESSIONS_END, command_in};
+use crate::session::{Note, SESSIONS_END, command_in};
 use crate::state_machine::{OtherRules, Rules, RulesInForce};
 use crate::time::Instant;
 
@@ -88,8 +87,7 @@ pub(super) fn check_folder(rules: &Rules, found: &Recovered, is_forced: bool) ->
 
 /// Returns the introduction in a message, and whether it asks for one.
 pub(super) fn introduction_in(reply: &Reply) -> Option<(Rules, bool)> {
-    let Reply::Entries(entries) = reply else { return None };
-    match Note::read(entries.first()?.command()?)? {
+    match extension::note_in(reply)? {
         Note::Introduction { rules, asks } => Some((rules, asks)),
         Note::InForce(_) | Note::Mark { .. } | Note::Compare { .. } | Note::Enroll(_) => None,
     }
@@ -109,9 +107,7 @@ impl Programs {
 
     fn send_introduction(&self, cx: &mut Context, to: NodeId, asks: bool) {
         let note = Note::Introduction { rules: self.own.clone(), asks };
-        let content = Content::Command(note.seal(ClusterTime::default()));
-        let reply = Box::new(Reply::Entries(vec![Entry { at: Position::default(), content }]));
-        cx.send_to(to, Message::Forwarded { call: cx.call_id(0), reply });
+        cx.send_to(to, extension::message(cx.call_id(0), note));
     }
 
     /// Handles the introduction of another node.

@@ -17,6 +17,7 @@ use super::part::Part;
 use super::partitions::controller::Control;
 use super::partitions::heartbeat::HeartbeatTimer;
 use super::partitions::replicas::ReplicaHost;
+use super::readiness::Readiness;
 use super::requests::forward::Forwards;
 use super::requests::metadata_cache::MetadataCache;
 use super::requests::metadata_watch::MetadataWatchers;
@@ -52,6 +53,7 @@ pub(super) struct State {
     pub(super) snapshots: Snapshots,
     pub(super) replica_host: ReplicaHost,
     pub(super) metadata_cache: MetadataCache,
+    pub(super) readiness: Readiness,
     pub(super) leaving: Leaving,
 }
 
@@ -61,7 +63,7 @@ macro_rules! for_each_part {
         for_each_part!($part in $state => $body;
             time_keeper proposals reads forwards transfers join other_clusters tracker gossiping heartbeat
             control watchers lease_timer registrations programs comparison snapshots replica_host
-            metadata_cache leaving)
+            metadata_cache readiness leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{
         let State { $($field),* } = $state;

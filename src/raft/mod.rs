@@ -375,6 +375,11 @@ impl Raft {
         }
     }
 
+    /// Takes the next output that exists already. Unlike `poll`, it does not end the batch of raft-rs.
+    pub(crate) fn poll_queued(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
     /// Announces a commit now that would be announced soon, because a read at a follower waits for it.
     pub(crate) fn hasten_announcement(&mut self) {
         if let Announcement::Committed { informed, .. } = &mut self.announcement {

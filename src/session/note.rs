@@ -16,7 +16,8 @@ pub(crate) enum Note {
     InForce(RulesInForce),
     /// All nodes compute hashes here.
     Mark {
-        /// Whether they also hash the whole state.
+        /// Whether the leader has found the state small at the last mark. Nodes up to feature level 4 hash it only then; later
+        /// ones decide for themselves.
         with_state: bool,
     },
     /// A leader's hashes at an earlier mark.

@@ -6,6 +6,7 @@
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::enc::write::SizeWriter;
+use bincode::error::EncodeError;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -81,6 +82,24 @@ pub(crate) fn encoded_length<T: Serialize>(value: &T) -> usize {
     measured.bytes_written
 }
 
+/// Returns whether an encoded value is longer than `bytes`, without measuring further. `None` if it cannot be encoded.
+pub(crate) fn is_longer_than<T: Serialize>(value: &T, bytes: usize) -> Option<bool> {
+    match bincode::serde::encode_into_writer(value, Budget(bytes), FORMAT) {
+        Ok(()) => Some(false),
+        Err(error) => matches!(error, EncodeError::UnexpectedEnd).then_some(true),
+    }
+}
+
+/// Discards what is written, and fails after this many bytes.
+struct Budget(usize);
+
+impl bincode::enc::write::Writer for Budget {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        self.0 = self.0.checked_sub(bytes.len()).ok_or(EncodeError::UnexpectedEnd)?;
+        Ok(())
+    }
+}
+
 /// Encodes a value into the free memory of `buffer`, which has no content. Values from one buffer share its memory.
 ///
 /// # Panics
@@ -93,13 +112,13 @@ pub(crate) fn encode_shared<T: Serialize>(value: &T, buffer: &mut BytesMut) -> B
 
 fn write<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
     bincode::serde::encode_into_writer(value, Appender(bytes), FORMAT)
-        .expect("the types of this crate can be encoded");
+        .expect("bincode can encode the type, which needs no `serde(flatten)`");
 }
 
 struct Appender<'a, B>(&'a mut B);
 
 impl<B: BufMut> bincode::enc::write::Writer for Appender<'_, B> {
-    fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         self.0.put_slice(bytes);
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rivven_cluster::client::ClientError;
 use rivven_cluster::kv::WithMap;
+use rivven_cluster::node::Rejection;
 use rivven_cluster::quic::{RaftConfig, RaftNode};
 use rivven_cluster::state_machine::{Context, Rules, StateMachine};
 use rivven_cluster::typed::{Replicated, Typed};
@@ -89,5 +90,75 @@ async fn a_cluster_without_the_map_refuses_its_commands_before_they_change_anyth
     let lock = client.lock("sum", Duration::from_secs(10)).await;
     assert_eq!(lock.err(), Some(ClientError::NoMap));
     assert_eq!(client.typed::<Sum>().query(&()).await, Ok(5));
+    node.shutdown().await.unwrap();
+}
+
+/// A list whose queries name a position without checking it, and whose items bincode cannot decode.
+#[derive(Clone, Default, Deserialize, Serialize)]
+struct List(Vec<serde_json::Value>);
+
+#[derive(Deserialize, Serialize)]
+enum Read {
+    At(usize),
+    /// Waits while the item at this position is 0.
+    WhenSet(usize),
+    /// Waits while the list is empty, and then reads this position.
+    Later(usize),
+}
+
+impl Replicated for List {
+    type Command = u64;
+    type Answer = ();
+    type Query = Read;
+    type Reply = Option<u64>;
+
+    fn apply(&mut self, _context: &Context, item: u64) {
+        self.0.push(item.into());
+    }
+
+    fn query(&self, read: Read) -> Option<u64> {
+        match read {
+            Read::At(position) => self.0[position].as_u64(),
+            Read::WhenSet(position) => self.0.get(position)?.as_u64(),
+            Read::Later(position) => self.0.first().and_then(|_| self.0[position].as_u64()),
+        }
+    }
+
+    fn waits(&self, read: &Read) -> bool {
+        match read {
+            Read::At(_) => false,
+            Read::WhenSet(position) => self.0[*position] == 0,
+            Read::Later(_) => self.0.is_empty(),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_query_that_panics_fails_alone_and_is_not_retried() {
+    let node = start(Typed::new(List::default())).await;
+    node.wait_ready().await.unwrap();
+    let list = node.client().typed::<List>();
+    let is_rejected = |result: Result<Option<u64>, ClientError>| matches!(result, Err(ClientError::Rejected(Rejection::QueryPanicked(text))) if text.contains("out of bounds"));
+    let before = node.status().await.unwrap().stats.rejected;
+    assert!(is_rejected(list.query(&Read::At(5)).await));
+    assert_eq!(node.status().await.unwrap().stats.rejected, before + 1);
+    assert!(is_rejected(list.watch(&Read::WhenSet(5)).await));
+    let (waited, applied) = tokio::join!(list.watch(&Read::Later(5)), async {
+        // A later query is answered after the first one has begun to wait.
+        assert!(is_rejected(list.query(&Read::At(0)).await));
+        list.apply(&7).await
+    });
+    assert!(is_rejected(waited) && applied.is_ok());
+    assert_eq!(list.query(&Read::At(0)).await, Ok(Some(7)));
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_ordered_snapshot_fails_if_the_state_cannot_be_read_back() {
+    let node = start(Typed::new(List::default())).await;
+    node.client().typed::<List>().apply(&7).await.unwrap();
+    let address = node.status().await.unwrap().address;
+    assert!(matches!(node.client().snapshot(&address).await, Err(ClientError::StateUnreadable(_))));
+    assert!(node.client().health(&address).await.unwrap().unwrap().unreadable_state.is_some());
     node.shutdown().await.unwrap();
 }

@@ -120,6 +120,8 @@ impl Disk {
     }
 }
 
+type Filter = dyn Fn(u64, &Message) -> bool;
+
 /// Nodes of one cluster, by their numbers.
 pub struct Cluster<S, O = ()> {
     pub nodes: BTreeMap<u64, Node<S>>,
@@ -127,6 +129,8 @@ pub struct Cluster<S, O = ()> {
     pub now: Instant,
     /// Messages in flight, each with its sender and its recipient.
     pub wire: VecDeque<(u64, u64, Message)>,
+    /// Selects the messages that are lost, by their recipient and their content.
+    pub loses: Box<Filter>,
     /// Replies and events of all nodes, in order.
     pub replies: Vec<(RequestId, Reply)>,
     pub events: Vec<(u64, Event)>,
@@ -162,6 +166,7 @@ impl<S: StateMachine, O: Observer<S>> Cluster<S, O> {
             disks: BTreeMap::new(),
             now: Instant::ORIGIN,
             wire: VecDeque::new(),
+            loses: Box::new(|_, _| false),
             replies: Vec::new(),
             events: Vec::new(),
             observer,
@@ -265,7 +270,9 @@ impl<S: StateMachine, O: Observer<S>> Cluster<S, O> {
             if let Some((from, to)) = self.dialled.pop_front() {
                 self.input(from, link_to(to));
             } else if let Some((from, to, message)) = self.wire.pop_front() {
-                self.input(to, Input::Message { from: id(from), message });
+                if !(self.loses)(to, &message) {
+                    self.input(to, Input::Message { from: id(from), message });
+                }
             } else if let Some((node, result)) = self.disks.iter_mut().find_map(complete) {
                 self.input(node, result);
             } else {

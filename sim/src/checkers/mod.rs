@@ -454,6 +454,15 @@ impl Checkers {
             Output::Event(Event::Diverged(difference)) if !self.suspects.contains(&node) => {
                 self.difference = Some(format!("node {node} reports: {difference}"));
             }
+            Output::Event(Event::QueryPanicked { reason }) => {
+                self.broken(Rule::Invariant, format!("a query panicked on node {node}: {reason}"));
+            }
+            Output::Event(Event::StateUnreadable { at, reason }) => {
+                self.broken(
+                    Rule::Invariant,
+                    format!("node {node} cannot decode its own state at index {at}: {reason}"),
+                );
+            }
             Output::SaveSnapshot(snapshot) => self.promises.save(node, snapshot.at),
             Output::BuildSnapshot
             | Output::Read { .. }

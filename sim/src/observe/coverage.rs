@@ -211,12 +211,16 @@ impl Coverage {
             Output::Send { message: Message::Dismissed { .. }, .. } => reachable!(self, ToldToGo),
             Output::Send { message: Message::Forward { .. }, .. } => reachable!(self, Forwarded),
             Output::Send { message: Message::Forwards { .. }, .. } => reachable!(self, ForwardedTogether),
-            Output::Send { message: Message::ReadIndex(_), .. } => reachable!(self, ReadElsewhere),
+            // With the highest bit, it is a readiness probe and no read.
+            Output::Send { message: Message::ReadIndex(call), .. } if call.number >> 63 == 0 => {
+                reachable!(self, ReadElsewhere)
+            }
             Output::Send {
                 message:
                     Message::Formation(_)
                     | Message::Records(_)
                     | Message::Forwarded { .. }
+                    | Message::ReadIndex(_)
                     | Message::ReadIndexAt { .. }
                     | Message::Announce { .. }
                     | Message::Notice { .. }

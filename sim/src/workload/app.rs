@@ -289,6 +289,14 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         self.machine.snapshot()
     }
 
+    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
+        self.machine.is_larger_than(bytes)
+    }
+
+    fn verifier(&self) -> Option<Decoder> {
+        self.machine.verifier()
+    }
+
     fn freeze(&self) -> Frozen {
         self.machine.freeze()
     }

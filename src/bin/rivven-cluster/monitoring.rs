@@ -120,6 +120,12 @@ const ALERTS: &[Alert] = &[
         "The state machine of the node has become different from that of a leader.",
         "Run the same program on all nodes. `status` names the commands.",
     ),
+    critical(
+        "RivvenStateUnreadable",
+        ("rivven_state_unreadable == 1", "0s"),
+        "The state machine cannot decode its own state, so the Raft log grows without limit.",
+        "Correct the encoding of the state. The log of the node has the reason.",
+    ),
     warning(
         "RivvenNodeDown",
         ("up{job=\"JOB\"} == 0", "1m"),

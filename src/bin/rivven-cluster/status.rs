@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use rivven_cluster::driver::StartReport;
 use rivven_cluster::formation::FormationState;
-use rivven_cluster::id::NodeId;
-use rivven_cluster::node::{GossipMember, LinkState, MachineStatus, Status};
+use rivven_cluster::id::{LogIndex, NodeId};
+use rivven_cluster::node::{GossipMember, Health, LinkState, MachineStatus, NotReady, Status};
 use rivven_cluster::quic::{Client, ClientConfig, Environment};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
@@ -30,7 +30,7 @@ pub struct Options {
     /// Time limit for the answer, in seconds.
     #[arg(long, default_value_t = 3, value_parser = crate::values::seconds::<u64, 1, 3600>)]
     timeout: u64,
-    /// Fail if the node cannot serve yet: if it belongs to no cluster, knows no leader, or still executes the log.
+    /// Fail unless the node is ready: caught up with the leader, in its intended role, and in sync for its partitions.
     #[arg(long)]
     ready: bool,
     /// A certificate and key, without file extension, if this machine does not have those of the node.
@@ -64,17 +64,53 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let status = status.map_err(|_| Failure(format!("tried {address} for {} s: {last}", options.timeout)))?;
     // A node without a cluster rejects the question.
     let machine = timeout(patience, client.machine(&address)).await.ok().and_then(Result::ok).flatten();
+    let health = timeout(patience, client.health(&address)).await;
     client.close();
+    let health = health.map_err(|_| "no answer in time".to_owned());
+    let health = health.and_then(|health| health.map_err(|error| error.to_string()));
+    let ready = readiness(&status, &health);
+    let unreadable_state = health.ok().flatten().and_then(|health| health.unreadable_state);
     if options.json {
-        print_json(&Everything { status: &status, machine: machine.as_ref() })?;
+        let (machine, not_ready) = (machine.as_ref(), ready.as_ref().err().map(ToString::to_string));
+        print_json(&Everything {
+            status: &status,
+            machine,
+            ready: ready.is_ok(),
+            not_ready,
+            unreadable_state,
+        })?;
     } else {
         print(&status);
         machine.iter().for_each(print_machine);
+        print_health(&ready, unreadable_state);
     }
     if options.ready {
-        status.check_ready()?;
+        ready?;
     }
     Ok(())
+}
+
+/// Returns whether the node is ready. A node whose health is unknown is not.
+fn readiness(status: &Status, health: &Result<Option<Health>, String>) -> Result<(), NotReady> {
+    match health {
+        Ok(Some(health)) => health.ready.clone(),
+        #[expect(deprecated, reason = "a node of an earlier version reports nothing better")]
+        Ok(None) => status.check_ready(),
+        Err(error) => Err(NotReady::Other(format!("the node has not reported its health: {error}"))),
+    }
+}
+
+fn print_health(ready: &Result<(), NotReady>, unreadable_state: Option<LogIndex>) {
+    if let Some(index) = unreadable_state {
+        println!(
+            "           ATTENTION: the state machine cannot decode its own state at index {index}, so the log is not \
+             compacted; the node has logged the reason"
+        );
+    }
+    match ready {
+        Ok(()) => println!("ready      yes"),
+        Err(reason) => println!("ready      no: {reason}"),
+    }
 }
 
 /// The output with `--json`.
@@ -85,6 +121,12 @@ struct Everything<'a> {
     /// Missing if the node runs an earlier version, or belongs to no cluster yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     machine: Option<&'a MachineStatus>,
+    ready: bool,
+    /// Reason why the node is not ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_ready: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreadable_state: Option<LogIndex>,
 }
 
 fn print_machine(machine: &MachineStatus) {

@@ -231,4 +231,19 @@ pub enum Event {
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
+    /// The state machine panicked on a query. The query was rejected, and the node continues.
+    QueryPanicked {
+        /// Message of the panic.
+        #[serde(serialize_with = "payload::text")]
+        reason: String,
+    },
+    /// The state machine cannot decode the state that it has encoded. The node keeps its log, which grows until the encoding is
+    /// corrected.
+    StateUnreadable {
+        /// Index of the state.
+        at: LogIndex,
+        /// Error of the state machine.
+        #[serde(serialize_with = "payload::text")]
+        reason: String,
+    },
 }

@@ -1,10 +1,13 @@
 //! The types that go into a node and come out of it.
 
+pub(crate) mod extension;
+mod health;
 mod io;
 mod message;
 mod request;
 mod status;
 
+pub use self::health::Health;
 pub use self::io::{Event, Input, Output, Peer, WriteBatch};
 pub use self::message::{CallId, Lane, Life, Message, Notice, SnapshotMessage, SnapshotMeta};
 pub use self::request::{Caller, Rejection, Reply, Request};

@@ -112,7 +112,7 @@ pub enum Reply {
         answer: Bytes,
     },
     /// The command was not appended and never will be. It is safe to retry.
-    Rejected(Rejection),
+    Rejected(#[serde(with = "super::extension::rejection")] Rejection),
     /// The command may or may not take effect. A retry may apply it twice, unless the command belongs to a session.
     Unknown,
     /// A session was opened.
@@ -304,6 +304,9 @@ pub enum Rejection {
         "the disk of the leader is full, so it only accepts deletions; delete keys or topics, or free some space"
     )]
     DiskFull,
+    /// The state machine panicked on this query, with this message. The node continues. Do not retry: every node would panic.
+    #[error("the state machine panicked on this query: {0}; correct the query or the state machine")]
+    QueryPanicked(String),
 }
 
 fn leader_hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {

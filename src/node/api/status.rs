@@ -37,8 +37,8 @@ pub struct Status {
     pub halted: Option<Halt>,
 }
 
-/// Reason why a node cannot serve callers yet.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+/// Reason why a node is not [ready](super::Health::ready).
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotReady {
     /// The node has halted.
@@ -50,20 +50,56 @@ pub enum NotReady {
     /// The node knows no leader.
     #[error("the cluster has no leader, or this node has lost it")]
     NoLeader,
-    /// The node still executes the log.
+    /// The node has not yet applied this many committed entries.
     #[error("the node still has to execute {0} entries of the log")]
     Behind(u64),
+    /// The leader has not reported its commit index recently, so the node does not know whether it is behind.
+    #[error("the leader has not confirmed that this node has caught up")]
+    Unconfirmed,
+    /// The node is to be a voter, but is still a learner.
+    #[error("the node is a learner, and waits for the leader to promote it")]
+    AwaitsPromotion,
+    /// The member that this node replaces is still a voter.
+    #[error(
+        "node {0}, which this node replaces, is still a voter; the leader replaces it after 30 s of silence"
+    )]
+    PredecessorVotes(NodeId),
+    /// The member that this node replaces still has replicas that must move.
+    #[error("the replicas of node {0}, which this node replaces, have not all moved yet")]
+    TakingOver(NodeId),
+    /// The node has replicas, and has not registered with the controller since it started.
+    #[error("the node has not registered with the controller since it started")]
+    Unregistered,
+    /// The node is not in the ISR of this many of its partitions that have a leader.
+    #[error("the node is not in sync for {0} of its partitions")]
+    OutOfSync(u64),
+    /// The replicas of the node cannot catch up, because its disk is full.
+    #[error(
+        "the replicas of the node cannot catch up, because its disk is full; delete data, or free some space"
+    )]
+    DiskFull,
+    /// The replicas of the node cannot catch up, because an operator or a failure of its disk has fenced it.
+    #[error(
+        "the replicas of the node cannot catch up, because it is fenced until it is restarted; see `explain node`"
+    )]
+    Fenced,
+    /// A node of a later version has reported a reason that this version does not know.
+    #[error("{0}")]
+    Other(String),
 }
 
-/// Number of committed entries that a ready node may still have to execute. A busy node always has some.
+/// Number of committed entries that [`Status::check_ready`] tolerates. A busy node always has some to execute.
 const BEHIND_MAX: u64 = 10_000;
 
 impl Status {
-    /// Checks that the node can serve callers: that its cluster has a leader, and that it has executed the log.
+    /// Checks that the node knows a leader, and has executed the entries that it knows to be committed.
+    ///
+    /// A status does not show how far the leader is, so a node that is far behind can pass this check.
     ///
     /// # Errors
     ///
     /// [`NotReady`] with the reason.
+    #[deprecated(note = "use `Health::ready`, which compares the node with the leader")]
     pub fn check_ready(&self) -> Result<(), NotReady> {
         if let Some(halt) = &self.halted {
             return Err(NotReady::Halted(halt.clone()));

@@ -1,10 +1,13 @@
 //! Nodes whose programs execute the same commands differently.
 
+use core::cell::Cell;
+
 use bytes::Bytes;
 
 use super::*;
 use crate::node::tests::cluster::Cluster;
-use crate::state_machine::{RestoreError, StateMachine};
+use crate::node::{Caller, Request};
+use crate::state_machine::Frozen;
 
 /// Joins all commands, with something between them. What comes between them may differ in the answers, or only in the state.
 #[derive(Default)]
@@ -85,4 +88,76 @@ fn an_idle_cluster_compares_nothing() {
     let before = last(&cluster);
     cluster.pass(Duration::from_secs(600));
     assert_eq!(last(&cluster), before);
+}
+
+/// A state whose length a command sets, and whose content depends on the node once a command says so.
+#[derive(Default)]
+struct Padded {
+    length: usize,
+    own: u8,
+    byte: u8,
+    /// Number of times that a large state was encoded in a step of the node.
+    encoded: Cell<u32>,
+}
+
+impl StateMachine for Padded {
+    fn apply(&mut self, _index: LogIndex, command: &[u8]) -> Bytes {
+        self.length = str::from_utf8(command).unwrap().parse().unwrap_or(self.length);
+        self.byte = if command == b"differ" { self.own } else { self.byte };
+        Bytes::new()
+    }
+
+    fn query(&self, _query: &[u8]) -> Bytes {
+        Bytes::new()
+    }
+
+    fn snapshot(&self) -> Bytes {
+        self.encoded.set(self.encoded.get() + u32::from(self.length > STATE_BYTES_MAX));
+        self.freeze().write()
+    }
+
+    fn freeze(&self) -> Frozen {
+        let (byte, length) = (self.byte, self.length);
+        Frozen::new(move || vec![byte; length].into())
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        (self.length, self.byte) = (snapshot.len(), snapshot.first().copied().unwrap_or_default());
+        Ok(())
+    }
+}
+
+fn padded() -> Cluster<Padded> {
+    Cluster::form((1..=3).map(|own| Padded { length: 30, own, ..Padded::default() }).collect())
+}
+
+fn finds_a_difference(cluster: &mut Cluster<Padded>) -> bool {
+    (0..10).for_each(|_| drop(cluster.execute("differ")));
+    cluster.events.iter().any(|(_, event)| matches!(event, Event::Diverged(_)))
+}
+
+#[test]
+fn a_small_state_is_compared_however_long_the_log_is() {
+    let mut cluster = padded();
+    assert_eq!(cluster.propose(&vec![b'x'; 1000].into(), 300), 300);
+    assert!(finds_a_difference(&mut cluster));
+}
+
+#[test]
+fn a_large_state_is_encoded_in_a_step_only_once_and_compared_again_after_a_small_snapshot() {
+    let mut cluster = padded();
+    cluster.execute("8000000");
+    (0..60).for_each(|_| drop(cluster.execute("short")));
+    assert!(cluster.nodes.values().all(|node| node.state_machine().encoded.get() == 1));
+    cluster.execute("30");
+    (1..=3).for_each(|node| drop(cluster.ask(node, Caller::Operator, Request::snapshot())));
+    assert!(finds_a_difference(&mut cluster));
+}
+
+#[test]
+fn a_state_that_was_slightly_too_large_is_compared_again_when_it_has_shrunk() {
+    let mut cluster = padded();
+    (0..3).for_each(|_| drop(cluster.execute("300000")));
+    cluster.execute("30");
+    assert!(finds_a_difference(&mut cluster));
 }

@@ -52,6 +52,8 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     /// Index of the last entry that may hold an operator's decision about which members vote. Before it is applied, the
     /// directory of this leader may be out of date.
     pub(super) decided_at: LogIndex,
+    /// Time at which this process has founded the cluster, together with others.
+    pub(super) founded: Option<Instant>,
     /// Start of this node's leadership, and cluster time at that moment.
     pub(super) leads_since: Option<(Instant, ClusterTime)>,
     /// Last term in which this node was asked to transfer its leadership.
@@ -83,6 +85,7 @@ impl<R, J> Context<R, J> {
             applied: self.applied,
             applied_bytes: self.applied_bytes,
             decided_at: self.decided_at,
+            founded: self.founded,
             leads_since: self.leads_since,
             transferred_in: self.transferred_in,
             gate: self.gate.clone(),
@@ -117,6 +120,7 @@ impl Context {
             applied: LogIndex::default(),
             applied_bytes: 0,
             decided_at: LogIndex::default(),
+            founded: None,
             leads_since: None,
             transferred_in: None,
             gate: Gate::start(boot),
@@ -135,6 +139,11 @@ impl Context {
 
     pub(super) fn membership(&self) -> Option<&raft::Membership> {
         self.raft.as_ref().map(Raft::membership)
+    }
+
+    /// Checks that a node was removed, and that no joint change still counts its vote.
+    pub(super) fn was_removed(&self, node: NodeId) -> bool {
+        self.membership().is_some_and(|members| members.removed().contains(&node) && !members.contains(node))
     }
 
     pub(super) fn metadata(&self) -> &Metadata {

@@ -322,7 +322,7 @@ fn the_first_leader_of_a_new_cluster_raises_the_level_if_all_founders_understand
         let mut pair = Pair::start(reports_features);
         let leader = pair.leader();
         assert_eq!(pair.nodes[leader].metadata().feature_level(), FEATURE_LEVEL_FIRST);
-        pair.nodes[leader].state.registrations.founded = Some(pair.now);
+        pair.nodes[leader].cx.founded = Some(pair.now);
         pair.pass(Duration::from_secs(1));
         let expected = if reports_features { FEATURE_LEVEL } else { FEATURE_LEVEL_FIRST };
         assert_eq!(pair.nodes[leader].metadata().feature_level(), expected);
@@ -355,4 +355,35 @@ fn clients_raise_the_level_only_as_far_as_locks_need_it() {
     let may = |caller, to| may_propose(caller, &raise(to));
     assert!(may(Caller::Client, LEASES) && may(Caller::Operator, LEASES + 1));
     assert!(!may(Caller::Client, LEASES + 1) && !may(Caller::Node(id(1)), LEASES + 1));
+}
+
+/// Founders that understand these levels. Returns the level at which the first possible command is executed.
+fn level_of_the_first_command(levels: [u16; 3], partitioning: Option<&Partitioning>) -> u16 {
+    let mut cluster = crate::node::tests::cluster::Cluster::new(3, crate::node::Limits::default(), ());
+    for (node, level) in (1..).zip(levels) {
+        let mut config = Config { partitioning: partitioning.cloned(), ..cluster.config(node) };
+        config.limits.feature_level_max = level;
+        cluster.start_with(config, KeyValue::default()).unwrap();
+    }
+    while !cluster.nodes.values().any(Node::has_committed_in_its_term) {
+        cluster.pass(Duration::from_millis(1));
+    }
+    let leader = cluster.leader();
+    let request = cluster.request(Caller::Client, Request::Propose(Proposal::Command("first".into())));
+    cluster.input(leader, request);
+    cluster.settle();
+    while cluster.replies.is_empty() {
+        cluster.pass(Duration::from_millis(1));
+    }
+    assert!(matches!(cluster.replies[..], [(_, Reply::Done { .. })]), "{:?}", cluster.replies);
+    cluster.nodes[&leader].metadata().feature_level()
+}
+
+#[test]
+fn the_first_command_of_a_new_cluster_is_executed_at_the_highest_common_level() {
+    for partitioning in [None, Some(&Partitioning::default())] {
+        assert_eq!(level_of_the_first_command([FEATURE_LEVEL; 3], partitioning), FEATURE_LEVEL);
+        assert_eq!(level_of_the_first_command([FEATURE_LEVEL, 4, FEATURE_LEVEL], partitioning), 4);
+        assert_eq!(level_of_the_first_command([4, FEATURE_LEVEL, FEATURE_LEVEL], partitioning), 4);
+    }
 }

@@ -1,6 +1,7 @@
 //! Changes of the membership: which ones an operator may request, and which ones a leader makes by itself.
 //!
-//! A leader promotes a new learner that is configured to vote as soon as it has caught up. It also replaces a voter
+//! A leader promotes a new learner that is configured to vote as soon as it has caught up, unless the learner replaces a
+//! voter: see [`enrolling`]. It also replaces a voter
 //! that was silent for `replace_after` by a standby, which is a learner that is not configured to vote. The leader
 //! checks both conditions periodically, from the applied log and from the messages that it receives. So nothing is
 //! lost when a leader fails.
@@ -49,6 +50,8 @@ const PATIENCE_FACTOR: u32 = 2;
 pub(in crate::node) struct MemberTracker {
     /// Time of the last message from each member, in this leadership.
     heard: BTreeMap<NodeId, Instant>,
+    /// Time since which each member has been active without a break, in this leadership.
+    active_since: BTreeMap<NodeId, Instant>,
     /// Current catch-up round of each learner: the index to reach, and the start of the round.
     rounds: BTreeMap<NodeId, (LogIndex, Instant)>,
     /// Learners whose last round was fast enough.
@@ -61,10 +64,18 @@ pub(in crate::node) struct MemberTracker {
 
 impl MemberTracker {
     /// Notes that a member has sent a message.
-    pub(in crate::node) fn hear(&mut self, from: NodeId, now: Instant) {
-        if let Some(last) = self.heard.get_mut(&from) {
-            *last = now;
+    pub(in crate::node) fn hear(&mut self, cx: &Context, from: NodeId) {
+        let Some(last) = self.heard.get_mut(&from) else { return };
+        if cx.now.saturating_since(core::mem::replace(last, cx.now)) >= patience(cx) {
+            self.active_since.insert(from, cx.now);
         }
+    }
+
+    /// Returns the members that have been active throughout the last [`SILENCE`].
+    fn steady_members(&self, cx: &Context) -> BTreeSet<NodeId> {
+        let is_steady =
+            |node: &NodeId| self.active_since.get(node).is_some_and(|since| *since + SILENCE <= cx.now);
+        self.active_members(cx).into_iter().filter(is_steady).collect()
     }
 
     /// Returns the members that were active recently, including this node.
@@ -113,13 +124,14 @@ impl MemberTracker {
         self.active_members(cx).intersection(&self.caught_up).copied().collect()
     }
 
-    /// Returns a ready learner that is listed as voting, or as a standby.
+    /// Returns a ready learner that is listed as voting, or as a standby. One that replaces a voter waits for its retirement.
     fn ready_learner(&self, cx: &Context, votes: bool) -> Option<NodeId> {
-        let is_listed = |node: &NodeId| {
-            let listing = cx.listed(*node);
-            listing.is_some_and(|listing| listing.votes == votes && listing.token != UNCLAIMED)
+        let membership = cx.membership()?;
+        let is_free = |node: &NodeId| {
+            let mut predecessors = cx.cluster_state.enrollment().predecessors(*node);
+            is_listed_as(cx, *node, votes) && !predecessors.any(|former| membership.is_voter(former))
         };
-        self.ready_learners(cx).into_iter().find(is_listed).filter(|_| cx.has_applied_decisions())
+        self.ready_learners(cx).into_iter().find(is_free).filter(|_| cx.has_applied_decisions())
     }
 
     /// Returns the promotion of a learner that is configured to vote and has caught up.
@@ -342,20 +354,30 @@ impl MemberTracker {
 
     /// Returns the change that retires a member whose successor has caught up.
     fn retirement(&self, cx: &Context) -> Option<Change> {
+        let (membership, enrollment) = (cx.membership()?, cx.cluster_state.enrollment());
+        let ready = self.ready_learners(cx);
+        let arrived =
+            enrollment.admissions.keys().filter(|node| membership.is_voter(**node) || ready.contains(node));
+        let mut pairs = arrived.flat_map(|node| enrollment.predecessors(*node).map(|former| (*node, former)));
+        pairs.find_map(|(node, former)| self.retire(cx, former, node)).filter(|_| cx.has_applied_decisions())
+    }
+
+    /// Returns the change that retires a silent member, and passes its vote to its successor.
+    fn retire(&self, cx: &Context, former: NodeId, successor: NodeId) -> Option<Change> {
         let membership = cx.membership()?;
-        cx.cluster_state.enrollment().admissions.iter().find_map(|(node, open)| {
-            let former = open.newcomer.replaces.filter(|former| *former != cx.config.id)?;
-            let has_arrived = membership.is_voter(*node) || self.caught_up.contains(node);
-            if !has_arrived || cx.now < *self.heard.get(&former)? + SILENCE {
-                return None;
-            }
-            let step = if has_last_copy(cx, former) {
-                membership.is_voter(former).then_some(Step::Demote(former))?
-            } else {
-                Step::Remove(former)
-            };
-            Some(Change::one(step)).filter(|change| self.preserves_quorum(cx, change))
-        })
+        if former == cx.config.id || cx.now < *self.heard.get(&former)? + SILENCE {
+            return None;
+        }
+        let step = if has_last_copy(cx, former) {
+            membership.is_voter(former).then_some(Step::Demote(former))?
+        } else {
+            Step::Remove(former)
+        };
+        let inherits = membership.is_voter(former)
+            && !membership.is_voter(successor)
+            && is_listed_as(cx, successor, true);
+        let steps = inherits.then_some(Step::Promote(successor)).into_iter().chain([step]);
+        Some(Change::Steps(steps.collect())).filter(|change| self.preserves_quorum(cx, change))
     }
 }
 
@@ -377,7 +399,8 @@ impl Part for MemberTracker {
             if let Some(change) = change {
                 cx.handle_raft(raft::Input::Change { id: None, change });
             }
-            tend_enrollment(cx);
+            let steady = self.steady_members(cx);
+            tend_enrollment(cx, &steady);
             self.plan_review(cx);
         }
     }
@@ -399,11 +422,13 @@ impl Part for MemberTracker {
         if let (true, Some(raft)) = (cx.leads(), &cx.raft) {
             let members: BTreeSet<NodeId> = raft.membership().members().collect();
             self.heard.retain(|node, _| members.contains(node));
+            self.active_since.retain(|node, _| members.contains(node));
             let learners = raft.membership().learners();
             self.rounds.retain(|node, _| learners.contains(node));
             self.caught_up.retain(|node| learners.contains(node));
             for node in members {
                 self.heard.entry(node).or_insert(cx.now);
+                self.active_since.entry(node).or_insert(cx.now);
             }
         }
         self.plan_review(cx);
@@ -416,6 +441,11 @@ impl Part for MemberTracker {
 
 fn patience(cx: &Context) -> Duration {
     cx.election_timeout() * PATIENCE_FACTOR
+}
+
+/// Checks that a node has announced itself, and is listed as voting or as a standby.
+fn is_listed_as(cx: &Context, node: NodeId, votes: bool) -> bool {
+    cx.listed(node).is_some_and(|listing| listing.votes == votes && listing.token != UNCLAIMED)
 }
 
 /// Sends the leader's address to members that an operator has added and that have not announced themselves yet.

@@ -257,8 +257,7 @@ fn is_misplaced(cx: &Context) -> bool {
 /// Answers the announcement of a node, unless this node leads and has to take a step for it. Returns whether it has.
 pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: &Listing) -> bool {
     let Some(raft) = &cx.raft else { return false };
-    let membership = raft.membership();
-    let is_removed = membership.removed().contains(&from) && !membership.contains(from);
+    let is_removed = cx.was_removed(from);
     let leader = raft.standing().leader;
     cx.add_temporary_peer(from, &listing.address);
     match leader {

@@ -9,6 +9,7 @@ use super::origin::Origin;
 use super::queue::Queue;
 use crate::id::{LogIndex, NodeId, RequestId, Term};
 use crate::node::context::Context;
+use crate::node::features::holds_proposals_until;
 use crate::node::part::Part;
 use crate::node::{CallId, Message, Rejection, Reply};
 use crate::raft::{self, Decline, Position};
@@ -47,6 +48,9 @@ impl Proposals {
     /// Raft accepts or declines each proposal as a whole, by its limit on uncommitted bytes. So a proposal has at
     /// most [`PROPOSAL_BYTES_MAX`], unless a single command is larger.
     pub(in crate::node) fn propose_queued(&mut self, cx: &mut Context) {
+        if holds_proposals_until(cx).is_some() {
+            return;
+        }
         let in_flight = self.appended.len();
         let Some((queued, length)) = self.queued.take_due(cx.now, in_flight) else { return };
         let time = cx.cluster_time();
@@ -124,8 +128,8 @@ impl Proposals {
 }
 
 impl Part for Proposals {
-    fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.queued.deadline()
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        self.queued.deadline().map(|due| holds_proposals_until(cx).unwrap_or(due))
     }
 
     /// The drain after the timeout proposes the commands that are due.

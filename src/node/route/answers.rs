@@ -3,8 +3,8 @@
 use crate::id::{LogIndex, RequestId};
 use crate::node::requests::replies::Question;
 use crate::node::state::State;
-use crate::node::{Node, Rejection, Reply};
-use crate::state_machine::StateMachine;
+use crate::node::{Event, Node, Rejection, Reply};
+use crate::state_machine::{StateMachine, catch_panic};
 
 /// Maximum number of answers that are made at a time.
 const ANSWERS_AT_ONCE: usize = 64;
@@ -61,12 +61,7 @@ impl<S: StateMachine> Node<S> {
         }
         let Some((id, question)) = self.cx.replies.take() else { return false };
         let reply = match question {
-            Question::State(query) => {
-                self.tap.asks();
-                let answer = self.state_machine.query(&query);
-                self.tap.answer(&answer);
-                Reply::Answer { applied: self.cx.applied, answer }
-            }
+            Question::State(query) => self.query(&query),
             Question::Metadata => {
                 let State { metadata_cache, control, watchers, .. } = &mut self.state;
                 let Some(state) = metadata_cache.encoded(&self.cx, control, watchers, id) else {
@@ -82,6 +77,22 @@ impl<S: StateMachine> Node<S> {
         self.cx.replies.made_bytes = self.cx.replies.made_bytes.saturating_add(reply.bulk().max(1));
         self.cx.reply(id, reply);
         true
+    }
+
+    /// Executes a query. It cannot change the state, so its panic fails only the query.
+    fn query(&mut self, query: &[u8]) -> Reply {
+        self.tap.asks();
+        match catch_panic(|| self.state_machine.query(query)) {
+            Ok(answer) => {
+                self.tap.answer(&answer);
+                Reply::Answer { applied: self.cx.applied, answer }
+            }
+            Err(reason) => {
+                self.tap.panicked(&reason);
+                self.cx.event(Event::QueryPanicked { reason: reason.clone() });
+                self.cx.reject(Rejection::QueryPanicked(reason))
+            }
+        }
     }
 
     fn entries(&mut self, from: LogIndex, limit: u32) -> Reply {

@@ -1,15 +1,16 @@
 //! Applies committed entries to the cluster state and the state machine, and passes the results to the parts.
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::effort;
-use crate::id::LogIndex;
 use crate::node::features::outdated;
 use crate::node::{Event, Halt, Node};
 use crate::raft::{self, Content, Entry, Position, Raft};
 use crate::session::{Applied, Call, Note, Ordered};
-use crate::state_machine::{Context, Hashes, RulesInForce, StateMachine};
+use crate::state_machine::{Context, RulesInForce, StateMachine};
+
+/// Work for a mark, in entries. It limits the number of states that a node encodes in one step while it replays its log.
+const MARK_WORK: usize = 256;
 
 impl<S: StateMachine> Node<S> {
     /// Raft -> sessions -> state machine -> callers: applies committed entries. A new leader appends an empty one
@@ -131,7 +132,7 @@ impl<S: StateMachine> Node<S> {
         let Node { cx, state, .. } = self;
         match note {
             Note::InForce(rules) => self.enact_rules(context, version_before, &rules),
-            Note::Mark { with_state } => self.hash_state(context.index, with_state),
+            Note::Mark { .. } => self.hash_state(context),
             Note::Compare { node, versions, mark, hashes } => {
                 state.comparison.compare_hashes(cx, &state.programs, node, versions, mark, hashes)
             }
@@ -151,18 +152,22 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Computes the hashes at a mark.
-    fn hash_state(&mut self, mark: LogIndex, with_state: bool) {
-        let hashes = self.state_machine.recorded_hashes().unwrap_or_else(|| {
-            let state = with_state.then(|| {
-                self.tap.asks();
-                let state = self.state_machine.snapshot();
-                effort::spend(u64::try_from(state.len() / 1024).unwrap_or(u64::MAX));
-                xxh3_64(&state)
-            });
-            Hashes { answers: self.state.comparison.answers, state }
-        });
+    /// Computes the hashes at a mark. A small state is also read back, long before a snapshot would replace the log with it.
+    fn hash_state(&mut self, context: &Context) {
+        self.tap.asks();
+        let (hashes, readable) = match self.state_machine.recorded_hashes() {
+            // A replay has no state. It returns the recorded result, whatever it is asked to restore.
+            Some(hashes) => (hashes, self.state_machine.restore(&[])),
+            None => self.state.comparison.examine(&self.cx, context, &self.state_machine),
+        };
         self.tap.hashes(hashes);
-        self.state.comparison.note_hashes(&mut self.cx, &self.state.programs, mark, hashes);
+        self.tap.restored(&readable);
+        self.cx.note_work(MARK_WORK);
+        match readable {
+            Err(error) => self.state.snapshots.note_unreadable(&mut self.cx, context.index, error.0),
+            Ok(()) if hashes.state.is_some() => self.state.snapshots.note_readable(context.index),
+            Ok(()) => {}
+        }
+        self.state.comparison.note_hashes(&mut self.cx, &self.state.programs, context.index, hashes);
     }
 }

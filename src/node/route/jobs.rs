@@ -1,6 +1,7 @@
 //! Hands the work of the parts to the driver, for another thread.
 
 use crate::id::RequestId;
+use crate::node::extension::NodeRequest;
 use crate::node::requests::origin::Origin;
 use crate::node::{BackgroundJob, Caller, Input, Job, Node, Request};
 use crate::state_machine::{Frozen, StateMachine};
@@ -34,18 +35,18 @@ impl<S: StateMachine> Node<S> {
     #[must_use]
     pub fn room_is_back(&self) -> Input {
         let id = Origin::Job.id(self.cx.now.as_nanos());
-        Input::Request { id, from: Caller::Node(self.cx.config.id), request: Request::Status }
+        Input::Request { id, from: Caller::Node(self.cx.config.id), request: NodeRequest::RoomIsBack.into() }
     }
 
     /// Passes the result of work on another thread to the part that waits for it.
     pub(super) fn handle_result(&mut self, id: RequestId, result: Request) {
         let Node { cx, state, .. } = self;
-        if let Request::Propose(proposal) = result {
+        if NodeRequest::of(&result) == Some(Some(NodeRequest::RoomIsBack)) {
+            state.each(|part| part.handle_room(cx));
+        } else if let Request::Propose(proposal) = result {
             state.control.plan_found(id, proposal);
         } else if let Request::QueryStale { query } = result {
             state.metadata_cache.handle_encoded(cx, &state.watchers, id, query);
-        } else if result == Request::Status {
-            state.each(|part| part.handle_room(cx));
         }
     }
 }

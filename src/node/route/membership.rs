@@ -49,7 +49,7 @@ impl<S: StateMachine> Node<S> {
             FormationState::Formed(voters) => {
                 let voters = voters.clone();
                 self.begin_consensus(self.birth_of(&voters));
-                self.state.registrations.founded = Some(self.cx.now);
+                self.cx.founded = Some(self.cx.now);
                 self.cx.event(Event::Formed { voters: voters.voters().to_vec() });
             }
             FormationState::Joined { .. } => {

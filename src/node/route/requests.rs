@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::id::{NodeId, RequestId, Term};
+use crate::node::extension::NodeRequest;
 use crate::node::features::may_raise;
 use crate::node::requests::may_propose;
 use crate::node::requests::origin::Origin;
@@ -10,15 +11,21 @@ use crate::node::requests::replies::Question;
 use crate::node::{CallId, Caller, Message, Node, Rejection, Reply, Request};
 use crate::raft::{Role, SoftState};
 use crate::session::{LEASES, Proposal};
-use crate::state_machine::StateMachine;
+use crate::state_machine::{StateMachine, catch_panic};
 
 impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn handle_request(&mut self, id: RequestId, from: Caller, request: Request) {
-        if self.answers_about(id, from, &request) {
-            return;
-        }
         if Origin::Job.has_assigned(id) && from == Caller::Node(self.cx.config.id) {
             return self.handle_result(id, request);
+        }
+        // No certificate can be revoked, so that of a removed node keeps only the rights of a client.
+        let from = if matches!(from, Caller::Node(node) if self.cx.was_removed(node)) {
+            Caller::Client
+        } else {
+            from
+        };
+        if let Some(request) = NodeRequest::of(&request) {
+            return self.handle_node_request(id, from, request);
         }
         let Node { cx, state, .. } = self;
         match request {
@@ -90,7 +97,8 @@ impl<S: StateMachine> Node<S> {
         }
         let id = self.state.proposals.assign_id(from, call);
         // A correct node never forwards a proposal that operators may not make.
-        let allowed = may_propose(Caller::Operator, &proposal).then_some(()).ok_or(Rejection::Forbidden);
+        let caller = if self.cx.was_removed(from) { Caller::Client } else { Caller::Operator };
+        let allowed = may_propose(caller, &proposal).then_some(()).ok_or(Rejection::Forbidden);
         match allowed.and_then(|()| self.admit(&proposal)) {
             Ok(()) => self.state.proposals.queued.push(self.cx.now, id, proposal),
             Err(rejection) => {
@@ -136,10 +144,10 @@ impl<S: StateMachine> Node<S> {
         may_raise(&self.cx, proposal)
     }
 
-    /// Asks the state machine whether a command makes it larger.
+    /// Asks the state machine whether a command makes it larger. One that makes it panic is not admitted.
     fn grows(&self, command: &[u8]) -> bool {
         self.tap.asks();
-        let grows = self.state_machine.grows(command);
+        let grows = catch_panic(|| self.state_machine.grows(command)).unwrap_or(true);
         // A recording keeps answers as bytes, and of a disguised one only the length.
         self.tap.answer(&Bytes::from(vec![0; usize::from(grows)]));
         grows

@@ -15,7 +15,7 @@ use crate::state_machine::{RestoreError, StateMachine};
 
 impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn consider_snapshot(&mut self) {
-        self.state.snapshots.build_if_due(&mut self.cx, || self.state_machine.freeze());
+        self.state.snapshots.build_if_due(&mut self.cx, &self.state_machine);
     }
 
     pub(super) fn want_snapshot(&mut self) {
@@ -27,6 +27,7 @@ impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn order_snapshot(&mut self) {
         let latest = self.cx.snapshot.as_ref().map(|latest| latest.at.index);
         if latest < Some(self.cx.applied) {
+            self.state.snapshots.retry_unreadable();
             self.want_snapshot();
         }
     }

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::about::About;
 use crate::id::LogIndex;
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Caller, Halt, Request, StartError};
@@ -101,9 +100,9 @@ fn a_version_is_in_the_snapshot() {
     let mut cluster = Cluster::form(vec![store(2)]);
     cluster.execute("a");
     assert_eq!(in_force(&cluster, 1), Some(RulesInForce::new("store", 2)));
-    let reply = cluster.ask(1, Caller::Client, Request::QueryStale { query: About::Snapshot.query() });
+    let reply = cluster.ask(1, Caller::Client, Request::snapshot());
     assert!(matches!(reply, Reply::Rejected(crate::node::Rejection::Forbidden)));
-    cluster.ask(1, Caller::Operator, Request::QueryStale { query: About::Snapshot.query() });
+    cluster.ask(1, Caller::Operator, Request::snapshot());
     let status = cluster.nodes[&1].machine_status();
     assert!(status.snapshot > LogIndex::new(1), "{status:?}");
     cluster.stop(1);
@@ -125,7 +124,7 @@ fn old_rules_may_go_when_no_command_needs_them_again() {
     assert!(matches!(refused, StartError::OtherRules(OtherRules::Earlier { version: 1, .. })), "{refused}");
     cluster.start(1, store(2)).unwrap();
     cluster.pass(Duration::from_secs(10));
-    cluster.ask(1, Caller::Operator, Request::QueryStale { query: About::Snapshot.query() });
+    cluster.ask(1, Caller::Operator, Request::snapshot());
     upgrade(&mut cluster, 1, third());
     assert_eq!(cluster.execute("c"), "c by 3");
 }

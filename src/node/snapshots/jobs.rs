@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::effort;
 use crate::ledger::ClusterState;
-use crate::state_machine::{Decoded, Decoder, Frozen, Rules};
+use crate::state_machine::{Decoded, Decoder, Frozen, RestoreError, Rules};
 
 /// Bytes that are hashed, and bytes that are decoded, in one unit of effort.
 const HASHED_PER_UNIT: usize = 500;
@@ -28,6 +28,7 @@ pub(in crate::node) struct Jobs {
     next_checksum: Arc<OnceLock<u64>>,
     checksum: Option<u64>,
     restored: Arc<Mutex<Option<Restored>>>,
+    failure: Arc<OnceLock<String>>,
     /// Values that the next job drops.
     garbage: Vec<Box<dyn Send>>,
 }
@@ -41,14 +42,23 @@ impl Jobs {
         }));
     }
 
-    pub(in crate::node) fn begin_to_build(&mut self, encode: impl FnOnce() -> Bytes + Send + 'static) {
-        self.next_checksum = Arc::default();
-        let checksum = Arc::clone(&self.next_checksum);
+    /// Begins a job that encodes a state. It returns no bytes if the state cannot be read back.
+    pub(in crate::node) fn begin_to_build(
+        &mut self,
+        encode: impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static,
+    ) {
+        (self.next_checksum, self.failure) = Default::default();
+        let (checksum, failure) = (Arc::clone(&self.next_checksum), Arc::clone(&self.failure));
         self.begin(move || {
-            let state = encode();
+            let state = encode().map_err(|error| failure.set(error.0)).unwrap_or_default();
             checksum.get_or_init(|| xxh3_64(&state));
             state
         });
+    }
+
+    /// Returns why the last state could not be read back. A replay does not know it.
+    pub(in crate::node) fn failure(&self) -> String {
+        self.failure.get().cloned().unwrap_or_default()
     }
 
     /// Begins a job that joins and decodes a state. It returns no bytes if the checksum is wrong.

@@ -19,6 +19,7 @@
 //! that, the new one replaces the entries that it contains.
 
 pub(super) mod jobs;
+pub(super) mod read_back;
 pub(super) mod transfer;
 
 use core::time::Duration;
@@ -33,10 +34,10 @@ use super::{Event, Halt, Output, SnapshotMeta};
 use crate::id::{LogIndex, NodeId, Term};
 use crate::partition::log::Room;
 use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapshot};
-use crate::state_machine::Frozen;
+use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
-/// Shortest and longest pause after a snapshot that had no room.
+/// Shortest and longest pause after a snapshot that had no room, or could not be read back.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
 
 /// Snapshot in progress.
@@ -66,6 +67,8 @@ pub(super) struct Snapshots {
     pub(super) first: Option<Recovered>,
     /// Snapshot in progress.
     pub(super) task: Option<SnapshotTask>,
+    /// Index of the last state that was read back, if that failed.
+    pub(super) unreadable: Option<LogIndex>,
     /// Whether the disk was full when the node started. Then the node does without snapshots that fail.
     lacks_room: bool,
     /// Last index of the log at that time. A snapshot of less says nothing about the room for the state.
@@ -103,11 +106,33 @@ impl Snapshots {
 
     /// Notes that a command was executed on a full disk, which can only have made the state smaller.
     pub(super) fn note_smaller(&mut self, now: Instant) {
-        self.waits_until = self.waits_until.map(|until| until.min(now + PAUSE.0));
+        if self.lacks_room {
+            self.waits_until = self.waits_until.map(|until| until.min(now + PAUSE.0));
+        }
+    }
+
+    /// Notes that the state at this index could not be read back, and reports it unless that is known.
+    pub(super) fn note_unreadable(&mut self, cx: &mut Context, at: LogIndex, reason: String) {
+        if self.unreadable.is_none() {
+            cx.event(Event::StateUnreadable { at, reason });
+        }
+        self.unreadable = self.unreadable.max(Some(at));
+    }
+
+    /// Notes that the state at this index was read back.
+    pub(super) fn note_readable(&mut self, at: LogIndex) {
+        if self.unreadable.take_if(|unreadable| *unreadable < at).is_some() {
+            (self.waits_until, self.pause) = (None, Duration::ZERO);
+        }
+    }
+
+    /// Ends the pause after a state that could not be read back, because an operator wants to know whether it still cannot.
+    pub(super) fn retry_unreadable(&mut self) {
+        self.waits_until.take_if(|_| self.unreadable.is_some());
     }
 
     /// Begins a snapshot if enough was applied since the last one, or if a later one is needed at once.
-    pub(super) fn build_if_due(&mut self, cx: &mut Context, freeze: impl FnOnce() -> Frozen) {
+    pub(super) fn build_if_due(&mut self, cx: &mut Context, state_machine: &impl StateMachine) {
         let limits = cx.config.limits;
         let (Some(raft), Some(snapshot)) = (&cx.raft, &cx.snapshot) else { return };
         let applied = raft.indexes().applied;
@@ -125,9 +150,7 @@ impl Snapshots {
         }
         self.waits_until = None;
         let (at, membership) = (raft.applied_position(), raft.membership().clone());
-        let snapshot = cx.cluster_state.snapshot_later();
-        let state = freeze();
-        cx.jobs.begin_to_build(move || snapshot(state));
+        cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, state_machine));
         (cx.applied_bytes, self.is_wanted) = (0, false);
         self.hand_out(cx, SnapshotTask::Building(at, membership));
     }
@@ -145,7 +168,14 @@ impl Snapshots {
         }
     }
 
+    /// Saves a snapshot that this node has built. It has no state if it could not be read back.
     pub(super) fn save_own(&mut self, cx: &mut Context, snapshot: Snapshot) {
+        if snapshot.state.is_empty() {
+            let reason = cx.jobs.failure();
+            self.note_unreadable(cx, snapshot.at.index, reason);
+            return self.postpone_snapshot(cx);
+        }
+        self.note_readable(snapshot.at.index);
         // While a snapshot is written that has no room, the log has none either. The last attempts only find out whether an
         // operator has freed some.
         if self.lacks_room && (1..=snapshot.state.len()).contains(&self.too_long) && self.pause < PAUSE.1 {

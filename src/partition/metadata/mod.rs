@@ -82,7 +82,7 @@ pub const PARTITIONS_ACCEPTED: usize = 300_000;
 /// Feature level with which a new cluster begins.
 pub const FEATURE_LEVEL_FIRST: u16 = 1;
 /// Highest feature level that this version of the library supports.
-pub const FEATURE_LEVEL: u16 = 4;
+pub const FEATURE_LEVEL: u16 = 5;
 
 /// A change made by a command, for components that follow the metadata.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -115,6 +115,8 @@ pub struct Metadata {
     of_node: BTreeMap<NodeId, BTreeSet<PartitionId>>,
     /// Partitions without a leader; derived.
     leaderless: BTreeSet<PartitionId>,
+    /// Number of partitions for which each node [lags](Partition::lagging), without zeros; derived.
+    lagging: BTreeMap<NodeId, usize>,
     /// Number of partitions; derived.
     partitions: usize,
     /// Changes made by the command in progress.
@@ -175,6 +177,7 @@ impl Default for Metadata {
             state,
             of_node: BTreeMap::new(),
             leaderless: BTreeSet::new(),
+            lagging: BTreeMap::new(),
             partitions: 0,
             deltas: Vec::new(),
         }
@@ -373,6 +376,11 @@ impl Metadata {
         self.leaderless.len()
     }
 
+    /// Returns the number of partitions for which a node [lags](Partition::lagging).
+    pub(crate) fn lagging_count(&self, node: NodeId) -> usize {
+        self.lagging.get(&node).copied().unwrap_or_default()
+    }
+
     /// Returns the plan in progress.
     #[must_use]
     pub fn plan(&self) -> Option<&ActivePlan> {
@@ -437,7 +445,7 @@ impl Metadata {
         }
         let derived = Metadata::index(self.state.clone());
         let is_derived = derived.of_node == self.of_node && derived.leaderless == self.leaderless;
-        if is_derived && derived.partitions == self.partitions {
+        if is_derived && derived.lagging == self.lagging && derived.partitions == self.partitions {
             Ok(())
         } else {
             Err("a derived index does not match the records".to_owned())
@@ -457,6 +465,7 @@ impl Metadata {
                 if partition.leader.is_none() {
                     metadata.leaderless.insert(id);
                 }
+                partition.count_lagging(&mut metadata.lagging);
             }
         }
         metadata

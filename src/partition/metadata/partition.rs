@@ -9,7 +9,7 @@
 //! 3. Leader: the current one if it can still lead, else the first replica in sync, else an eligible one, else none.
 //! 4. Epochs: the record gets a new one. The leader gets a new one if it has changed or a replica was removed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -115,6 +115,26 @@ impl Partition {
     pub fn adding(&self) -> impl Iterator<Item = NodeId> {
         let moves = self.reassignment.iter();
         moves.flat_map(|moves| moves.target.iter().copied().filter(|node| !moves.original.contains(node)))
+    }
+
+    /// Iterates over the replicas that are out of sync although the partition has a leader. Replicas that a reassignment is
+    /// adding do not count: the partition has never relied on them.
+    pub(super) fn lagging(&self) -> impl Iterator<Item = NodeId> {
+        let settled = self.reassignment.as_ref().map_or(&self.replicas, |moves| &moves.original);
+        settled.iter().copied().filter(|node| self.leader.is_some() && !self.in_sync.contains(node))
+    }
+
+    /// Adds this partition to the number of partitions for which each node lags.
+    pub(super) fn count_lagging(&self, counts: &mut BTreeMap<NodeId, usize>) {
+        self.lagging().for_each(|node| *counts.entry(node).or_default() += 1);
+    }
+
+    /// Undoes [`count_lagging`](Partition::count_lagging).
+    pub(super) fn uncount_lagging(&self, counts: &mut BTreeMap<NodeId, usize>) {
+        for node in self.lagging() {
+            let left = counts.remove(&node).unwrap_or_default().saturating_sub(1);
+            counts.extend((left > 0).then_some((node, left)));
+        }
     }
 
     /// Returns the number of replicas that must be in sync for writes to be acknowledged.

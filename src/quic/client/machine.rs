@@ -1,17 +1,16 @@
-//! Questions about the state machine of the cluster.
+//! Questions about one node: its health, and its state machine.
 
 use std::sync::atomic::Ordering;
 
 use tokio::time::sleep;
 
 use super::session::PAUSE;
-use crate::about::About;
 use crate::id::{LogIndex, PeerName};
 use crate::kv::{Answer, Query, Range, decode_answer};
-use crate::node::{MachineStatus, Reply, Request};
+use crate::node::extension::{self, NodeRequest};
+use crate::node::{Health, MachineStatus, Reply};
 use crate::quic::{Client, ClientError};
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
 impl Client {
     /// Returns the name and the versions of one node's state machine, and whether it differs from that of the leader. `None` if
     /// the node runs an earlier version of this library.
@@ -20,18 +19,19 @@ impl Client {
     ///
     /// As [`Client::status`].
     pub async fn machine(&self, address: &PeerName) -> Result<Option<MachineStatus>, ClientError> {
-        self.ask_about(address, About::Machine).await
+        machine_in(self.request(address, NodeRequest::Machine.into()).await?)
     }
 
-    async fn ask_about(
-        &self,
-        address: &PeerName,
-        about: About,
-    ) -> Result<Option<MachineStatus>, ClientError> {
-        match self.request(address, Request::QueryStale { query: about.query() }).await? {
-            Reply::Answer { answer, .. } => Ok(MachineStatus::decode(&answer)),
-            Reply::Rejected(rejection) => Err(rejection.into()),
-            other => Err(ClientError::unexpected(&other)),
+    /// Returns whether one node is [ready](Health::ready). `None` if the node runs an earlier version of this library.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::status`].
+    pub async fn health(&self, address: &PeerName) -> Result<Option<Health>, ClientError> {
+        let reply = self.request(address, NodeRequest::Machine.into()).await?;
+        match Health::of_reply(&reply) {
+            Some(health) => Ok(Some(health)),
+            None => machine_in(reply).map(|_| None),
         }
     }
 
@@ -43,16 +43,25 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ClientError::NotUpgraded`] if the node runs an earlier version of this library; else as [`Client::status`].
+    /// [`ClientError::NotUpgraded`] if the node runs an earlier version of this library, and
+    /// [`ClientError::StateUnreadable`] if its state machine cannot decode the snapshot; else as [`Client::status`].
     pub async fn snapshot(&self, address: &PeerName) -> Result<LogIndex, ClientError> {
         let outdated = || ClientError::NotUpgraded(format!("{address} cannot take a snapshot on order"));
-        let ordered = self.ask_about(address, About::Snapshot).await?.ok_or_else(outdated)?;
-        let mut status = ordered.clone();
-        while status.snapshot < ordered.applied {
+        let (mut request, mut wanted) = (NodeRequest::Snapshot, None);
+        loop {
+            let reply = self.request(address, request.into()).await?;
+            let unreadable = Health::of_reply(&reply).and_then(|health| health.unreadable_state);
+            let status = machine_in(reply)?.ok_or_else(outdated)?;
+            let wanted = *wanted.get_or_insert(status.applied);
+            if status.snapshot >= wanted {
+                return Ok(status.snapshot);
+            }
+            if let Some(index) = unreadable.filter(|index| *index >= wanted) {
+                return Err(ClientError::StateUnreadable(index));
+            }
             sleep(PAUSE).await;
-            status = self.ask_about(address, About::Machine).await?.ok_or_else(outdated)?;
+            request = NodeRequest::Machine;
         }
-        Ok(status.snapshot)
     }
 
     /// Checks that the cluster has the built-in map, before a command for it could change something else.
@@ -69,5 +78,14 @@ impl Client {
         }
         self.shared.has_map.store(true, Ordering::Relaxed);
         Ok(())
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
+fn machine_in(reply: Reply) -> Result<Option<MachineStatus>, ClientError> {
+    match reply {
+        Reply::Answer { answer, .. } => Ok(extension::decode(&answer)),
+        Reply::Rejected(rejection) => Err(rejection.into()),
+        other => Err(ClientError::unexpected(&other)),
     }
 }

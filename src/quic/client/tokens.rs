@@ -5,10 +5,10 @@ use core::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::Client;
-use crate::about::{self, About};
 use crate::client::ClientError;
 use crate::enrollment::{Answer, Change, JoinRefusal, Order, TokenStatus};
 use crate::id::NodeId;
+use crate::node::extension::{self, NodeRequest};
 use crate::node::{Caller, Reply, Request};
 use crate::quic::tls::authority::Authority;
 use crate::quic::tls::credentials::{Credentials, CredentialsError};
@@ -94,12 +94,12 @@ impl Client {
     }
 
     pub(in crate::quic) async fn enroll(&self, order: Order) -> Result<Answer, TokenError> {
-        let (query, until) = (About::Enroll(order).query(), Instant::now() + self.patience());
+        let (request, until) = (Request::from(NodeRequest::Enroll(order)), Instant::now() + self.patience());
         while Instant::now() < until {
-            let reply = self.carry_out(|| Request::QueryStale { query: query.clone() }).await?;
+            let reply = self.carry_out(|| request.clone()).await?;
             let Reply::Answer { answer, .. } = reply else { return Err(unexpected(&reply)) };
             // An earlier version passes the question to its state machine.
-            match about::unmark(&answer).ok_or(JoinRefusal::FeatureLevel)? {
+            match extension::decode(&answer).ok_or(JoinRefusal::FeatureLevel)? {
                 Answer::Pending => sleep(PAUSE).await,
                 Answer::Refused(refusal) => return Err(refusal.into()),
                 answer @ (Answer::Done

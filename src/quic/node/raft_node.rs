@@ -18,7 +18,8 @@ use super::launch::{Tether, system};
 use crate::driver::{DriverError, Handle, Meter, Observer, Watched, recorder};
 use crate::id::{ClusterName, NameError, NodeId, PeerName};
 use crate::kv::KeyValue;
-use crate::node::{Caller, Config, Limits, Partitioning, Reply, Request, Status};
+use crate::node::extension::NodeRequest;
+use crate::node::{Caller, Config, Health, Limits, NotReady, Partitioning, Reply, Request, Status};
 use crate::quic::join::{SharedSettings, reception};
 use crate::quic::tls::authority::development_authority;
 use crate::quic::{
@@ -258,16 +259,27 @@ impl RaftNode {
         self.tasks.spawn(task);
     }
 
-    /// Waits until the node belongs to a cluster with a leader, and has executed its log. [`RaftNode::status`] shows what is missing.
+    /// Waits until the node is [ready](Health::ready). [`RaftNode::health`] shows what is missing.
+    ///
+    /// It does not wait for replicas that cannot catch up without an operator, because the disk is full or the node stays
+    /// fenced. The node serves requests then, and the program may be needed to delete data.
     ///
     /// # Errors
     ///
     /// [`RaftNodeError::Stopped`] if the node stops first.
     pub async fn wait_ready(&self) -> Result<(), RaftNodeError> {
-        while self.status().await.ok_or(RaftNodeError::Stopped)?.check_ready().is_err() {
+        loop {
+            let ready = self.health().await.ok_or(RaftNodeError::Stopped)?.ready;
+            if matches!(ready, Ok(()) | Err(NotReady::DiskFull | NotReady::Fenced)) {
+                return Ok(());
+            }
             sleep(READY_INTERVAL).await;
         }
-        Ok(())
+    }
+
+    /// Returns whether this node is ready, or why it is not. `None` if the node has stopped.
+    pub async fn health(&self) -> Option<Health> {
+        Health::of_reply(&self.running.handle.request(Caller::Operator, NodeRequest::Machine.into()).await?)
     }
 
     /// Waits until the node stops by itself, for example because it was removed or its disk failed. Cancel safe.

@@ -42,6 +42,12 @@ impl JoinToken {
         token_id(&self.public_key())
     }
 
+    /// Checks that the authority which the token names is among those that these credentials trust.
+    #[cfg(feature = "config")]
+    pub(crate) fn is_trusted_by(&self, credentials: &super::credentials::Credentials) -> bool {
+        credentials.authorities.iter().any(|authority| authority_hash(authority) == Some(self.authority))
+    }
+
     pub(crate) fn public_key(&self) -> PublicKey {
         self.key_pair().public_key().as_ref().try_into().expect("a key of Ed25519 has 32 bytes")
     }

@@ -1,0 +1,181 @@
+//! Extensions: how the interface of a node grows without breaking a released program or the wire format.
+//!
+//! # The problem
+//!
+//! [`Request`], [`Reply`], [`Message`], [`Input`](super::Input) and [`Output`](super::Output) are exhaustive enums, and
+//! structs such as [`Status`](super::Status) have only public fields. A new variant or field would break the build of every
+//! program that matches or constructs them. It would also break a rolling upgrade: the encoding is positional, so a peer
+//! closes the stream on which it receives an unknown variant.
+//!
+//! # The idea
+//!
+//! Those types are frozen, and `tests/released_api` keeps them so. An addition is a variant of a private or
+//! `#[non_exhaustive]` type, and travels inside a released variant that earlier versions tolerate. Programs get a typed
+//! method for it, such as `Client::health`. Only this module knows the carriers.
+//!
+//! | to add | extend | carrier | an earlier version |
+//! |---|---|---|---|
+//! | a request | [`NodeRequest`] | [`Request::QueryStale`] | answers with something that [`decode`] rejects |
+//! | its reply | any serde type | [`Reply::Answer`] | never asks for it |
+//! | a field of a status | [`Health`](super::Health) | [`Fields`] after the answer to [`NodeRequest::Machine`] | ignores or omits it |
+//! | a rejection | [`Rejection`] | [`Rejection::NotRecorded`], by [`rejection`] | does not retry, and shows the text |
+//! | a message | [`Note`] | [`Message::Forwarded`], by [`message`] | drops it |
+//! | an input | [`NodeRequest`] | [`Input::Request`](super::Input::Request) from the node itself, which a method of the node returns | does not occur |
+//! | a property of a [`Caller`](super::Caller), such as its name | [`NodeRequest`] | a variant that wraps the caller's request, accepted only from the driver | does not occur |
+//! | an output that a driver may ignore | [`Event`](super::Event) | none | does not occur |
+//! | an output that a driver must perform | [`BackgroundJob`](crate::node::BackgroundJob), whose content is private | [`Job::Background`](crate::node::Job::Background) | does not occur |
+//! | a setting | a `#[non_exhaustive]` struct with a `Default`, never [`Limits`](crate::node::Limits) or [`Config`](crate::node::Config) | an argument of a new constructor; the released one passes the default | does not occur |
+//!
+//! # Rules
+//!
+//! * New variants and fields come last, and none is ever removed or reordered.
+//! * Up to feature level 4, a node passes a request that it does not know to its state machine. So a question that is asked
+//!   during an upgrade must be a field of an existing answer, not a new request.
+//! * An addition that enters the log or a snapshot, or that a peer must not drop, also needs a feature level.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::message::{CallId, Message};
+use super::request::{Rejection, Reply, Request};
+use crate::enrollment::Order;
+use crate::raft::{Content, Entry, Position};
+use crate::session::{ClusterTime, Note};
+use crate::wire::codec;
+
+/// First bytes of an extension in a query or an answer.
+const MARK: &[u8; 16] = b"\x00\xf1node query\x9c\x41\xe7\x5a";
+
+/// A request to the node itself, not to its state machine.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum NodeRequest {
+    /// Return the [`MachineStatus`](crate::node::MachineStatus), followed by the [`Health`](super::Health).
+    Machine,
+    /// The same, and build a snapshot if the state has changed since the last one.
+    Snapshot,
+    /// A request about join tokens.
+    Enroll(Order),
+    /// An input of the driver: the disk, which was full, has room again.
+    RoomIsBack,
+}
+
+impl NodeRequest {
+    /// Returns the request in a carrier: `None` if it is an ordinary request, and `Some(None)` if it is of a later version.
+    pub(crate) fn of(request: &Request) -> Option<Option<NodeRequest>> {
+        let Request::QueryStale { query } = request else { return None };
+        Some(codec::decode_borrowed(query.strip_prefix(MARK)?).ok())
+    }
+}
+
+impl From<NodeRequest> for Request {
+    fn from(request: NodeRequest) -> Request {
+        Request::QueryStale { query: encode(&request) }
+    }
+}
+
+/// Encodes a request or an answer. It must contain no user data, because flight recordings keep it unchanged.
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
+    let mut bytes = MARK.to_vec();
+    codec::encode_into(value, &mut bytes);
+    bytes.into()
+}
+
+/// Decodes the result of [`encode`], and ignores what a later version has appended.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    codec::decode_prefix(bytes.strip_prefix(MARK)?).ok().map(|(value, _)| value)
+}
+
+/// Checks whether a query or an answer is an extension.
+pub(crate) fn is_extension(bytes: &[u8]) -> bool {
+    bytes.starts_with(MARK)
+}
+
+/// Fields that are encoded separately, so that a reader can skip those that it does not know.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Fields(Vec<Vec<u8>>);
+
+impl Fields {
+    /// Appends a field.
+    pub(crate) fn with(mut self, value: &impl Serialize) -> Fields {
+        self.0.push(codec::encode(value));
+        self
+    }
+
+    /// Returns a field; `None` if the writer did not have it yet, or used a variant that this version lacks.
+    #[cfg(any(test, feature = "quic-core"))]
+    pub(crate) fn field<T: DeserializeOwned>(&self, position: usize) -> Option<T> {
+        codec::decode(self.0.get(position)?).ok()
+    }
+}
+
+/// Wraps a note in a message. `call` is an ID of the sender, so the recipient cannot be waiting for this answer.
+pub(crate) fn message(call: CallId, note: Note) -> Message {
+    let content = Content::Command(note.seal(ClusterTime::default()));
+    let reply = Box::new(Reply::Entries(vec![Entry { at: Position::default(), content }]));
+    Message::Forwarded { call, reply }
+}
+
+/// Returns the note in the reply of a [`message`].
+pub(crate) fn note_in(reply: &Reply) -> Option<Note> {
+    let Reply::Entries(entries) = reply else { return None };
+    Note::read(entries.first()?.command()?)
+}
+
+/// Encodes a [`Rejection`] so that every released client can decode it. For serde's `with`.
+pub(super) mod rejection {
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    use super::Rejection;
+    use crate::payload;
+
+    const QUERY_PANICKED: &str = "the state machine panicked on this query: ";
+
+    pub(in super::super) fn serialize<S: Serializer>(
+        rejection: &Rejection,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        let Rejection::QueryPanicked(text) = rejection else { return rejection.serialize(serializer) };
+        Rejection::NotRecorded(format!("{QUERY_PANICKED}{}", payload::shown(text))).serialize(serializer)
+    }
+
+    pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Rejection, D::Error> {
+        let rejection = Rejection::deserialize(deserializer)?;
+        let Rejection::NotRecorded(text) = &rejection else { return Ok(rejection) };
+        let carried = text.strip_prefix(QUERY_PANICKED).map(|text| Rejection::QueryPanicked(text.to_owned()));
+        Ok(carried.unwrap_or(rejection))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_of_a_later_version_is_not_taken_for_a_query() {
+        assert_eq!(NodeRequest::of(&NodeRequest::Snapshot.into()), Some(Some(NodeRequest::Snapshot)));
+        assert_eq!(NodeRequest::of(&Request::QueryStale { query: encode(&200_u32) }), Some(None));
+        assert_eq!(NodeRequest::of(&Request::QueryStale { query: "key".into() }), None);
+    }
+
+    #[test]
+    fn an_unknown_field_does_not_hide_the_others() {
+        let fields = Fields::default().with(&200_u32).with(&true);
+        let fields: Fields = decode(&encode(&fields)).unwrap();
+        assert_eq!(fields.field::<NodeRequest>(0), None);
+        assert_eq!((fields.field(1), fields.field::<bool>(2)), (Some(true), None));
+    }
+
+    #[test]
+    fn a_new_rejection_travels_as_a_released_one() {
+        let reply = Reply::Rejected(Rejection::QueryPanicked("out of bounds".to_owned()));
+        let bytes = codec::encode(&reply);
+        let (_, released): (u32, Rejection) = codec::decode(&bytes).unwrap();
+        assert!(matches!(released, Rejection::NotRecorded(text) if text.ends_with("query: out of bounds")));
+        assert_eq!(codec::decode(&bytes), Ok(reply));
+        let plain = Reply::Rejected(Rejection::NotRecorded("no recorder".to_owned()));
+        assert_eq!(codec::decode(&codec::encode(&plain)), Ok(plain));
+    }
+}

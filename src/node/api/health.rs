@@ -1,0 +1,48 @@
+//! Health of a node: whether it is ready, and the problems that [`Status`](super::Status) has no field for.
+
+use serde::{Deserialize, Serialize};
+
+use super::extension::Fields;
+use super::status::NotReady;
+use crate::id::LogIndex;
+
+/// Health of a node, from [`Node::health`](crate::node::Node::health).
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Health {
+    /// Whether the node is ready, or why it is not. An operator may stop one node while all nodes are ready.
+    ///
+    /// A ready node has caught up with the leader, and has its intended role. No member that it replaces still votes, and it
+    /// is in sync for each of its partitions that has a leader. It stays ready during an election.
+    pub ready: Result<(), NotReady>,
+    /// Index of the last state that the node checked, if its state machine could not decode it again. The node does not
+    /// compact its log with such a state. [`Event::StateUnreadable`](super::Event::StateUnreadable) has the reason.
+    pub unreadable_state: Option<LogIndex>,
+}
+
+impl Health {
+    pub(crate) fn to_fields(&self) -> Fields {
+        let as_text = self.ready.as_ref().map_err(ToString::to_string);
+        Fields::default().with(&self.ready).with(&as_text).with(&self.unreadable_state)
+    }
+
+    #[cfg(any(test, feature = "quic-core"))]
+    pub(crate) fn from_fields(fields: &Fields) -> Option<Health> {
+        let from_text = || Some(fields.field::<Result<(), String>>(1)?.map_err(NotReady::Other));
+        Some(Health { ready: fields.field(0).or_else(from_text)?, unreadable_state: fields.field(2)? })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_of_a_later_version_arrives_as_text() {
+        let health = Health { ready: Err(NotReady::Behind(3)), unreadable_state: Some(LogIndex::new(7)) };
+        assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
+        let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));
+        let later = Fields::default().with(&reason).with(&text).with(&None::<LogIndex>).with(&"more");
+        assert_eq!(Health::from_fields(&later).unwrap().ready, Err(NotReady::Other("it is busy".into())));
+    }
+}

@@ -1,0 +1,218 @@
+//! Tokens, admissions and the replacement of members, on whole nodes in memory.
+
+use super::*;
+use crate::enrollment::token_id;
+use crate::id::{BootId, LogIndex};
+use crate::kv::KeyValue;
+use crate::ledger::ClusterState;
+use crate::node::extension::NodeRequest;
+use crate::node::tests::cluster::{Cluster, id};
+use crate::node::{CallId, Request};
+use crate::node::{Config, Input, Lane, Limits, Message, NotReady, Partitioning};
+use crate::partition::metadata::{Command, Recovery, TopicSpec};
+use crate::partition::retention::Retention;
+use crate::raft::Step;
+use crate::session::Proposal;
+
+const TOKEN: [u8; 32] = [7; 32];
+const SECOND: Duration = Duration::from_secs(1);
+
+fn order(cluster: &mut Cluster<KeyValue>, order: &Order) -> Answer {
+    loop {
+        let request = NodeRequest::Enroll(order.clone()).into();
+        let Reply::Answer { answer, .. } = cluster.ask(cluster.leader(), Caller::Operator, request) else {
+            panic!("rejected")
+        };
+        match extension::decode(&answer).unwrap() {
+            Answer::Pending => cluster.pass(SECOND / 100),
+            answer @ (Answer::Done
+            | Answer::Refused(_)
+            | Answer::Admitted(..)
+            | Answer::Tokens(_)
+            | Answer::Uncertified(_)) => return answer,
+        }
+    }
+}
+
+fn create() -> Order {
+    Order::Change(Change::Create { key: TOKEN, authority: [0; 20], uses: 2, lifetime: SECOND * 100 })
+}
+
+fn with_token() -> Cluster<KeyValue> {
+    let mut cluster = Cluster::form(vec![KeyValue::default(); 3]);
+    assert_eq!(order(&mut cluster, &create()), Answer::Done);
+    cluster
+}
+
+/// Returns the ID of the newcomer with this key, at the address of this node.
+fn admit(cluster: &mut Cluster<KeyValue>, key: u8, at: u64) -> Result<u64, Answer> {
+    let address = format!("node{at}:9093").parse().unwrap();
+    let answer =
+        order(cluster, &Order::Admit(Newcomer { token: TOKEN, key: [key; 32], address, replaces: None }));
+    if let Answer::Admitted(node, ..) = answer { Ok(node.value()) } else { Err(answer) }
+}
+
+fn refused(reason: fn(String) -> JoinRefusal) -> Result<u64, Answer> {
+    Err(Answer::Refused(reason(token_id(&TOKEN))))
+}
+
+#[test]
+fn a_key_takes_one_use_and_gets_one_id_that_no_member_ever_had() {
+    let mut cluster = with_token();
+    cluster.start(9, KeyValue::default()).unwrap();
+    cluster.pass(SECOND * 5);
+    let removal = Request::ChangeMembers(vec![Step::Remove(NodeId::new(9).unwrap())]);
+    cluster.ask(cluster.leader(), Caller::Operator, removal);
+    let ids = [1, 1, 2, 3, 2].map(|key| admit(&mut cluster, key, 20));
+    assert_eq!(ids, [Ok(10), Ok(10), Ok(11), refused(JoinRefusal::UsedUp), Ok(11)]);
+    let state = &cluster.nodes[&1].cx.cluster_state;
+    assert_eq!(ClusterState::restore(&state.snapshot(b"")).unwrap().0, *state);
+}
+
+#[test]
+fn a_token_stays_expired_after_a_restart_of_all_nodes() {
+    let mut cluster = with_token();
+    cluster.pass(SECOND * 101);
+    (1..=3).for_each(|node| drop(cluster.stop(node)));
+    (1..=3).for_each(|node| cluster.start(node, KeyValue::default()).unwrap());
+    cluster.pass(SECOND * 5);
+    assert_eq!(admit(&mut cluster, 1, 4), refused(JoinRefusal::Expired));
+}
+
+#[test]
+fn only_an_operator_creates_tokens() {
+    let mut cluster = Cluster::form(vec![KeyValue::default()]);
+    for caller in [Caller::Client, Caller::Node(NodeId::new(1).unwrap())] {
+        let request = NodeRequest::Enroll(create()).into();
+        assert_eq!(cluster.ask(1, caller, request), Reply::Rejected(Rejection::Forbidden));
+    }
+}
+
+#[test]
+fn a_member_is_replaced_only_after_its_silence() {
+    let mut cluster = with_token();
+    let former = NodeId::new(if cluster.leader() == 3 { 2 } else { 3 }).unwrap();
+    assert_eq!(
+        admit(&mut cluster, 1, former.value()),
+        Err(Answer::Refused(JoinRefusal::StillAnswers(former)))
+    );
+    cluster.stop(former.value());
+    cluster.pass(SECOND * 3);
+    assert_eq!(admit(&mut cluster, 1, former.value()), Ok(4));
+    cluster.start(4, KeyValue::default()).unwrap();
+    cluster.pass(SILENCE / 2);
+    assert_eq!(voters(&cluster), [1, 2, 3], "a fourth voter would raise the quorum while one is dead");
+    assert_eq!(cluster.nodes[&4].health().ready, Err(NotReady::PredecessorVotes(former)));
+    cluster.pass(SILENCE);
+    assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
+    assert!(voters(&cluster).contains(&4));
+    assert!(cluster.nodes[&1].membership().unwrap().removed().contains(&former));
+    assert!(cluster.nodes[&1].cx.cluster_state.enrollment().admissions.is_empty());
+}
+
+fn voters(cluster: &Cluster<KeyValue>) -> Vec<u64> {
+    cluster.nodes[&cluster.leader()].membership().unwrap().voters().iter().map(|node| node.value()).collect()
+}
+
+/// Stops a follower other than node 1, and admits node 4 in its place. Returns the follower.
+fn lose_a_follower(cluster: &mut Cluster<KeyValue>) -> u64 {
+    let former = if cluster.leader() == 3 { 2 } else { 3 };
+    cluster.stop(former);
+    cluster.pass(SECOND * 3);
+    assert_eq!(admit(cluster, 1, former), Ok(4));
+    former
+}
+
+#[test]
+fn the_loss_of_a_newcomer_costs_no_quorum_and_the_next_one_replaces_both() {
+    let mut cluster = with_token();
+    let former = lose_a_follower(&mut cluster);
+    cluster.start(4, KeyValue::default()).unwrap();
+    cluster.pass(SILENCE / 3);
+    cluster.stop(4);
+    cluster.pass(SILENCE * 2);
+    cluster.execute("two of three voters are up");
+    assert_eq!(admit(&mut cluster, 2, 4), Ok(5));
+    cluster.start(5, KeyValue::default()).unwrap();
+    for _ in 0..200 {
+        cluster.pass(SECOND / 10);
+        assert_eq!(voters(&cluster).len(), 3);
+    }
+    assert_eq!(voters(&cluster), [1, 5 - former, 5]);
+    assert_eq!(*cluster.nodes[&5].membership().unwrap().removed(), BTreeSet::from([id(former), id(4)]));
+    assert_eq!(cluster.nodes[&5].health().ready, Ok(()));
+}
+
+#[test]
+fn a_newcomer_becomes_ready_if_its_predecessor_comes_back_for_good() {
+    let mut cluster = with_token();
+    let former = lose_a_follower(&mut cluster);
+    cluster.start(4, KeyValue::default()).unwrap();
+    cluster.start(former, KeyValue::default()).unwrap();
+    cluster.pass(SILENCE / 2);
+    assert_eq!(voters(&cluster), [1, 2, 3], "it may fail again");
+    cluster.pass(SILENCE);
+    assert_eq!((voters(&cluster), cluster.nodes[&4].health().ready), (vec![1, 2, 3, 4], Ok(())));
+}
+
+#[test]
+fn a_newcomer_is_not_ready_until_it_has_the_replicas_of_its_predecessor() {
+    let start = |cluster: &mut Cluster<KeyValue>, node| {
+        let config = Config { partitioning: Some(Partitioning::default()), ..cluster.config(node) };
+        cluster.start_with(config, KeyValue::default()).unwrap();
+    };
+    let mut cluster = Cluster::new(3, Limits::default(), ());
+    (1..=3).for_each(|node| start(&mut cluster, node));
+    cluster.pass(SECOND * 15);
+    let (name, retention) = ("orders".to_owned(), Retention::default());
+    let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery: Recovery::Manual, retention };
+    let topic = Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2), id(3)]] };
+    cluster.ask(cluster.leader(), Caller::Operator, Request::Propose(Proposal::Metadata(Box::new(topic))));
+    assert_eq!(order(&mut cluster, &create()), Answer::Done);
+    let former = lose_a_follower(&mut cluster);
+    start(&mut cluster, 4);
+    cluster.loses = Box::new(|_, message| message.lane() == Lane::Records);
+    cluster.pass(SILENCE * 2);
+    assert!(voters(&cluster).contains(&4));
+    assert_eq!(cluster.nodes[&4].health().ready, Err(NotReady::TakingOver(id(former))));
+    cluster.loses = Box::new(|_, _| false);
+    cluster.pass(SILENCE);
+    assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
+    let mut partitions = cluster.nodes[&4].metadata().all_partitions();
+    assert_eq!(partitions.next().unwrap().1.in_sync, [id(1), id(5 - former), id(4)]);
+}
+
+#[test]
+fn the_certificate_of_a_removed_node_has_only_the_rights_of_a_client() {
+    let mut cluster = with_token();
+    let (leader, removed) = (cluster.leader(), cluster.leader() % 3 + 1);
+    let address = "node9:9093".parse().unwrap();
+    let orders = [
+        Order::Admit(Newcomer { token: TOKEN, key: [1; 32], address, replaces: None }),
+        Order::Change(Change::Certify(id(4), vec![1])),
+        Order::Uncertified,
+    ];
+    let others =
+        [Request::Entries { from: LogIndex::new(2), limit: 1 }, Request::snapshot(), Request::Record];
+    let requests: Vec<Request> =
+        orders.map(NodeRequest::Enroll).map(Request::from).into_iter().chain(others).collect();
+    let forbidden = Reply::Rejected(Rejection::Forbidden);
+    let caller = Caller::Node(id(removed));
+    requests.iter().for_each(|request| assert_ne!(cluster.ask(leader, caller, request.clone()), forbidden));
+    cluster.stop(removed);
+    cluster.ask(leader, Caller::Operator, Request::ChangeMembers(vec![Step::Remove(id(removed))]));
+    for node in cluster.nodes.keys().copied().collect::<Vec<_>>() {
+        requests.iter().for_each(|request| assert_eq!(cluster.ask(node, caller, request.clone()), forbidden));
+    }
+    assert!(matches!(
+        cluster.ask(leader, caller, Request::Query { query: "key".into() }),
+        Reply::Answer { .. }
+    ));
+
+    let call = CallId { node: id(removed), boot: BootId::new(9), number: 1 };
+    let proposal = Proposal::Metadata(Box::new(Command::CancelPlan { plan: LogIndex::new(1) }));
+    let message = Message::Forward { call, term: cluster.nodes[&leader].standing().unwrap().term, proposal };
+    cluster.input(leader, Input::Message { from: id(removed), message });
+    let answer = Message::Forwarded { call, reply: Box::new(forbidden) };
+    assert!(cluster.wire.contains(&(leader, removed, answer)), "it forwards no proposal of an operator");
+}

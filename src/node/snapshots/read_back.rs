@@ -1,0 +1,42 @@
+//! Reads an encoded state back before the node relies on it.
+//!
+//! A snapshot replaces the log. If the state machine cannot decode it, the node does not start again, and every other node
+//! has made the same mistake. So a state counts only after its [`verifier`](StateMachine::verifier) has decoded it.
+
+use bytes::Bytes;
+
+use crate::ledger::ClusterState;
+use crate::state_machine::{Decoder, RestoreError, StateMachine, catch_panic};
+
+/// Encodes a state. Returns the reason if that panics, as serde does for some attributes.
+pub(in crate::node) fn encode(encode: impl FnOnce() -> Bytes) -> Result<Bytes, RestoreError> {
+    catch_panic(encode).map_err(|text| RestoreError(format!("encoding the state panicked: {text}")))
+}
+
+/// Checks that the state of the state machine can be decoded again.
+pub(in crate::node) fn verify(
+    verifier: Option<Decoder>,
+    version: u16,
+    state: &[u8],
+) -> Result<(), RestoreError> {
+    let Some(verifier) = verifier else { return Ok(()) };
+    let decoded = catch_panic(|| verifier.decode(version, state).map(drop));
+    decoded.map_err(|text| RestoreError(format!("decoding the state panicked: {text}")))?
+}
+
+/// Returns the work that encodes a snapshot of the current state, and reads it back.
+pub(in crate::node) fn verified_snapshot<S: StateMachine>(
+    cluster_state: &ClusterState,
+    state_machine: &S,
+) -> impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static + use<S> {
+    let (snapshot, version) = (cluster_state.snapshot_later(), cluster_state.version());
+    let (state, verifier) = (state_machine.freeze(), state_machine.verifier());
+    move || {
+        let snapshot = encode(|| snapshot(state))?;
+        verify(verifier, version, ClusterState::state_in(&snapshot)?)?;
+        Ok(snapshot)
+    }
+}
+
+#[cfg(test)]
+mod tests;

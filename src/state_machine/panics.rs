@@ -1,0 +1,15 @@
+//! Panics of a state machine in calls that do not change it. They fail the call, not the node.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+/// Maximum length of a message, in bytes. It may quote a whole query, and is sent to the client.
+const MESSAGE_BYTES_MAX: usize = 4096;
+
+/// Runs `work`, and returns the message of its panic as the error.
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message");
+        text[..text.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned()
+    })
+}
