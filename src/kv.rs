@@ -10,8 +10,8 @@
 //! # Indexes instead of versions
 //!
 //! Each value has the log index of the command that created its key, and of the one that set it. These indexes only grow,
-//! so they also serve as fencing tokens. The map begins to keep them with the first transaction, and with them the last
-//! changes, for clients that [watch](Query::Watch) keys.
+//! so they also serve as fencing tokens. Below feature level [`INDEXES`], the map begins to keep them only with its first
+//! transaction. That transaction also begins the history of the last changes, for clients that [watch](Query::Watch) keys.
 //!
 //! # Keys that belong to a session
 //!
@@ -22,6 +22,8 @@
 //!
 //! Locks, elections and the like are keys, too: they begin with [`SYSTEM_PREFIX`]. From feature level [`SYSTEM_KEYS`] on,
 //! they are only in ranges that begin there. So a program that reads, watches or deletes all keys does not meet them.
+//! From feature level [`INDEXES`] on, such a key also stays in its session when it is overwritten. Otherwise a plain write to
+//! the key of a lock would let the next waiter in while the holder still relies on its lease.
 
 mod beside;
 mod key;
@@ -55,6 +57,9 @@ use crate::wire::codec;
 pub const TRANSACTIONS: u16 = 3;
 /// Lowest feature level at which the keys of the system are apart from the others, and the map counts the changes of each key.
 pub const SYSTEM_KEYS: u16 = 4;
+/// Lowest feature level at which the map keeps the indexes of keys before its first transaction, and at which a key of the
+/// system stays in its session when it is overwritten.
+pub const INDEXES: u16 = 5;
 /// First part of the keys of locks, elections, semaphores, barriers and services. Programs should not use it for other keys.
 pub const SYSTEM_PREFIX: &str = "rivven/";
 /// First key after those of the system.
@@ -211,16 +216,16 @@ impl KeyValue {
         KeyValue { keys, tracked, last_changes, bytes }
     }
 
-    fn execute(&mut self, command: &ReceivedCommand<'_>) -> Answer {
+    fn execute(&mut self, context: &Context, command: &ReceivedCommand<'_>) -> Answer {
         match *command {
-            ReceivedCommand::Put { key, value } => self.put(key, value),
+            ReceivedCommand::Put { key, value } => self.put(context, key, value),
             ReceivedCommand::Get { key } => return Answer::Value(self.value(key)),
             ReceivedCommand::CompareAndSet { key, expected, value } => {
                 let current = self.entry(key).map(|entry| &entry.value[..]);
                 if current != expected {
                     return Answer::Conflict(self.value(key));
                 }
-                self.put(key, value);
+                self.put(context, key, value);
             }
         }
         Answer::Stored
@@ -244,19 +249,29 @@ impl KeyValue {
         self.entry(key).map(|entry| entry.value.clone())
     }
 
-    /// Sets a key to a value that belongs to no session.
-    fn put(&mut self, key: &[u8], value: &[u8]) {
+    /// Returns the session that a key keeps, whichever session overwrites it.
+    fn lasting_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
+        let is_protected = context.feature_level >= INDEXES && key.starts_with(SYSTEM_PREFIX.as_bytes());
+        is_protected.then(|| self.entry(key)?.session).flatten()
+    }
+
+    /// Sets a key outside of a transaction.
+    fn put(&mut self, context: &Context, key: &[u8], value: &[u8]) {
         if self.tracked.is_some() {
-            self.set(Bytes::copy_from_slice(key), Some((Bytes::copy_from_slice(value), None)));
+            let session = self.lasting_session(context, key);
+            self.set(Bytes::copy_from_slice(key), Some((Bytes::copy_from_slice(value), session)));
         } else {
             let counted = u64::from(self.last_changes.is_some());
+            let at = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
             let mut before = None;
             let overwrite = |stored: &mut Stored| {
                 before = Some(stored.entry.value.len());
                 overwrite(&mut stored.entry.value, value);
+                stored.entry.modified = at;
                 stored.version += counted;
             };
-            let make = || untracked(Bytes::copy_from_slice(value)).into();
+            let make =
+                || Entry { created: at, modified: at, ..untracked(Bytes::copy_from_slice(value)) }.into();
             self.keys.change_or_insert(key.into(), overwrite, make);
             self.bytes += value.len();
             self.bytes -= before.unwrap_or_default();
@@ -319,7 +334,8 @@ impl KeyValue {
         for operation in operations {
             outcomes.push(match operation {
                 Operation::Put { key, value, is_held } => {
-                    Outcome::Put(self.set(key, Some((value, context.session.filter(|_| is_held)))))
+                    let session = self.lasting_session(context, &key).or(context.session.filter(|_| is_held));
+                    Outcome::Put(self.set(key, Some((value, session))))
                 }
                 Operation::Delete(range) => {
                     let keys: Vec<Bytes> = self.entries(&range).map(|(key, _)| key.to_bytes()).collect();
@@ -472,6 +488,11 @@ impl KeyValue {
             *bytes_left = bytes_left.saturating_sub(key.len() + entry.value.len() + ENTRY_BYTES);
             page.entries.push((Bytes::copy_from_slice(key), entry.clone()));
         }
+        // Before the first transaction no key is deleted, so a page has not changed since its last write. Clients read a single
+        // key to find out whether there was a transaction, and rely on index 0 if there was none.
+        if self.tracked.is_none() && limit > 1 {
+            page.at = page.entries.iter().map(|(_, entry)| entry.modified).fold(at, LogIndex::max);
+        }
         Ok(page)
     }
 
@@ -569,6 +590,8 @@ fn overwrite(place: &mut Bytes, value: &[u8]) {
 const HELD_BYTES: usize = 1024;
 /// Approximate size of an entry in an answer, without its key and value, in bytes.
 const ENTRY_BYTES: usize = 24;
+/// Minimum size of an entry in a snapshot, without its key and value, in bytes: their lengths.
+const ENTRY_BYTES_MIN: usize = 2;
 
 impl StateMachine for KeyValue {
     fn rules(&self) -> Rules {
@@ -589,7 +612,7 @@ impl StateMachine for KeyValue {
         let answer = match Transaction::decode(command) {
             None => {
                 let command = codec::decode_borrowed::<ReceivedCommand<'_>>(command);
-                command.map_or(Answer::Malformed, |command| self.execute(&command)).encode()
+                command.map_or(Answer::Malformed, |command| self.execute(context, &command)).encode()
             }
             Some(_) if context.feature_level < TRANSACTIONS => {
                 encode_answer::<Transacted>(&Err(Refusal::FeatureLevel { level: context.feature_level }))
@@ -657,6 +680,11 @@ impl StateMachine for KeyValue {
         let mut bytes = Vec::new();
         self.append_snapshot(&mut bytes);
         bytes.into()
+    }
+
+    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
+        let history = self.tracked.as_ref().map_or(0, |tracked| tracked.history.bytes());
+        Some(self.bytes + self.keys.len() * ENTRY_BYTES_MIN + history > bytes)
     }
 
     fn freeze(&self) -> Frozen {

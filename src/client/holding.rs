@@ -1,11 +1,13 @@
 //! The key of a participant that has gone on: its program learns when the key is gone.
 //!
 //! The key lasts as long as its session. But an operator can delete it, to free a lock, or the cluster is continued from a
-//! backup that does not have it.
+//! backup that does not have it. Below feature level [`INDEXES`](crate::kv::INDEXES), a plain write also takes the key out of its
+//! session, and the other participants ignore it from then on.
 
 use bytes::Bytes;
 
 use super::outcome::{ClientError, decode};
+use super::place::is_place;
 use super::watch::WatchPosition;
 use crate::id::LogIndex;
 use crate::kv::{Page, Query, Range, Refusal, Scan};
@@ -43,14 +45,16 @@ impl Holding {
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<bool, ClientError> {
         let Some(watch) = &mut self.watch else {
             let page: Page = decode(answer)?;
-            if page.entries.iter().all(|(_, entry)| entry.created != self.token) {
+            if !page.entries.iter().any(|(_, entry)| entry.created == self.token && is_place(entry)) {
                 return Err(ClientError::LeaseLost);
             }
             self.watch = Some(WatchPosition::new(Range::key(self.key.clone()), page.at));
             return Ok(true);
         };
         match watch.answered(applied, answer) {
-            Ok(changes) if changes.changes.iter().any(|change| change.after.is_none()) => {
+            Ok(changes)
+                if changes.changes.iter().any(|change| !change.after.as_ref().is_some_and(is_place)) =>
+            {
                 Err(ClientError::LeaseLost)
             }
             Ok(changes) => Ok(!changes.changes.is_empty()),
@@ -71,13 +75,15 @@ mod tests {
 
     /// Sets the key at index 2, and follows it while these transactions are executed.
     fn follow(changes: &[&Transaction], is_recovered: bool) -> Result<(), ClientError> {
-        let put = Transaction::new().then(Operation::put("k", "mine"));
+        let put = Transaction::new().then(Operation::hold("k", "mine"));
         let (mut map, mut holding) = (KeyValue::default(), Holding::new(Bytes::from("k"), LogIndex::new(2)));
+        let in_session =
+            |index| Context { session: Some(LogIndex::new(1)), ..Context::new(index, SYSTEM_KEYS) };
         let mut index = LogIndex::new(2);
-        map.apply_in(&Context::new(index, SYSTEM_KEYS), &put.encode());
+        map.apply_in(&in_session(index), &put.encode());
         for change in changes {
             index = index.next();
-            map.apply_in(&Context::new(index, SYSTEM_KEYS), &change.encode());
+            map.apply_in(&in_session(index), &change.encode());
         }
         if is_recovered {
             index = LogIndex::new(1000);
@@ -89,13 +95,19 @@ mod tests {
 
     #[test]
     fn a_holder_learns_that_its_key_is_gone() {
-        let put = &Transaction::new().then(Operation::put("k", "other"));
+        let put = &Transaction::new().then(Operation::hold("k", "other"));
         let delete = &Transaction::new().then(Operation::delete("k"));
         assert_eq!(follow(&[], false), Ok(()));
         assert_eq!(follow(&[], true), Ok(()), "the key is still there");
         assert_eq!(follow(&[put], false), Ok(()), "only its value has changed");
         let lost = Err(ClientError::LeaseLost);
         assert_eq!(follow(&[delete], false), lost);
+        let plain = &Transaction::new().then(Operation::put("k", "mine"));
+        assert_eq!(
+            [follow(&[plain], false), follow(&[plain], true)],
+            [lost.clone(), lost.clone()],
+            "it has no session"
+        );
         assert_eq!(follow(&[delete, put], false), lost);
         assert_eq!(follow(&[delete, put], true), lost, "it is the key of another program");
     }

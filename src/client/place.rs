@@ -9,6 +9,9 @@
 //!                 └──────────────────────────────────────────┘
 //! ```
 //!
+//! A holder may change the value of its key, so neither the order nor the mode of a lock depends on the value. The order is
+//! that of creation, and the mode is the end of the key.
+//!
 //! # Barriers
 //!
 //! A barrier is open only for a moment: when the last participant has come, the others may go on and leave at once. One that
@@ -35,10 +38,10 @@ use crate::kv::{
 
 /// First part of all keys of the queues. Programs should not use it for other keys.
 pub const RECIPE_PREFIX: &str = SYSTEM_PREFIX;
-/// Value of a participant that wants to be alone.
-const ALONE: &[u8] = b"alone";
-/// Value of a participant that shares a lock.
-const SHARED: &[u8] = b"shared";
+/// End of the key of a participant that wants a lock alone, and its first value. Earlier versions read only the value.
+const ALONE: &str = "alone";
+/// The same for a participant that shares a lock.
+const SHARED: &str = "shared";
 
 /// What a queue is for. Equal names of different kinds have nothing to do with each other.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -102,6 +105,10 @@ enum Turn {
 }
 
 impl Rule {
+    fn mode(self) -> &'static str {
+        if self == Rule::Shared { SHARED } else { ALONE }
+    }
+
     /// Judges the queue, in its order. `own` is the index of the participant.
     fn judge(self, entries: &[(Bytes, Entry)], own: usize) -> Turn {
         let waits_unless = |goes_on: bool| if goes_on { Turn::Now } else { Turn::News };
@@ -111,7 +118,7 @@ impl Rule {
                 own.checked_sub(1).map_or(Turn::Now, |before| Turn::After(entries[before].0.clone()))
             }
             Rule::Shared => {
-                let alone = entries[..own].iter().rfind(|(_, entry)| entry.value == ALONE);
+                let alone = entries[..own].iter().rfind(|(key, entry)| !shares(key, entry));
                 alone.map_or(Turn::Now, |(key, _)| Turn::After(key.clone()))
             }
             Rule::Permits(count) => waits_unless(own < count),
@@ -175,7 +182,8 @@ impl Place {
     #[must_use]
     pub fn new(queue: Queue, name: &str, rule: Rule, session: LogIndex, number: u64) -> Place {
         let prefix = queue.prefix(name);
-        let key = Bytes::from(format!("{prefix}{:016x}-{number:x}", session.value()));
+        let mode = if queue == Queue::Lock { format!("-{}", rule.mode()) } else { String::new() };
+        let key = Bytes::from(format!("{prefix}{:016x}-{number:x}{mode}", session.value()));
         let state = State::Reads(Scan::of(kv::Range::prefix(prefix.clone())));
         let opened = Bytes::from(prefix_of("opened", name));
         Place { prefix, key, rule, opened, token: None, last: None, entries: Vec::new(), state }
@@ -191,8 +199,7 @@ impl Place {
     /// shares its turn.
     #[must_use]
     pub fn entry(&self, value: Option<Bytes>) -> Transaction {
-        let default = if self.rule == Rule::Shared { SHARED } else { ALONE };
-        let value = value.unwrap_or(Bytes::from_static(default));
+        let value = value.unwrap_or(Bytes::from(self.rule.mode()));
         Transaction::new().then(Operation::hold(self.key.clone(), value))
     }
 
@@ -218,7 +225,12 @@ impl Place {
     #[must_use]
     pub fn removal(&self, numbers: &Numbers) -> Option<Transaction> {
         let State::Leaves { after } = &self.state else { return None };
-        (numbers.oldest() >= *after).then(|| Transaction::new().then(Operation::delete(self.key.clone())))
+        let removal = || {
+            Transaction::new()
+                .then(Operation::get(self.key.clone()))
+                .then(Operation::delete(self.key.clone()))
+        };
+        (numbers.oldest() >= *after).then(removal)
     }
 
     /// Handles that the removal was executed. At a barrier, there is more to do: carry out the queries and changes, until there
@@ -229,7 +241,11 @@ impl Place {
     /// [`ClientError::LeaseLost`] if the place was gone before.
     pub fn removed(&mut self, done: &Transacted, waits: bool) -> Result<(), ClientError> {
         self.state = if self.last.is_some() { State::Departs { watch: None, waits } } else { State::Gone };
-        if done.outcomes == [Outcome::Deleted(0)] { Err(ClientError::LeaseLost) } else { Ok(()) }
+        let was_there = matches!(
+            done.outcomes.first(),
+            Some(Outcome::Scanned(page)) if page.entries.iter().any(|(_, entry)| is_place(entry))
+        );
+        was_there.then_some(()).ok_or(ClientError::LeaseLost)
     }
 
     /// Returns the transaction that has to be executed next, in the session of the place. Pass its answer to
@@ -323,7 +339,11 @@ impl Place {
                 for change in changes.changes {
                     self.entries.retain(|(key, _)| *key != change.key);
                     let after = change.after.filter(is_place);
-                    self.entries.extend(after.map(|entry| (change.key, entry)));
+                    if let Some(entry) = after {
+                        let position =
+                            self.entries.partition_point(|(_, other)| other.created <= entry.created);
+                        self.entries.insert(position, (change.key, entry));
+                    }
                     self.wait(changes.until)?;
                     if !matches!(self.state, State::Waits { .. } | State::ReadsOpened(_)) {
                         break;
@@ -389,10 +409,9 @@ impl Place {
     }
 }
 
-/// Checks that a participant shares the lock that it has or waits for.
-#[cfg(feature = "quic-core")]
-pub(crate) fn shares(entry: &Entry) -> bool {
-    entry.value == SHARED
+/// Checks that a participant shares the lock that it has or waits for. Keys of earlier versions do not end with their mode.
+pub(crate) fn shares(key: &[u8], entry: &Entry) -> bool {
+    key.ends_with(SHARED.as_bytes()) || (!key.ends_with(ALONE.as_bytes()) && entry.value == SHARED)
 }
 
 /// Checks that an entry of a queue is the place of a participant. A key without a session, such as a copy, would stay for ever.

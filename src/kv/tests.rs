@@ -825,3 +825,46 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn the_first_transaction_notices_a_write_since_the_read_and_nothing_else() {
+    for is_changed in [false, true] {
+        let tests: [fn(&Page) -> Test; 2] =
+            [|page| Test::ModifiedAt(page.entries[0].1.modified), |page| Test::UnchangedAfter(page.at)];
+        for test in tests {
+            let mut log = Log { level: INDEXES, ..Log::default() };
+            log.put("config/limit", "10");
+            let page: Page = log.ask(&Query::Scan(Scan::of(Range::prefix("config/")))).unwrap();
+            log.put(if is_changed { "config/limit" } else { "other" }, "99");
+            let snapshot = log.map.snapshot();
+            log.map.restore(&snapshot).unwrap();
+            let change = Transaction::new().when("config/limit", test(&page));
+            assert_eq!(log.transact(&change).unwrap().is_met, !is_changed, "{change:?}");
+        }
+    }
+}
+
+#[test]
+fn a_scan_of_one_key_has_index_0_until_the_first_transaction() {
+    let mut log = Log { level: INDEXES, ..Log::default() };
+    log.put("", "value");
+    let page: Page = log.ask(&Query::Scan(Scan { limit: 1, ..Scan::of(Range::key("")) })).unwrap();
+    assert_eq!(page.at, LogIndex::default(), "a client that watches begins the history then");
+}
+
+#[test]
+fn only_a_key_of_the_system_stays_in_its_session_when_it_is_overwritten() {
+    let mut log = Log { level: INDEXES, ..Log::default() };
+    for (key, sessions) in [("rivven/lock", [Some(7); 3]), ("lock", [None, Some(8), None])] {
+        log.transact_in(Some(7), &Transaction::new().then(Operation::hold(key, "first"))).unwrap();
+        let session = |log: &Log| log.map.entry(key.as_bytes()).unwrap().session.map(LogIndex::value);
+        log.put(key, "second");
+        let after_put = session(&log);
+        log.transact_in(Some(8), &Transaction::new().then(Operation::hold(key, "third"))).unwrap();
+        let after_hold = session(&log);
+        log.transact(&Transaction::new().then(Operation::put(key, "fourth"))).unwrap();
+        assert_eq!([after_put, after_hold, session(&log)], sessions);
+    }
+    log.end(7);
+    assert_eq!(log.content(), "lock=fourth");
+}

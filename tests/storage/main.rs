@@ -7,12 +7,16 @@
 #![cfg(feature = "driver")]
 
 mod backup;
+mod level_4;
 mod previous;
 mod read_only;
 mod released;
 mod segments;
 #[path = "../support/mod.rs"]
 mod support;
+
+#[path = "../support/cluster.rs"]
+mod cluster;
 
 use std::io;
 use std::path::Path;

@@ -3,8 +3,8 @@
 use core::time::Duration;
 
 use super::*;
-use crate::client::LeaseTime;
-use crate::kv::{KeyValue, SYSTEM_KEYS};
+use crate::client::{Holding, LeaseTime};
+use crate::kv::{INDEXES, KeyValue, SYSTEM_KEYS};
 use crate::state_machine::{Context, StateMachine};
 use crate::time::Instant;
 
@@ -14,13 +14,14 @@ struct Map {
     map: KeyValue,
     last: u64,
     answer: Bytes,
+    level: u16,
 }
 
 impl Map {
     fn execute(&mut self, transaction: &Transaction) -> Transacted {
         self.last += 1;
         let (index, session) = (LogIndex::new(self.last), Some(LogIndex::new(1)));
-        let context = Context { session, ..Context::new(index, SYSTEM_KEYS) };
+        let context = Context { session, ..Context::new(index, self.level) };
         self.answer = self.map.apply_in(&context, &transaction.encode());
         kv::decode_answer(&self.answer).unwrap().unwrap()
     }
@@ -69,7 +70,7 @@ fn numbers() -> Numbers {
 }
 
 fn map() -> Map {
-    Map { last: 1, ..Map::default() }
+    Map { last: 1, level: INDEXES, ..Map::default() }
 }
 
 #[test]
@@ -193,4 +194,58 @@ fn a_place_whose_entry_was_cancelled_is_removed_after_the_commands_before_it() {
     numbers.end(earlier);
     assert!(place.removal(&numbers).is_some());
     assert!(numbers.ticket(numbers.next()).oldest > entry, "the session refuses the entry from now on");
+}
+
+#[test]
+fn a_holder_that_changes_its_value_keeps_its_position_and_its_mode() {
+    let pairs =
+        [(Rule::First, Rule::Shared), (Rule::Permits(1), Rule::Permits(1)), (Rule::Shared, Rule::First)];
+    for (holds, waits) in pairs {
+        for value in ["half done", SHARED, ALONE] {
+            let mut map = map();
+            let (mut holder, mut waiter) = (map.enter(holds, 0), map.enter(waits, 1));
+            assert!(map.goes_on(&mut holder) && !map.goes_on(&mut waiter));
+            map.execute(&Transaction::new().then(Operation::hold(holder.key().clone(), value)));
+            assert!(!map.goes_on(&mut waiter), "{holds:?} with {value}");
+            map.remove(&mut holder);
+            assert!(map.goes_on(&mut waiter));
+        }
+    }
+}
+
+#[test]
+fn a_reader_that_changes_its_value_still_shares_the_lock() {
+    let mut map = map();
+    let first = map.enter(Rule::Shared, 0);
+    map.execute(&Transaction::new().then(Operation::hold(first.key().clone(), "half done")));
+    let mut second = map.enter(Rule::Shared, 1);
+    assert!(map.goes_on(&mut second));
+}
+
+#[test]
+fn the_place_of_an_earlier_version_is_exclusive_unless_its_value_says_shared() {
+    for (value, is_shared) in [(SHARED, true), (ALONE, false), ("half done", false)] {
+        let mut map = map();
+        let key = format!("{}0000000000000001-0", Queue::Lock.prefix("a"));
+        map.execute(&Transaction::new().then(Operation::hold(key, value)));
+        let mut reader = map.enter(Rule::Shared, 1);
+        assert_eq!(map.goes_on(&mut reader), is_shared, "{value}");
+    }
+}
+
+#[test]
+fn a_plain_write_to_the_key_of_a_holder_admits_no_waiter_or_else_the_holder_loses_its_place() {
+    for (level, is_kept) in [(INDEXES, true), (SYSTEM_KEYS, false)] {
+        let (mut map, numbers) = (Map { level, ..map() }, numbers());
+        let (mut holder, mut waiter) = (map.enter(Rule::First, 0), map.enter(Rule::First, 1));
+        let mut holding = Holding::new(holder.key().clone(), holder.token.unwrap());
+        map.execute(&Transaction::new().then(Operation::put(holder.key().clone(), ALONE)));
+        assert_eq!(map.goes_on(&mut waiter), !is_kept);
+        let expected = if is_kept { Ok(()) } else { Err(ClientError::LeaseLost) };
+        let answer = map.map.query(&holding.query().encode());
+        assert_eq!(holding.answered(LogIndex::new(map.last), &answer).map(drop), expected);
+        holder.leave(&numbers);
+        let done = map.execute(&holder.removal(&numbers).unwrap());
+        assert_eq!(holder.removed(&done, false), expected);
+    }
 }

@@ -33,7 +33,7 @@ use super::session::PAUSE;
 use super::watch::Watch;
 use crate::client::{Answered, Holding, Place, Queue, RECIPE_PREFIX, Rule, is_place, shares};
 use crate::id::LogIndex;
-use crate::kv::{Entry, Operation, Range, Test, Transaction};
+use crate::kv::{Entry, Operation, Outcome, Range, Test, Transaction};
 use crate::quic::{Client, ClientError};
 
 /// Time after which a program begins to follow the key of its place. Most locks are released before.
@@ -80,7 +80,8 @@ impl Held {
         self.lease.lost().await;
     }
 
-    /// Replaces the value that others see, such as the address of a leader or of an instance. The place stays.
+    /// Replaces the value that others see, such as the address of a leader or of an instance. The place keeps its
+    /// position and its mode.
     ///
     /// # Errors
     ///
@@ -88,13 +89,17 @@ impl Held {
     /// [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn set_value(&self, value: impl Into<Bytes>) -> Result<(), ClientError> {
         let key = self.taken.place.key();
-        let set = Transaction::new().when(key.clone(), Test::CreatedAt(self.token));
-        let done = self.taken.lease.session().execute(&set.then(Operation::hold(key.clone(), value))).await;
-        match done {
-            Ok(done) if done.is_met => Ok(()),
-            Ok(_) => Err(ClientError::LeaseLost),
-            Err(error) => Err(of_lease(error)),
+        let session = self.taken.lease.session();
+        let is_own = || Transaction::new().when(key.clone(), Test::CreatedAt(self.token));
+        let done =
+            session.execute(&is_own().then(Operation::hold(key.clone(), value))).await.map_err(of_lease)?;
+        match &done.outcomes[..] {
+            [Outcome::Put(Some(before))] if is_place(before) => return Ok(()),
+            // The key had left its session, so another program may have taken the place. It must not come back.
+            [Outcome::Put(_)] => _ = session.execute(&is_own().then(Operation::delete(key.clone()))).await,
+            _ => {}
         }
+        Err(ClientError::LeaseLost)
     }
 
     /// Releases the place, and waits until the cluster knows. The next participant can then go on.
@@ -312,8 +317,8 @@ impl Client {
     /// As [`Client::query`].
     pub async fn lock_places(&self, lock: &str) -> Result<Vec<LockPlace>, ClientError> {
         let (mut places, mut all_shared) = (Vec::new(), true);
-        for (_, entry) in self.in_order(Queue::Lock, lock).await? {
-            let is_shared = shares(&entry);
+        for (key, entry) in self.in_order(Queue::Lock, lock).await? {
+            let is_shared = shares(&key, &entry);
             all_shared &= is_shared;
             let description = match entry.session {
                 Some(session) => self.bare().get(description_of(session)).await?,
