@@ -106,6 +106,11 @@ fn a_bad_token_is_refused_with_its_reason_and_counted() {
                 .map(drop)
         });
     }
+    // A second `init` has made another cluster of the same name, and this folder belongs to the first one.
+    let refusal = newcomer.exec(&of_stranger).expect_err("it would run the first cluster");
+    assert!(refusal.contains("another cluster that is also named prod"), "{refusal}");
+    fs::remove_dir_all(newcomer.volume().join("rivven/data")).expect("it has data");
+    assert_eq!(newcomer.exec(&of_stranger), Err(refusal), "its id means nothing in the second cluster");
     lab.names.set("node1", &[12]);
     assert!(late.exec(&join).expect_err("a stranger has the name").contains("no secret was sent"));
 }

@@ -154,6 +154,13 @@ impl Unattended {
                 sleep(PAUSE).await;
             }
         }
+        // Not an error: after `init`, the file may hold a token of the previous cluster until this node can create a new one.
+        if let Ok(Err(mismatch)) = read_token(token_file).map(|token| folder.check_token(&token)) {
+            tracing::warn!(
+                "the node starts in its own cluster, and ignores {}: {mismatch}",
+                token_file.display()
+            );
+        }
         Ok(())
     }
 }
