@@ -221,6 +221,7 @@ const CAUSES: &[(&str, &str, &str)] = &[
     ("RivvenDataLost", "rivven_alarms_total", "0+1x60"),
     ("RivvenDuplicateId", "rivven_duplicate_ids_total", "0+1x60"),
     ("RivvenStatesDiffer", "rivven_diverged", "1x60"),
+    ("RivvenStateUnreadable", "rivven_state_unreadable", "1x60"),
     ("RivvenNodeDown", "up", "0x60"),
     ("RivvenNodeWithoutLeader", "rivven_has_leader", "0x60"),
     ("RivvenNodeRefused", "rivven_refused", "1x60"),

@@ -1,6 +1,6 @@
 //! Answers requests to the node itself: see [`extension`].
 
-use super::api::extension::{self, NodeRequest};
+use super::extension::{self, NodeRequest};
 use super::membership::changes::enrolling::answer_enrollment;
 use super::{Caller, Health, MachineStatus, Node, NotReady, Rejection, Reply, Request};
 use crate::id::{LogIndex, RequestId};

@@ -49,7 +49,7 @@
 //! [`Input`], [`Output`], [`Request`], [`Reply`], [`Message`] and [`Caller`] never get another variant, and [`Status`],
 //! [`Config`] and [`Limits`] never get another field. So a driver may match and construct them exhaustively. Later features
 //! travel inside the existing variants, and have methods and `#[non_exhaustive]` types of their own, such as [`Node::health`].
-//! `api/extension.rs` describes how each type is extended.
+//! `node/extension.rs` describes how each type is extended.
 
 mod about;
 mod api;
@@ -59,6 +59,7 @@ mod cluster_time;
 mod comparison;
 mod config;
 mod context;
+pub(crate) mod extension;
 mod features;
 mod gate;
 mod gossip;
@@ -93,7 +94,6 @@ use crate::rng::Seed;
 use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
-pub(crate) use self::api::extension;
 pub use self::api::{
     CallId, Caller, Event, GossipMember, GossipStatus, Halt, Health, Input, Lane, Life, LinkState,
     MemberStatus, Members, Message, NotReady, Notice, Outdated, Output, Part, Peer, PeerStatus, RaftStatus,

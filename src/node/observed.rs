@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::extension;
+use super::extension::encode;
 use crate::payload;
 use crate::state_machine::{Hashes, RestoreError};
 
@@ -61,7 +61,7 @@ impl StateMachineTap {
 
     /// Notes the hashes for a comparison with other nodes: those of a disguised recording would be others.
     pub(super) fn hashes(&self, hashes: Hashes) {
-        self.note(|| Said::Answer(extension::encode(&hashes)));
+        self.note(|| Said::Answer(encode(&hashes)));
     }
 
     pub(super) fn restored(&self, result: &Result<(), RestoreError>) {

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::extension::Fields;
 use super::status::NotReady;
 use crate::id::LogIndex;
+use crate::node::extension::Fields;
 
 /// Health of a node, from [`Node::health`](crate::node::Node::health).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

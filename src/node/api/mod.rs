@@ -1,6 +1,5 @@
 //! The types that go into a node and come out of it.
 
-pub(crate) mod extension;
 mod health;
 mod io;
 mod message;

@@ -112,7 +112,7 @@ pub enum Reply {
         answer: Bytes,
     },
     /// The command was not appended and never will be. It is safe to retry.
-    Rejected(#[serde(with = "super::extension::rejection")] Rejection),
+    Rejected(#[serde(with = "crate::node::extension::rejection")] Rejection),
     /// The command may or may not take effect. A retry may apply it twice, unless the command belongs to a session.
     Unknown,
     /// A session was opened.

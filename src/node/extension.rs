@@ -37,8 +37,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::message::{CallId, Message};
-use super::request::{Rejection, Reply, Request};
+use super::{CallId, Message, Rejection, Reply, Request};
 use crate::enrollment::Order;
 use crate::raft::{Content, Entry, Position};
 use crate::session::{ClusterTime, Note};
@@ -131,7 +130,7 @@ pub(super) mod rejection {
 
     const QUERY_PANICKED: &str = "the state machine panicked on this query: ";
 
-    pub(in super::super) fn serialize<S: Serializer>(
+    pub(in crate::node) fn serialize<S: Serializer>(
         rejection: &Rejection,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
@@ -139,7 +138,7 @@ pub(super) mod rejection {
         Rejection::NotRecorded(format!("{QUERY_PANICKED}{}", payload::shown(text))).serialize(serializer)
     }
 
-    pub(in super::super) fn deserialize<'de, D: Deserializer<'de>>(
+    pub(in crate::node) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Rejection, D::Error> {
         let rejection = Rejection::deserialize(deserializer)?;
