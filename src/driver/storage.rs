@@ -47,7 +47,7 @@ pub trait Storage: Send {
     ///
     /// # Errors
     ///
-    /// [`StorageError`] if the written data cannot be read. The node halts, unless it has the only copy of a partition.
+    /// [`StorageError`] if the written data cannot be read. The node continues, and halts when its cluster can rebuild it.
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError>;
 
     /// Makes a snapshot durable, so that a later batch can refer to it. Until then, the snapshot that the last batch

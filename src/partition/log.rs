@@ -129,6 +129,9 @@ pub struct Logs<T> {
     /// Summaries that stand for the batches, if the disk does not list them.
     #[serde(skip)]
     summaries: Option<Summaries>,
+    /// Description of damaged records that the disk has found at the start.
+    #[serde(skip)]
+    damage: Option<String>,
 }
 
 /// Disk space for records, as found when the process started.
@@ -197,7 +200,7 @@ impl<T> Entry<T> {
 
 impl<T> Default for Logs<T> {
     fn default() -> Logs<T> {
-        Logs { all: BTreeMap::new(), room: Room::default(), summaries: None }
+        Logs { all: BTreeMap::new(), room: Room::default(), summaries: None, damage: None }
     }
 }
 
@@ -296,7 +299,8 @@ impl<T> Logs<T> {
             let batches = log.batches.iter().map(entry).collect();
             (*partition, Log { start, end, high_watermark, batches })
         };
-        Logs { all: self.all.iter().map(log).collect(), room: self.room, summaries: self.summaries.clone() }
+        let (summaries, damage) = (self.summaries.clone(), self.damage.clone());
+        Logs { all: self.all.iter().map(log).collect(), room: self.room, summaries, damage }
     }
 
     /// Returns the disk space for records.
@@ -309,6 +313,15 @@ impl<T> Logs<T> {
     #[must_use]
     pub fn with_room(self, room: Room) -> Logs<T> {
         Logs { room, ..self }
+    }
+
+    /// Returns the description of damaged records that the disk has found at the start.
+    pub(crate) fn damage(&self) -> Option<&str> {
+        self.damage.as_deref()
+    }
+
+    pub(crate) fn with_damage(self, damage: Option<String>) -> Logs<T> {
+        Logs { damage, ..self }
     }
 
     /// Returns the same logs, for which [`stored`](Logs::stored) returns these summaries.

@@ -26,8 +26,12 @@ fn owner() -> Owner {
 
 /// Copies the folder. `change` may modify the log.
 fn copied(change: impl FnOnce(&mut Vec<u8>)) -> tempfile::TempDir {
+    copied_from("tests/previous", change)
+}
+
+fn copied_from(fixture: &str, change: impl FnOnce(&mut Vec<u8>)) -> tempfile::TempDir {
     let folder = tempfile::tempdir().unwrap();
-    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/previous");
+    let from = Path::new(env!("CARGO_MANIFEST_DIR")).join(fixture);
     let snapshot = "snapshot-0000000000000001-0000000000000001";
     std::fs::copy(from.join(snapshot), folder.path().join(snapshot)).unwrap();
     let mut log = std::fs::read(from.join(LOG)).unwrap();
@@ -86,6 +90,37 @@ fn a_folder_of_an_earlier_build_opens_with_everything_in_it_and_its_node_goes_on
     let (_, topic) = metadata.topic_named("orders").unwrap();
     assert_eq!(topic.partitions.len(), 2);
     assert!(node.indexes().unwrap().applied > LogIndex::new(6), "it goes on");
+}
+
+/// Copies `tests/previous/three-writes`, which a build at feature level 4 has written, and overwrites one of its records. Like
+/// the folder of such a build that has halted for a repair, it has no checkpoint.
+fn with_damaged(record: &[u8]) -> tempfile::TempDir {
+    copied_from("tests/previous/three-writes", |log| {
+        let at = log.windows(record.len()).position(|found| found == record).unwrap();
+        log[at..at + record.len()].fill(b'?');
+    })
+}
+
+fn resume(folder: &Path) -> Result<SegmentStorage<SystemFolder>, StorageError> {
+    SegmentStorage::resume(SystemFolder::claim(folder)?, &owner(), 7, |_| ())
+}
+
+#[test]
+fn a_damaged_folder_of_an_earlier_build_is_kept_until_a_verification_is_requested() {
+    let sound = open(copied_from("tests/previous/three-writes", |_| ()).path()).unwrap().recover().unwrap();
+    let folder = with_damaged(b"water");
+    let mut storage = resume(folder.path()).unwrap();
+    let found = storage.recover().unwrap();
+    assert_eq!((found.hard_state, found.entries), (sound.hard_state, sound.entries));
+    storage.verify_at_next_start();
+    drop(storage);
+    assert!(matches!(resume(folder.path()), Err(StorageError::Damaged { .. })));
+}
+
+/// The write of the first record has the last hard state, which that build did not repeat.
+#[test]
+fn a_hard_state_beside_a_damaged_payload_is_not_trusted() {
+    assert!(matches!(resume(with_damaged(b"coffee").path()), Err(StorageError::Damaged { .. })));
 }
 
 /// The format follows the eight bytes of the magic. The checksum covers the first forty bytes, and follows them.

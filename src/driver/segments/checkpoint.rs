@@ -15,10 +15,10 @@ use std::sync::mpsc::{self, TryRecvError};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::content::{Content, position, read_file};
+use super::content::{Content, first_record, position, read_file};
 use super::current::Full;
-use super::record::HEADER_BYTES;
 use super::replay::Replay;
+use super::spares::segment_name;
 use crate::driver::folder::{Bytes as FileBytes, Folder};
 use crate::wire::codec;
 
@@ -47,7 +47,7 @@ pub(super) fn load<F: Folder>(folder: &F, owner: u64, numbers: &[u64]) -> Option
     if !numbers.starts_with(&expected) {
         return None;
     }
-    let header = Content::load(folder, next, owner).ok()?.record(HEADER_BYTES)?;
+    let header = first_record(folder, next, owner)?.header;
     replay.continues_with(header).then_some(replay)
 }
 
@@ -73,12 +73,14 @@ pub(super) fn save<F: Folder>(folder: &F, replay: &Replay) -> Option<u64> {
 
 /// Replays up to `most` of the `full` segments after the checkpoint, and saves the result. Returns its length in bytes.
 ///
-/// It gives up if a segment is released meanwhile, or is damaged.
+/// It gives up if a segment is released meanwhile, or has damage outside of payloads.
 fn advance<F: Folder>(folder: &F, owner: u64, full: &[Full], most: u64) -> Option<u64> {
     let numbers: Vec<u64> = full.iter().map(|full| full.number).collect();
     let mut replay = load(folder, owner, &numbers).unwrap_or_default();
     for written in full.iter().skip(replay.full.len()).take(position(most)) {
-        let found = replay.run(&mut Content::load(folder, written.number, owner).ok()?).ok()?.full;
+        let number = written.number;
+        let mut content = Content::load_readable(folder, &segment_name(number), number, owner).ok()?;
+        let found = replay.run(&mut content, || first_record(folder, number + 1, owner)).ok()?.full;
         if found.end != written.end {
             return None;
         }
@@ -126,26 +128,14 @@ impl<F: Folder> Checkpoints<F> {
             let _ = result.send(length);
         }));
     }
-
-    /// Removes the checkpoint, and writes no other one.
-    pub(super) fn remove(&mut self) {
-        self.wait();
-        self.begun_in = u64::MAX / 2;
-        // If it stays, the next read of the damaged records leads here again.
-        let _ = self.folder.remove(NAME);
-    }
-
-    fn wait(&mut self) {
-        if let Some(job) = self.job.take() {
-            self.folder.wait_for_jobs();
-            let _ = job.recv();
-        }
-    }
 }
 
 /// Releases the folder, so that it can be opened again at once.
 impl<F: Folder> Drop for Checkpoints<F> {
     fn drop(&mut self) {
-        self.wait();
+        if let Some(job) = self.job.take() {
+            self.folder.wait_for_jobs();
+            let _ = job.recv();
+        }
     }
 }

@@ -13,6 +13,7 @@ use super::record::{
 use super::spares::segment_name;
 use crate::driver::folder::{Bytes as FileBytes, Folder, is_lost};
 use crate::driver::storage::StorageError;
+use crate::partition::log::What;
 use crate::partition::records;
 use crate::wire::codec;
 
@@ -27,7 +28,7 @@ pub(super) struct Content {
     pub(super) corrections: Vec<(u64, u8)>,
 }
 
-/// A valid record.
+/// A decoded record.
 pub(super) struct Decoded {
     pub(super) header: Header,
     pub(super) record: Record<'static>,
@@ -107,11 +108,32 @@ impl Content {
 
     /// Returns the header of the record at `offset`, if the whole record is valid.
     pub(super) fn record(&mut self, offset: u64) -> Option<Header> {
-        let header = Header::decode(self.bytes.get(position(offset)..)?)?;
-        let is_valid = self.segment.begins(offset, header)
-            && (self.segment.holds(offset, header, self.body(offset, header))
-                || self.correct(offset, header));
+        let header = self.header(offset)?;
+        let is_valid =
+            self.segment.holds(offset, header, self.body(offset, header)) || self.correct(offset, header);
         is_valid.then_some(header)
+    }
+
+    /// Returns the header at `offset` if it is valid, whatever the state of its body.
+    pub(super) fn header(&self, offset: u64) -> Option<Header> {
+        Header::decode(self.bytes.get(position(offset)..)?)
+            .filter(|header| self.segment.begins(offset, *header))
+    }
+
+    /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
+    ///
+    /// No checksum confirms the rest of the body. But damage that extends from there into the first payload changes the length
+    /// of the last batch, and then the lengths do not add up. Only high watermarks may follow that length: do not use them.
+    pub(super) fn with_damaged_payload(&self, offset: u64) -> Option<Decoded> {
+        let decoded = self.decode(offset, self.header(offset)?).ok()?;
+        let payloads = decoded.changes().filter_map(|found| Some(found.batch()?.1.records.range()));
+        let first_damaged = payloads
+            .filter(|payload| !payload.is_empty())
+            .position(|payload| !records::is_sound(&self.bytes[payload]))?;
+        let changes =
+            decoded.changes().filter(|found| !matches!(found, Found::Changed(_, What::Committed(_))));
+        let ends_with_length = changes.last()?.batch().is_some();
+        (first_damaged > 0 || ends_with_length).then_some(decoded)
     }
 
     fn body(&self, offset: u64, header: Header) -> &[u8] {
@@ -168,6 +190,13 @@ impl Content {
         }
         gap
     }
+}
+
+/// Reads the first record of a segment, if it is valid.
+pub(super) fn first_record<F: Folder>(folder: &F, number: u64, owner: u64) -> Option<Decoded> {
+    let mut content = Content::load_readable(folder, &segment_name(number), number, owner).ok()?;
+    let header = content.record(HEADER_BYTES)?;
+    content.decode(HEADER_BYTES, header).ok()
 }
 
 /// Returns whether a valid record with a serial number above `serial` lies at `offset` or later, even at a wrong place.

@@ -51,3 +51,10 @@ pub(super) struct Change<'a> {
     /// Changes of partition logs. The payloads of their batches follow after this record.
     pub(super) logs: Cow<'a, [LogRecord]>,
 }
+
+impl Change<'_> {
+    /// Returns whether it adds or removes entries of Raft.
+    pub(super) fn changes_entries(&self) -> bool {
+        self.snapshot.is_some() || !self.entries.is_empty()
+    }
+}

@@ -108,6 +108,14 @@ impl Index {
         self.logs.keys().copied()
     }
 
+    /// Returns whether a batch begins at the end of its log, in an epoch that is not older than the last one.
+    pub(super) fn is_continued_by(&self, partition: PartitionId, entry: &Entry<PayloadLocation>) -> bool {
+        let log = self.logs.get(&partition);
+        let last = log.and_then(|log| log.stretches.back());
+        entry.first == log.map_or(Offset::default(), |log| log.end)
+            && last.is_none_or(|last| last.epoch <= entry.epoch)
+    }
+
     /// Returns the extents of all logs.
     pub(super) fn states(&self) -> Vec<LogState> {
         let state = |(partition, log): (&PartitionId, &Log)| LogState {

@@ -39,7 +39,8 @@
 //! store is closed.
 //!
 //! A node reads only the segments after the [checkpoint], and those with entries of Raft. Damage in the others is found when
-//! their records are read, and costs only the write batches that it hits.
+//! their records are read, and costs only the write batches that it hits. A start also continues past damage that is
+//! confined to payloads (see [`replay`]), unless the previous process has requested a [verification].
 
 mod checkpoint;
 mod content;
@@ -58,6 +59,7 @@ mod room;
 mod salvage;
 mod snapshots;
 mod spares;
+mod verification;
 
 use core::ops::Range;
 use std::borrow::Cow;
@@ -92,7 +94,7 @@ const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 const INDEX_BYTES: usize = 64 * 1024 * 1024;
 
 /// Prefixes of the names of all files of a segment log.
-const NAMES: [&str; 5] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME];
+const NAMES: [&str; 6] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME, verification::PREFIX];
 
 /// Returns whether a file with this name belongs to a segment log.
 pub(super) fn is_of_store(name: &str) -> bool {
@@ -132,6 +134,8 @@ pub struct SegmentStorage<F: Folder> {
     buffer: Vec<u8>,
     /// Whether an empty record follows the last batch.
     is_confirmed: bool,
+    /// Whether the last record has the hard state beside payloads. The next one repeats it, so that it survives their damage.
+    repeats_hard_state: bool,
     /// Number of reads that have met damage in a segment whose positions were cached.
     failed_reads: u64,
     corrected_bits: usize,
@@ -166,6 +170,8 @@ impl<F: Folder> SegmentStorage<F> {
 
     /// Like [`SegmentStorage::open`], but reads only what was written after the last checkpoint, and calls `report` after each
     /// segment. [`Durable::logs`] then has [summaries](crate::partition::log::Logs::stored) instead of batches.
+    ///
+    /// Damaged records of partitions are an error only after [`Storage::verify_at_next_start`].
     ///
     /// # Errors
     ///
@@ -236,13 +242,14 @@ impl<F: Folder> SegmentStorage<F> {
             reader: None,
             buffer: Vec::new(),
             is_confirmed: false,
+            repeats_hard_state: false,
             failed_reads: 0,
             corrected_bits: found.corrected_bits,
         };
         let missing = storage.missing_room().map_err(|error| storage.failed(&error))?;
         let lacks_snapshot = storage.snapshots.lacks_room().map_err(|error| storage.failed(&error))?;
         let room = Room { awaiting_snapshot: replay.awaiting_snapshot, missing, lacks_snapshot };
-        let logs = logs.with_room(room);
+        let logs = logs.with_room(room).with_damage(found.damage.map(|error| error.to_string()));
         storage.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
         Ok(storage)
     }
@@ -272,10 +279,11 @@ impl<F: Folder> SegmentStorage<F> {
         }
         let mut writing = Writing::of(&batch.logs);
         let is_emptied = self.move_some(&mut writing)?;
+        let hard_state = batch.hard_state.or(self.repeats_hard_state.then_some(self.state.hard_state));
         let change = Change {
             boot: batch.boot,
             standing: batch.standing.clone(),
-            hard_state: batch.hard_state,
+            hard_state,
             snapshot: batch.snapshot.as_ref().map(mark),
             compact: batch.compact.as_ref().map(mark),
             entries: Cow::Borrowed(&batch.entries),
@@ -292,6 +300,7 @@ impl<F: Folder> SegmentStorage<F> {
         self.current.put(&mut self.buffer)?;
         self.current.file.sync()?;
         self.is_confirmed = false;
+        self.repeats_hard_state = hard_state.is_some() && payloads > 0;
         let segment = self.current.segment.number;
         for found in logs::found(&writing.records, segment, at) {
             self.index.note(&found);
@@ -431,7 +440,9 @@ impl<F: Folder> Storage for SegmentStorage<F> {
     }
 
     fn verify_at_next_start(&mut self) {
-        self.checkpoints.remove();
+        if let Err(error) = verification::request(&self.folder, self.state.boot) {
+            tracing::warn!(%error, "cannot request a verification; the next start keeps the damaged records");
+        }
     }
 
     fn save(&mut self, snapshot: &crate::raft::Snapshot) -> Result<(), StorageError> {

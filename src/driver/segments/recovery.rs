@@ -8,16 +8,17 @@
 
 use std::io;
 
-use super::checkpoint;
-use super::content::{Content, has_record_behind, position};
+use super::content::{Content, first_record, has_record_behind, position};
 use super::current::{Current, Full};
 use super::format::Record;
-use super::record::{HEADER_BYTES, Segment};
+use super::record::{HEADER_BYTES, Segment, record_bytes};
 use super::replay::{Replay, Replayed, change_entries};
 use super::spares::{Spares, segment_name, segment_numbers};
+use super::{checkpoint, verification};
 use crate::driver::folder::{Bytes as _, Folder};
 use crate::driver::storage::StorageError;
 use crate::partition::log::Logs;
+use crate::raft::Entry;
 
 /// How far a start has come with the segments that it must read.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -30,7 +31,7 @@ pub struct Progress {
 
 /// How much of a log is read.
 pub(super) enum Scope<'a> {
-    /// All segments. Each batch is listed.
+    /// All segments. Each batch is listed, and any damage is an error.
     Everything,
     /// The segments after the checkpoint, with a report after each. Batches are summarized.
     SinceCheckpoint(&'a dyn Fn(Progress)),
@@ -42,6 +43,8 @@ pub(super) struct Found<F: Folder> {
     pub(super) current: Current<F>,
     pub(super) replay: Replay,
     pub(super) corrected_bits: usize,
+    /// Damage in records of partitions, with which the node continues.
+    pub(super) damage: Option<StorageError>,
 }
 
 /// Reads the log in `folder`, or creates one that begins with the segment `first`.
@@ -58,23 +61,32 @@ pub(super) fn read<F: Folder>(
     let spares = Spares::find(folder, &names).map_err(failed)?;
     let numbers = segment_numbers(&names);
     let mut reader = Reader { folder, owner: first.owner, replay: Replay::default(), corrected_bits: 0 };
+    let requests: Vec<&String> = names.iter().filter(|name| name.starts_with(verification::PREFIX)).collect();
     match scope {
         Scope::Everything => reader.replay.listed = Some(Logs::default()),
+        Scope::SinceCheckpoint(_) if !requests.is_empty() => {}
         Scope::SinceCheckpoint(_) => reader.resume(&numbers)?,
     }
-    let reads_all = reader.replay.serial == 0;
     let last = reader.read(&numbers[reader.replay.full.len()..], scope)?;
     let Reader { replay, corrected_bits, .. } = reader;
+    let damage = payload_damage(&place, &replay);
     let is_emptied = numbers.is_empty() && names.iter().any(|name| is_of_log(name));
     let is_partial = !replay.index.is_whole_from(numbers.first().copied().unwrap_or_default());
     if replay.state.start() < replay.before || is_emptied || is_partial {
-        let reason = "a log file that is still needed is missing".to_owned();
-        return Err(StorageError::Damaged { place, record: "the first segment".to_owned(), reason });
+        let reason = "a log file that is still needed is missing or damaged".to_owned();
+        let record = "the first segment".to_owned();
+        return Err(damage.unwrap_or(StorageError::Damaged { place, record, reason }));
     }
-    if let Some((partition, entry)) = replay.lost().filter(|_| reads_all) {
-        // Otherwise the next start would go on from the checkpoint of this one.
-        let _ = folder.remove(checkpoint::NAME);
-        return Err(super::lost(place, *partition, entry.first..entry.end()));
+    let verifies =
+        matches!(scope, Scope::Everything) || requests.contains(&&verification::name(replay.state.boot));
+    match damage {
+        Some(error) if verifies => return Err(error),
+        Some(ref error) => tracing::error!("{error}; this node continues with its other data"),
+        None => {}
+    }
+    for request in requests {
+        // A request that stays costs the next start its checkpoint, and nothing else.
+        let _ = folder.remove(request);
     }
     let (serial, checksum) = (replay.serial, replay.checksum);
     let current = match last {
@@ -93,7 +105,17 @@ pub(super) fn read<F: Folder>(
             began.and_then(|current| folder.sync_name().map(|()| current)).map_err(failed)?
         }
     };
-    Ok(Found { spares, current, replay, corrected_bits })
+    Ok(Found { spares, current, replay, corrected_bits, damage })
+}
+
+/// Describes the first damage in records of partitions that a replay has passed.
+fn payload_damage(place: &str, replay: &Replay) -> Option<StorageError> {
+    let lost = || {
+        replay
+            .lost()
+            .map(|(partition, entry)| super::lost(place.to_owned(), *partition, entry.first..entry.end()))
+    };
+    replay.damaged.map(|(segment, offset)| damaged(place, segment, offset)).or_else(lost)
 }
 
 /// Reads segments into a replay.
@@ -109,14 +131,17 @@ impl<F: Folder> Reader<'_, F> {
     fn resume(&mut self, numbers: &[u64]) -> Result<(), StorageError> {
         let Some(mut replay) = checkpoint::load(self.folder, self.owner, numbers) else { return Ok(()) };
         for full in replay.full.iter().filter(|full| full.highest > replay.state.start()) {
-            let mut content = self.load(full.number)?;
-            let gap = content.scan(full.end, |decoded| match decoded.record {
-                Record::Batch(change) => change_entries(&mut replay.entries, change),
-                Record::State(_) => {}
-            });
-            if let Some(gap) = gap {
-                return Err(damaged(&self.folder.place(), &content.segment, gap));
+            let read = match self.load_readable(full.number) {
+                Ok(mut content) => read_entries(&mut content, full.end, &mut replay.entries),
+                Err(StorageError::Damaged { .. }) => Err(0),
+                Err(error) => return Err(error),
+            };
+            if read.is_err() {
+                // A snapshot after the checkpoint may have replaced these entries.
+                replay.before = replay.before.max(full.highest);
             }
+            let damaged = read.unwrap_or_else(Some).map(|offset| (full.number, offset));
+            replay.damaged = replay.damaged.or(damaged);
         }
         // A segment that was left out may have truncated the log.
         replay.entries.retain(|entry| entry.at.index <= replay.state.last);
@@ -133,7 +158,10 @@ impl<F: Folder> Reader<'_, F> {
         let place = self.folder.place();
         let mut last: Option<(Content, Replayed)> = None;
         for (read, number) in numbers.iter().enumerate() {
-            let (mut content, is_last) = (self.load(*number)?, read + 1 == numbers.len());
+            // In the last two segments, zeros in place of a lost sector could look like the end of the log.
+            let is_old = read + 2 < numbers.len() && matches!(scope, Scope::SinceCheckpoint(_));
+            let mut content = if is_old { self.load_readable(*number) } else { self.load(*number) }?;
+            let is_last = read + 1 == numbers.len();
             let replay = &mut self.replay;
             if let Some((before, Replayed { full, .. })) = last.take() {
                 replay.full.push_back(full);
@@ -143,15 +171,16 @@ impl<F: Folder> Reader<'_, F> {
                     // The segment was created, but the node crashed before its first record.
                     let is_unused = is_last && !has_record_behind(&content, HEADER_BYTES, 0);
                     if !is_unused || has_record_behind(&before, full.end, replay.serial) {
-                        return Err(damaged(&place, &before.segment, full.end));
+                        return Err(damaged(&place, full.number, full.end));
                     }
                 } else if is_last && read >= position(checkpoint::INTERVAL_MIN) && replay.is_worth_saving() {
                     checkpoint::save(self.folder, replay);
                 }
             }
-            let replayed = replay.run(&mut content).map_err(|error| error.at(&place, *number))?;
+            let next = || first_record(self.folder, number + 1, self.owner);
+            let replayed = replay.run(&mut content, next).map_err(|error| error.at(&place, *number))?;
             if has_record_behind(&content, replayed.full.end, replay.serial) {
-                return Err(damaged(&place, &content.segment, replayed.full.end));
+                return Err(damaged(&place, *number, replayed.full.end));
             }
             self.corrected_bits += content.corrections.len();
             last = Some((content, replayed));
@@ -165,10 +194,35 @@ impl<F: Folder> Reader<'_, F> {
     fn load(&self, number: u64) -> Result<Content, StorageError> {
         Content::load(self.folder, number, self.owner).map_err(|error| error.at(&self.folder.place(), number))
     }
+
+    fn load_readable(&self, number: u64) -> Result<Content, StorageError> {
+        Content::load_readable(self.folder, &segment_name(number), number, self.owner)
+            .map_err(|error| error.at(&self.folder.place(), number))
+    }
 }
 
-fn damaged(place: &str, segment: &Segment, end: u64) -> StorageError {
-    let record = format!("{} at byte {end}", segment_name(segment.number));
+/// Applies the records before `end` to the entries of Raft. Returns the offset of the first one with a damaged payload.
+///
+/// The error is the offset of a damaged record that may have changed entries.
+fn read_entries(content: &mut Content, end: u64, entries: &mut Vec<Entry>) -> Result<Option<u64>, u64> {
+    let (mut offset, mut passed) = (HEADER_BYTES, None);
+    while offset < end {
+        let valid = content.record(offset).and_then(|header| content.decode(offset, header).ok());
+        let is_valid = valid.is_some();
+        let decoded = valid.or_else(|| content.with_damaged_payload(offset)).ok_or(offset)?;
+        match decoded.record {
+            Record::Batch(change) if is_valid => change_entries(entries, change),
+            Record::Batch(change) if change.changes_entries() => return Err(offset),
+            Record::Batch(_) => passed = passed.or(Some(offset)),
+            Record::State(_) => {}
+        }
+        offset += record_bytes(decoded.header.length);
+    }
+    Ok(passed)
+}
+
+fn damaged(place: &str, segment: u64, end: u64) -> StorageError {
+    let record = format!("{} at byte {end}", segment_name(segment));
     let reason = "the record there is missing or damaged, but later records exist".to_owned();
     StorageError::Damaged { place: place.to_owned(), record, reason }
 }

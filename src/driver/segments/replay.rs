@@ -1,4 +1,11 @@
 //! Replay: folds the records of segments into what a store has to know of them.
+//!
+//! # Damaged payloads
+//!
+//! One checksum covers a whole record, so a damaged payload also leaves the state of Raft in that record unconfirmed. That state
+//! is never used. The replay continues only if the record has none, or if valid data supersedes it: a later hard state, the
+//! state at the beginning of the next segment, and for entries a snapshot. The batches of the record stay in their logs, and
+//! reading them fails.
 
 use std::collections::VecDeque;
 
@@ -11,7 +18,7 @@ use super::index::Index;
 use super::logs::{self, Found, PayloadLocation};
 use super::record::{HEADER_BYTES, Header, record_bytes};
 use crate::id::PartitionId;
-use crate::partition::log::{self, Logs, Stored, Summaries};
+use crate::partition::log::{self, Logs, Stored, Summaries, What};
 use crate::raft::Entry;
 
 /// Result of the records that were replayed so far. A checkpoint contains the fields that are not skipped.
@@ -26,7 +33,7 @@ pub(super) struct Replay {
     pub(super) checksum: u32,
     /// Bytes of partition records that were written after the last snapshot.
     pub(super) awaiting_snapshot: u64,
-    /// Last index of the log before the first segment that still exists.
+    /// Index that the snapshot must cover, because entries up to it were in released segments or in damaged records.
     pub(super) before: u64,
     /// Entries after the snapshot.
     #[serde(skip)]
@@ -37,6 +44,17 @@ pub(super) struct Replay {
     /// Placeholders for records that the disk had lost when they were to be moved.
     #[serde(skip)]
     placeholders: Vec<(PartitionId, log::Entry<PayloadLocation>)>,
+    /// Segment and offset of the first damaged record that was passed.
+    #[serde(skip)]
+    pub(super) damaged: Option<(u64, u64)>,
+}
+
+/// State of Raft that was in the damaged records of a segment, and that no valid record has replaced yet.
+#[derive(Clone, Copy, Default, Eq, PartialEq)]
+struct Skipped {
+    hard_state: bool,
+    entries: bool,
+    other: bool,
 }
 
 /// A segment that was replayed.
@@ -52,13 +70,25 @@ impl Replay {
         (header.serial, header.before) == (self.serial + 1, self.checksum)
     }
 
-    /// Replays a segment up to the first offset without a record that continues it.
-    pub(super) fn run(&mut self, content: &mut Content) -> Result<Replayed, Fault> {
+    /// Replays a segment up to the first offset without a record that continues it. `next` reads the first record of the next
+    /// segment.
+    pub(super) fn run(
+        &mut self,
+        content: &mut Content,
+        next: impl Fn() -> Option<Decoded>,
+    ) -> Result<Replayed, Fault> {
         let (mut begin, mut end, mut latest, mut highest) = (HEADER_BYTES, HEADER_BYTES, 0, 0);
-        // Nothing is known of the record before the first segment that still exists.
-        while let Some(header) =
-            content.record(end).filter(|next| self.serial == 0 || self.continues_with(*next))
-        {
+        let mut skipped = Skipped::default();
+        loop {
+            // Nothing is known of the record before the first segment that still exists.
+            let valid = content.record(end).filter(|found| self.serial == 0 || self.continues_with(*found));
+            let Some(header) = valid else {
+                let Some(decoded) = self.damaged_record(content, end, &next) else { break };
+                self.damaged.get_or_insert((content.segment.number, end));
+                (latest, end) = (end, end + record_bytes(decoded.header.length));
+                self.apply_damaged(&decoded, &mut skipped)?;
+                continue;
+            };
             let decoded = content.decode(end, header)?;
             (latest, end) = (end, end + record_bytes(header.length));
             match &decoded.record {
@@ -68,12 +98,69 @@ impl Replay {
                 }
                 Record::Batch(change) => {
                     highest = highest.max(change.entries.last().map_or(0, |entry| entry.at.index.value()));
+                    skipped.hard_state &= change.hard_state.is_none();
                 }
             }
             self.apply(decoded);
         }
+        if skipped != Skipped::default() {
+            self.supersede(skipped, next())?;
+        }
         let (number, length) = (content.segment.number, content.length());
         Ok(Replayed { full: Full { number, length, written: end - begin, end, highest }, latest })
+    }
+
+    /// Returns the record at `offset` if it continues the log and has a damaged payload.
+    ///
+    /// A torn write looks the same. Only a successor proves that the record was durable.
+    fn damaged_record(
+        &self,
+        content: &Content,
+        offset: u64,
+        next: impl Fn() -> Option<Decoded>,
+    ) -> Option<Decoded> {
+        let decoded =
+            content.with_damaged_payload(offset).filter(|found| self.continues_with(found.header))?;
+        let Header { length, serial, checksum, .. } = decoded.header;
+        let follows = |later: Header| (later.serial, later.before) == (serial + 1, checksum);
+        let was_durable = content.header(offset + record_bytes(length)).is_some_and(follows)
+            || next().is_some_and(|first| follows(first.header));
+        was_durable.then_some(decoded)
+    }
+
+    /// Applies what a record with a damaged payload changes in partition logs, and notes what else it contains.
+    fn apply_damaged(&mut self, decoded: &Decoded, skipped: &mut Skipped) -> Result<(), Fault> {
+        for found in decoded.changes() {
+            match &found {
+                Found::Changed(_, What::Committed(_)) => {}
+                Found::Appended(partition, entry) if !self.index.is_continued_by(*partition, entry) => {
+                    return Err(Fault::Body(
+                        "a damaged record does not continue the log of a partition".to_owned(),
+                    ));
+                }
+                Found::Appended(..) | Found::Moved(..) | Found::Changed(..) => self.change_log(&found),
+            }
+        }
+        if let Record::Batch(change) = &decoded.record {
+            skipped.hard_state |= change.hard_state.is_some();
+            skipped.entries |= change.changes_entries();
+            skipped.other |= change.boot.is_some() || change.standing.is_some() || change.compact.is_some();
+        }
+        self.awaiting_snapshot += decoded.payload_bytes;
+        (self.serial, self.checksum) = (decoded.header.serial, decoded.header.checksum);
+        Ok(())
+    }
+
+    /// Checks that the first record of the next segment replaces the state of Raft that was skipped.
+    fn supersede(&mut self, skipped: Skipped, next: Option<Decoded>) -> Result<(), Fault> {
+        let record = next.filter(|first| self.continues_with(first.header)).map(|first| first.record);
+        let Some(Record::State(state)) = record else {
+            return Err(Fault::Body("a damaged record contains Raft state that is still needed".to_owned()));
+        };
+        if skipped.entries {
+            self.before = self.before.max(state.last.value());
+        }
+        Ok(())
     }
 
     fn apply(&mut self, decoded: Decoded) {
@@ -85,6 +172,8 @@ impl Replay {
                     (self.before, self.index) = (state.last.value(), Index::begin(&state.logs));
                     self.listed.iter_mut().for_each(|listed| *listed = logs::begin(&state.logs));
                 }
+                // A damaged record may have truncated the log.
+                self.entries.truncate(self.entries.partition_point(|entry| entry.at.index <= state.last));
                 self.state = State { logs: Vec::new(), ..state.into_owned() };
             }
             Record::Batch(change) => {

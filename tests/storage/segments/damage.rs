@@ -5,11 +5,13 @@ use std::fs;
 use std::path::Path;
 
 use rivven_cluster::driver::{Salvage, SegmentStorage, Storage, StorageError, SystemFolder, set_aside};
-use rivven_cluster::id::Offset;
-use rivven_cluster::partition::log::Read;
+use rivven_cluster::id::{BootId, Offset};
+use rivven_cluster::node::WriteBatch;
+use rivven_cluster::partition::log::{Change, Read, What};
 
 use super::{SEGMENT_BYTES, batch, compact, filled, open, partition, remove_all_but_the_first};
-use crate::owner;
+use crate::support::entry;
+use crate::{batches, hard_state, owner};
 
 /// Number of batches in each partition. They fill 20 segments.
 const COUNT: u64 = 60;
@@ -131,6 +133,150 @@ fn other_damage_costs_one_write_and_keeps_no_segment() {
         matches!(resume(folder.path()), Err(StorageError::Damaged { .. })),
         "so the cluster can repair it"
     );
+}
+
+/// Returns a write of one batch of partition 0.
+fn append(number: u64) -> WriteBatch {
+    let logs = vec![Change { partition: partition(0), what: What::Append(batch(number)) }];
+    WriteBatch { logs, ..WriteBatch::default() }
+}
+
+/// Creates a log of one segment with three batches, of which the second is damaged. `second` adds to its write.
+fn short_log(second: impl FnOnce(&mut WriteBatch)) -> tempfile::TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let mut store = open(folder.path());
+    let ([birth, log], mut damaged) = (batches(), append(1));
+    second(&mut damaged);
+    for write in [&birth, &log, &append(0), &damaged, &append(2)] {
+        store.write(write).unwrap();
+    }
+    damage(folder.path(), 0xff);
+    folder
+}
+
+fn is_damaged(folder: &Path) -> bool {
+    matches!(resume(folder), Err(StorageError::Damaged { .. }))
+}
+
+#[test]
+fn lost_records_that_were_moved_do_not_fail_a_start_without_a_checkpoint() {
+    let folder = long_log(COUNT + 1);
+    damage(folder.path(), 0xff);
+    let (mut store, _) = resume(folder.path()).unwrap();
+    remove_all_but_the_first(&mut store);
+    while store.tidy().unwrap() {}
+    drop(store);
+    assert!(folder.path().join("damaged.0.log-0000000000000001").exists());
+    fs::remove_file(folder.path().join("checkpoint")).unwrap();
+    assert_eq!(lost(&mut resume(folder.path()).unwrap().0), [1]);
+}
+
+#[test]
+fn a_damaged_payload_does_not_fail_a_start_without_a_checkpoint() {
+    let folder = long_log(30);
+    let sound = resume(folder.path()).unwrap().0.recover().unwrap();
+    damage(folder.path(), 0xff);
+    fs::remove_file(folder.path().join("checkpoint")).unwrap();
+    for segments in [20, 1] {
+        let (mut store, read) = resume(folder.path()).unwrap();
+        let found = store.recover().unwrap();
+        assert_eq!((read, lost(&mut store)), (segments, vec![1]));
+        assert_eq!((found.logs.stored(), &found), (sound.logs.stored(), &sound));
+    }
+}
+
+#[test]
+fn the_checkpoint_advances_past_a_damaged_payload() {
+    let folder = short_log(|_| ());
+    let (mut store, _) = resume(folder.path()).unwrap();
+    (3..COUNT).for_each(|number| store.write(&append(number)).unwrap());
+    drop(store);
+    let (mut store, read) = resume(folder.path()).unwrap();
+    assert!(read <= 2, "{read} segments");
+    assert_eq!((store.recover().unwrap().entries.len(), lost(&mut store)), (3, vec![1]));
+}
+
+#[test]
+fn entries_beside_a_damaged_payload_fail_a_start_until_a_snapshot_covers_them() {
+    let folder = long_log(2);
+    damage(folder.path(), 0xff);
+    assert!(is_damaged(folder.path()), "from the checkpoint");
+    fs::remove_file(folder.path().join("checkpoint")).unwrap();
+    assert!(is_damaged(folder.path()), "without one");
+    assert!(is_damaged(folder.path()), "from the checkpoint of that start");
+    assert!(is_damaged(short_log(|write| write.entries = vec![entry(5, 2)]).path()));
+}
+
+#[test]
+fn a_vote_beside_a_damaged_payload_is_read_from_the_next_write() {
+    let folder = short_log(|write| write.hard_state = Some(hard_state(3, 3)));
+    assert_eq!(resume(folder.path()).unwrap().0.recover().unwrap().hard_state, hard_state(3, 3));
+}
+
+#[test]
+fn damage_before_the_checkpoint_does_not_fail_a_start_if_a_later_snapshot_covers_its_entries() {
+    let folder = long_log(2);
+    compact(&mut resume(folder.path()).unwrap().0, COUNT);
+    damage(folder.path(), 0xff);
+    let (mut store, _) = resume(folder.path()).unwrap();
+    assert_eq!((store.recover().unwrap().entries, lost(&mut store)), (vec![entry(COUNT + 1, 2)], vec![1]));
+}
+
+/// Eight bytes are overwritten at each place from the header of a record to its first payload.
+#[test]
+fn damage_that_reaches_beyond_a_payload_fails_a_start() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut store, [birth, _]) = (open(folder.path()), batches());
+    for write in [birth, append(0), append(1), append(2)] {
+        store.write(&write).unwrap();
+    }
+    drop(store);
+    let (path, records) = (folder.path().join("log-0000000000000001"), batch(1).records);
+    let sound = fs::read(&path).unwrap();
+    let payload = sound.windows(records.len()).position(|found| *found == records).unwrap();
+    for at in payload - 32..=payload {
+        let mut bytes = sound.clone();
+        bytes[at..at + 8].iter_mut().for_each(|byte| *byte ^= 0x11);
+        fs::write(&path, bytes).unwrap();
+        assert_eq!(is_damaged(folder.path()), at < payload, "{} bytes before the payload", payload - at);
+    }
+}
+
+#[test]
+fn a_torn_payload_at_the_end_of_the_log_is_no_damage() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut store, [birth, _]) = (open(folder.path()), batches());
+    for write in [birth, append(0), append(1)] {
+        store.write(&write).unwrap();
+    }
+    drop(store);
+    damage(folder.path(), 0xff);
+    let durable = resume(folder.path()).unwrap().0.recover().unwrap();
+    assert_eq!(durable.logs.get(partition(0)).unwrap().end(), Offset::new(1));
+}
+
+#[test]
+fn a_verification_finds_damage_before_the_checkpoint_until_the_store_is_quarantined() {
+    let folder = long_log(COUNT);
+    damage(folder.path(), 0xff);
+    resume(folder.path()).unwrap().0.verify_at_next_start();
+    assert!(is_damaged(folder.path()));
+    assert!(is_damaged(folder.path()), "after a crash before the quarantine");
+    set_aside(&SystemFolder::claim(folder.path()).unwrap()).unwrap();
+    assert!(folder.path().join("damaged.1.verify-0000000000000001").exists());
+}
+
+/// An earlier version ignores the request, and starts with the next boot number.
+#[test]
+fn a_request_for_a_verification_expires_with_the_next_boot() {
+    let folder = long_log(COUNT);
+    damage(folder.path(), 0xff);
+    let (mut store, _) = resume(folder.path()).unwrap();
+    store.verify_at_next_start();
+    store.write(&WriteBatch { boot: Some(BootId::new(2)), ..WriteBatch::default() }).unwrap();
+    drop(store);
+    assert_eq!(lost(&mut resume(folder.path()).unwrap().0), [1]);
+    assert!(!folder.path().join("verify-0000000000000001").exists());
 }
 
 #[test]

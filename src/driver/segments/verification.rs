@@ -1,0 +1,22 @@
+//! The request to verify the whole log at the next start, and to report any damage so that the store is quarantined.
+//!
+//! The request is an empty file, `verify-<boot>`. It is valid only while the log still ends with that boot number. So a file
+//! that survives its removal, or that an earlier version has ignored, does not affect a later start.
+
+use std::io;
+
+use crate::driver::folder::{Bytes as _, Folder};
+use crate::id::BootId;
+
+pub(super) const PREFIX: &str = "verify-";
+
+/// Returns the name of the request that the process with this boot number makes.
+pub(super) fn name(boot: BootId) -> String {
+    format!("{PREFIX}{:016x}", boot.value())
+}
+
+/// Makes a request durable.
+pub(super) fn request<F: Folder>(folder: &F, boot: BootId) -> io::Result<()> {
+    folder.create(&name(boot))?.sync()?;
+    folder.sync()
+}
