@@ -23,7 +23,7 @@ use crate::payload::disguised;
 use crate::wire::codec;
 
 /// Version of the file format. It changes with every change to the state of a node.
-pub const FLIGHT_FORMAT: u32 = 5;
+pub const FLIGHT_FORMAT: u32 = 6;
 
 const MAGIC: &[u8; 8] = b"RVFLIGHT";
 const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -30,7 +30,7 @@
 //!   selects the nodes to connect to.
 //! - `gossip`: runs SWIM, which starts after the first write is durable.
 //! - `partitions`: `heartbeat` reports this node to the controller, `controller` runs on the leader, and `replicas`
-//!   connects the partition replicas to the rest of the node.
+//!   connects the partition replicas to the rest of the node. `repair` has a node with damaged records rebuilt.
 //! - `background`: work for another thread.
 //! - `features`: which features may be used while some nodes run an earlier version.
 //! - `lease_timer`: ends sessions in an idle cluster.
@@ -267,9 +267,7 @@ impl<S: StateMachine> Machine for Node<S> {
             Input::Written(id) => self.handle_written(id),
             Input::Read { id, batches } => state.replica_host.handle_read(id, batches),
             Input::ReadFailed { id, reason } => {
-                if let Err(halt) = state.replica_host.handle_unreadable(cx, id, reason) {
-                    self.halt(halt);
-                }
+                state.repair.handle_damage(cx, reason, state.replica_host.handle_unreadable(id));
             }
             Input::SnapshotBuilt(state) => self.snapshot_built(state),
             Input::SnapshotSaved => self.snapshot_saved(),
@@ -297,6 +295,9 @@ impl<S: StateMachine> Machine for Node<S> {
         self.route_standing(standing);
         self.state.each(|part| part.handle_timeout(&mut self.cx));
         self.consider_snapshot();
+        if let Err(halt) = self.state.repair.review(&mut self.cx, &self.state.tracker) {
+            return self.halt(halt);
+        }
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
     }
 

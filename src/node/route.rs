@@ -13,6 +13,7 @@ mod snapshots;
 use super::gate::OutboundMessage;
 use super::membership::join::is_to_us;
 use super::part::Part;
+use super::partitions::repair;
 use super::readiness::{answer_probe, is_probe};
 use super::rules::introduction_in;
 use super::state::State;
@@ -264,6 +265,9 @@ impl<S: StateMachine> Node<S> {
             Message::Meet { address } => state.gossiping.handle(cx, swim::Input::Met { id: from, address }),
             Message::Dismissed { node } if node == cx.config.id => state.join.handle_removal_notice(cx, from),
             Message::Notice { .. } | Message::Dismissed { .. } => {}
+            Message::Forward { call, proposal, .. } if call.number == repair::CALL => {
+                repair::handle_request(cx, &state.tracker, from, proposal);
+            }
             Message::Forward { call, term, proposal } => self.forwarded_to_us(from, call, term, proposal),
             Message::Forwards { term, wanted } => {
                 for (call, proposal) in wanted {

@@ -16,6 +16,7 @@ use super::other_cluster::OtherClusters;
 use super::part::Part;
 use super::partitions::controller::Control;
 use super::partitions::heartbeat::HeartbeatTimer;
+use super::partitions::repair::Repair;
 use super::partitions::replicas::ReplicaHost;
 use super::readiness::Readiness;
 use super::requests::forward::Forwards;
@@ -52,6 +53,7 @@ pub(super) struct State {
     pub(super) comparison: Comparison,
     pub(super) snapshots: Snapshots,
     pub(super) replica_host: ReplicaHost,
+    pub(super) repair: Repair,
     pub(super) metadata_cache: MetadataCache,
     pub(super) readiness: Readiness,
     pub(super) leaving: Leaving,
@@ -63,7 +65,7 @@ macro_rules! for_each_part {
         for_each_part!($part in $state => $body;
             time_keeper proposals reads forwards transfers join other_clusters tracker gossiping heartbeat
             control watchers lease_timer registrations programs comparison snapshots replica_host
-            metadata_cache readiness leaving)
+            repair metadata_cache readiness leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{
         let State { $($field),* } = $state;
@@ -85,6 +87,7 @@ impl State {
             programs: Programs::start(rules),
             snapshots: Snapshots::start(logs.room(), entries),
             replica_host: ReplicaHost::start(config, logs),
+            repair: Repair::start(logs, now),
             ..State::default()
         }
     }

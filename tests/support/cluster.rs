@@ -8,7 +8,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use rivven_cluster::id::{NodeId, PeerName, ReadId, RequestId};
+use rivven_cluster::id::{NodeId, Offset, PartitionId, PeerName, ReadId, RequestId};
 use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{
     Caller, Config, Durable, Event, Input, Job, Limits, LinkState, Message, Node, Output, Peer, Reply,
@@ -55,6 +55,8 @@ pub struct Disk {
     /// Whether nothing is stored, so that only the time and the memory of the node count.
     pub forgets: bool,
     records: Logs<Bytes>,
+    /// First offsets of the batches that cannot be read.
+    pub damaged: Vec<(PartitionId, Offset)>,
     writing: Option<WriteBatch>,
     reads: VecDeque<(ReadId, Read)>,
     pub jobs: VecDeque<Job>,
@@ -89,7 +91,12 @@ impl Disk {
             return Some(Input::Written(batch.id));
         }
         if let Some((id, read)) = self.reads.pop_front() {
-            return Some(Input::Read { id, batches: self.records.read(&read) });
+            let mut batches = self.records.read(&read);
+            match batches.iter().position(|batch| self.damaged.contains(&(read.partition, batch.first))) {
+                Some(0) => return Some(Input::ReadFailed { id, reason: "a batch is damaged".to_owned() }),
+                sound => batches.truncate(sound.unwrap_or(batches.len())),
+            }
+            return Some(Input::Read { id, batches });
         }
         self.complete_job()
     }

@@ -225,7 +225,7 @@ pub enum Event {
     Diverged(Difference),
     /// This leader has found two members whose addresses do not fit together. Correct a configuration file.
     AddressConflict(AddressConflict),
-    /// The disk cannot read some records. The node goes on, because it has the only copy of a partition. Replace the disk.
+    /// The disk cannot read some records. The node continues until its cluster can rebuild it. Check the disk.
     RecordsUnreadable {
         /// Error of the disk, with the partition and the offsets.
         #[serde(serialize_with = "payload::text")]

@@ -242,7 +242,8 @@ pub enum Halt {
         /// Error that the disk reported.
         reason: String,
     },
-    /// Records that were written before cannot be read. Repair the disk, then start the node again.
+    /// Records that were written before cannot be read, and the cluster can rebuild this node. Check the disk, then start the
+    /// node again.
     #[error("stored records cannot be read: {reason}")]
     ReadFailed {
         /// Error that the disk reported.

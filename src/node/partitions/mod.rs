@@ -2,4 +2,5 @@
 
 pub(super) mod controller;
 pub(super) mod heartbeat;
+pub(super) mod repair;
 pub(super) mod replicas;

@@ -7,18 +7,17 @@
 //!                                       └─ Read, Reply ─► driver
 //! ```
 
-use core::time::Duration;
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::controller::Control;
-use crate::id::{LeaderEpoch, LogIndex, NodeEpoch, PartitionId, ReadId, RequestId};
+use crate::id::{LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
 use crate::node::context::Context;
 use crate::node::part::Part;
 use crate::node::requests::replies::Question;
 use crate::node::snapshots::{SnapshotTask, Snapshots};
-use crate::node::{Config, Event, Halt, Message, Output, Partitioning, Rejection, Reply};
+use crate::node::{Config, Message, Output, Partitioning, Rejection, Reply};
 use crate::partition::log::Logs;
 use crate::partition::metadata::{Alteration, Command, Delta, Outcome};
 use crate::partition::replica::io::Batch;
@@ -31,8 +30,6 @@ use crate::time::{Instant, WallSeconds};
 const PASSED_ON_PER_TURN: usize = 500;
 /// Maximum number of replicas that are processed in one turn.
 const SETTLED_PER_TURN: usize = 2000;
-/// Time after which a node that goes on with damaged records reports them again.
-const DAMAGE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Replicas of a node, and the metadata changes that they have not processed yet.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -51,8 +48,6 @@ pub(in crate::node) struct ReplicaHost {
     missing_room: Option<u64>,
     /// Index at which enough was deleted. A snapshot at or after it frees the space.
     released_at: Option<LogIndex>,
-    /// Time until which the last decision holds to go on with damaged records.
-    keeps_damage_until: Option<Instant>,
 }
 
 impl ReplicaHost {
@@ -218,26 +213,12 @@ impl ReplicaHost {
         }
     }
 
-    /// Halts the node, so that its cluster replaces all that it has stored. A node with the only copy of a partition goes on
-    /// instead: it would lose more than the disk did.
-    pub(in crate::node) fn handle_unreadable(
-        &mut self,
-        cx: &mut Context,
-        id: ReadId,
-        reason: String,
-    ) -> Result<(), Halt> {
-        let ReplicaHost { replicas, keeps_damage_until, .. } = self;
-        let is_decided = keeps_damage_until.is_some_and(|until| cx.now < until);
-        let Some(replicas) = replicas.as_mut().filter(|replicas| is_decided || replicas.has_only_copy())
-        else {
-            return Err(Halt::ReadFailed { reason });
-        };
+    /// Disk -> replicas: reports that a read has failed. Returns the position at which that blocks a follower, if it does.
+    pub(in crate::node) fn handle_unreadable(&mut self, id: ReadId) -> Option<(PartitionId, Offset)> {
+        let replicas = self.replicas.as_mut()?;
+        let blocked = replicas.awaited_by_follower(id);
         replicas.handle_unreadable(id);
-        if !is_decided {
-            *keeps_damage_until = Some(cx.now + DAMAGE_INTERVAL);
-            cx.event(Event::RecordsUnreadable { reason });
-        }
-        Ok(())
+        blocked
     }
 }
 
@@ -309,7 +290,7 @@ impl Part for ReplicaHost {
 }
 
 /// Returns the epoch under which this process is registered in the metadata, if it is.
-fn own_session(cx: &Context) -> Option<NodeEpoch> {
+pub(super) fn own_session(cx: &Context) -> Option<NodeEpoch> {
     let record = cx.metadata().node(cx.config.id)?;
     ((record.token, record.boot) == (cx.listing().token, cx.boot)).then_some(record.epoch)
 }

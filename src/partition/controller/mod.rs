@@ -83,7 +83,7 @@ pub type Sight = NodeObservation;
 
 use self::progress::Moves;
 use self::watch::Watch;
-use super::metadata::{Command, Delta, Election, FenceReason, Metadata, NodeState, Outcome, Refusal};
+use super::metadata::{Command, Delta, Election, FenceReason, Metadata, NodeState, Outcome, Refusal, Why};
 use super::planner::steps;
 use crate::id::{LogIndex, NodeId, PartitionId};
 use crate::time::Instant;
@@ -442,7 +442,10 @@ impl Controller {
                     continue;
                 }
                 returning.is_settled = false;
-                if partition.leader.is_some() && partition.in_sync.contains(&node) {
+                // A designated leader may have records that a follower needs and the preferred one cannot read.
+                let is_needed =
+                    partition.why == Why::Elected && partition.in_sync.len() < partition.replicas.len();
+                if partition.leader.is_some() && partition.in_sync.contains(&node) && !is_needed {
                     let (epoch, election) = (partition.epoch, Election::Preferred);
                     commands.push(Command::ElectLeader { partition: id, epoch, election });
                 }

@@ -203,9 +203,12 @@ impl Replicas {
         }
     }
 
-    /// Returns whether no other node is known to have all records of one of these partitions.
-    pub(crate) fn has_only_copy(&self) -> bool {
-        self.iter().any(|(_, replica)| replica.view().partition.in_sync.iter().all(|node| *node == self.own))
+    /// Returns the partition and the offset at which a follower waits for this read, if one does.
+    pub(crate) fn awaited_by_follower(&self, id: ReadId) -> Option<(PartitionId, Offset)> {
+        let Reading { partition, reader: Reader::Follower(node), .. } = self.reads.get(&id)? else {
+            return None;
+        };
+        Some((*partition, self.hosted.get(partition)?.parked.get(node)?.fetch.at))
     }
 
     /// Sends answers to a node, in as few messages as possible.
