@@ -59,7 +59,8 @@ impl Replicas {
     pub(super) fn take_delivery(&mut self, from: NodeId, delivery: Delivery) {
         let Delivery { partition: id, fetched, records } = delivery;
         let Some(hosted) = self.hosted.get_mut(&id) else { return };
-        let is_asked = hosted.asked.is_some_and(|asked| asked.leader == from && asked.fetch == fetched.fetch);
+        // The answer is valid also while its fetch is about to be repeated.
+        let is_asked = hosted.replica.fetch() == Some((from, fetched.fetch));
         // Damaged records are not written. They are fetched again.
         if !is_asked || !records.iter().all(|batch| records::is_sound(&batch.records)) {
             return;

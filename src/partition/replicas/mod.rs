@@ -22,7 +22,7 @@
 //! A follower sends a fetch once. The leader keeps the fetch *parked* until there is something to answer: new records,
 //! or a new leader epoch. So the cost of a busy partition grows with its traffic, and an idle partition costs nothing.
 //! In case a message was lost, a follower repeats its unanswered fetches after [`Settings::wait_max`], in one message
-//! per leader.
+//! per leader. The leader sends records a second time only after a probe has shown that they were lost.
 //!
 //! A leader sends records to its followers before they are on its own disk. Only copies on disk count towards the
 //! commit. The `tail` of each log stays in memory: always the part that is not on the disk yet, and more while there is
@@ -35,7 +35,7 @@
 //! | `following` | fetches from leaders, and their repetition |
 //! | `serving` | answers to followers and consumers |
 //! | `producing` | requests of producers; a repeated batch is written once |
-//! | `window` | limit on the bytes in flight to a follower |
+//! | `window` | limit on the bytes in flight to a follower, and probes for lost records |
 //! | `tail` | the end of a log, in memory |
 //! | `writing` | write batches, from closing to durable |
 //! | `wall` | a wall clock that ignores short errors |
@@ -77,7 +77,7 @@ use self::io::{Message, Output, PartitionRequestError};
 use self::tail::Tails;
 use self::upstreams::Upstreams;
 use self::wall::WallClock;
-use self::window::Windows;
+use self::window::{PROBE, Windows};
 use super::log::{Change, Read, Stored, What};
 use super::metadata::{Alteration, Metadata, Refusal};
 use super::replica::io::Effect;
@@ -332,17 +332,17 @@ impl Replicas {
     /// Handles a message from another node.
     pub fn handle_message(&mut self, now: Instant, from: NodeId, message: Message) {
         match message {
-            Message::Fetch(fetches) => {
-                for (id, fetch) in fetches {
-                    self.serve(now, from, id, fetch);
-                }
-            }
+            Message::Fetch(fetches) => self.handle_fetches(now, from, fetches),
             Message::Fetched(deliveries) => {
                 if deliveries.iter().any(|delivery| !delivery.records.is_empty()) {
                     self.upstreams.postpone(now, from, &self.settings);
                 }
                 for delivery in deliveries {
-                    self.take_delivery(from, delivery);
+                    if delivery.partition == PROBE {
+                        self.handle_echo(from, delivery.fetched.fetch);
+                    } else {
+                        self.take_delivery(from, delivery);
+                    }
                 }
             }
         }

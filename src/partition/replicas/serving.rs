@@ -6,6 +6,7 @@ use super::Replicas;
 use super::hosted::{Consumer, Hosted, Parked, Reader, Reading, WAIT_MAX};
 use super::io::{Answer as Told, Consume, Delivery, Message, Output, PartitionRequestError, offset_error};
 use super::tail::BATCH_BYTES;
+use super::window::PROBE;
 use crate::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
 use crate::partition::log::Read;
 use crate::partition::records::RecordsError;
@@ -50,8 +51,41 @@ impl Hosted {
 }
 
 impl Replicas {
+    /// Handles a follower's fetches. Those whose records may still arrive get no second answer, but one
+    /// [probe](super::window) for all.
+    pub(super) fn handle_fetches(&mut self, now: Instant, from: NodeId, fetches: Vec<(PartitionId, Fetch)>) {
+        let mut needs_probe = false;
+        for (id, fetch) in fetches {
+            if self.windows.may_arrive(from, id, fetch) {
+                needs_probe = true;
+            } else {
+                self.serve(now, from, id, fetch);
+            }
+        }
+        if needs_probe && let Some(session) = self.session {
+            let message = Message::Fetch(vec![(PROBE, self.windows.next_probe(session))]);
+            self.outputs.push_back(Output::Send { to: from, message });
+        }
+    }
+
+    /// Handles the echo of a probe. A follower that still lacks records from before the probe is made to fetch them at
+    /// once, by an answer that only repeats what it knows.
+    pub(super) fn handle_echo(&mut self, from: NodeId, probe: Fetch) {
+        // An earlier process of this node has used the same numbers.
+        if self.session != Some(probe.session) {
+            return;
+        }
+        let empty = |(partition, fetch): (PartitionId, Fetch)| {
+            let (high_watermark, start) = fetch.knows;
+            let fetched = Fetched { fetch, answer: Answer::Matches { high_watermark, start } };
+            Delivery { partition, fetched, records: Vec::new() }
+        };
+        let deliveries = self.windows.note_echo(from, probe).into_iter().map(empty).collect();
+        self.send_deliveries(from, deliveries);
+    }
+
     /// Handles a follower's fetch of one partition.
-    pub(super) fn serve(&mut self, now: Instant, from: NodeId, id: PartitionId, fetch: Fetch) {
+    fn serve(&mut self, now: Instant, from: NodeId, id: PartitionId, fetch: Fetch) {
         self.touched.extend(self.windows.acknowledge(from, id));
         let Some(hosted) = self.hosted.get_mut(&id) else {
             let fetched = Fetched { fetch, answer: Answer::Refused(FetchRefusal::NotLeader) };
@@ -107,12 +141,12 @@ impl Replicas {
                 }
                 match hosted.find(id, from, end, self.settings.answer_bytes.min(room)) {
                     Found::InMemory(records) => {
-                        self.windows.note_sent(node, id, length(&records));
+                        self.windows.note_sent(node, id, parked.fetch, length(&records));
                         sent += length(&records);
                         deliver(records);
                     }
                     Found::OnDisk(read) => {
-                        self.windows.note_sent(node, id, read.bytes);
+                        self.windows.note_sent(node, id, parked.fetch, read.bytes);
                         hosted.parked.insert(node, parked);
                         reads.push((Reader::Follower(node), read));
                     }
@@ -170,7 +204,7 @@ impl Replicas {
                 // repeats its fetch.
                 hosted.parked.remove(&node);
                 if is_answer && fits {
-                    self.windows.note_sent(node, partition, length(&batches));
+                    self.windows.note_sent(node, partition, fetched.fetch, length(&batches));
                     self.send_deliveries(node, vec![Delivery { partition, fetched, records: batches }]);
                 }
             }

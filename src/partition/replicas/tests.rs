@@ -17,6 +17,7 @@ use crate::partition::retention::Retention;
 
 mod attacks;
 mod keeping;
+mod links;
 mod reading;
 
 const NODES: [u64; 3] = [1, 2, 3];
@@ -187,6 +188,12 @@ impl World {
         for node in NODES.map(id) {
             is_busy |= self.drain(node);
         }
+        self.deliver() || is_busy
+    }
+
+    /// Delivers the proposals and messages that were sent, and completes the writes. Returns whether there were any.
+    fn deliver(&mut self) -> bool {
+        let mut is_busy = false;
         for alterations in core::mem::take(&mut self.proposals) {
             self.order(Command::AlterPartitions(alterations));
             is_busy = true;

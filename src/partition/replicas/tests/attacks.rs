@@ -21,8 +21,8 @@ fn a_read_that_comes_late_does_not_end_the_next_one() {
     let (at, knows) = Default::default();
     let fetch = |session| replica::io::Fetch { session, leader_epoch, at, last_epoch: None, knows };
     let mut reads = Vec::new();
-    for boot in [0, 1] {
-        // The same follower asks twice, as another process the second time.
+    for boot in [1, 2] {
+        // The same follower asks twice, as another process each time.
         let session = NodeEpoch::new(session(&world, 3).value() + boot);
         let leader = world.hosts.get_mut(&id(1)).unwrap();
         leader.replicas.handle_message(world.now, id(3), Message::Fetch(vec![(partition, fetch(session))]));

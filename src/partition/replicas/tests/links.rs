@@ -1,0 +1,133 @@
+//! Replication over links that are slow or lose messages.
+
+use super::*;
+
+const RECORD_BYTES: usize = 10_000;
+const TICK: Duration = Duration::from_millis(50);
+
+/// The link to node 3, which delivers messages in order, and a limited number of bytes of records in each tick.
+#[derive(Default)]
+struct SlowLink {
+    queue: VecDeque<(NodeId, NodeId, Message)>,
+    /// Bytes of the first message that are transmitted.
+    transmitted: usize,
+    /// Bytes of records that were queued so far.
+    sent: usize,
+}
+
+impl SlowLink {
+    fn tick(&mut self, world: &mut World, bytes: usize) {
+        self.transmitted += bytes;
+        loop {
+            while let Some((from, to, message)) =
+                self.queue.pop_front_if(|(_, _, message)| record_bytes(message) <= self.transmitted)
+            {
+                self.transmitted -= record_bytes(&message);
+                world.hosts.get_mut(&to).unwrap().replicas.handle_message(world.now, from, message);
+            }
+            let is_busy = NODES.map(|node| world.drain(id(node))).contains(&true);
+            let (slow, fast): (VecDeque<_>, _) =
+                world.messages.drain(..).partition(|(_, to, _)| *to == id(3));
+            self.sent += slow.iter().map(|(_, _, message)| record_bytes(message)).sum::<usize>();
+            self.queue.extend(slow);
+            world.messages = fast;
+            if !world.deliver() && !is_busy {
+                break;
+            }
+        }
+        if self.queue.is_empty() {
+            self.transmitted = 0;
+        }
+        world.now = world.now + TICK;
+        world.hosts.values_mut().for_each(|host| host.replicas.handle_timeout(world.now));
+    }
+}
+
+fn record_bytes(message: &Message) -> usize {
+    let Message::Fetched(deliveries) = message else { return 0 };
+    deliveries.iter().flat_map(|delivery| &delivery.records).map(|batch| batch.records.len()).sum()
+}
+
+/// Returns a world in which node 3 has just restarted and lacks 120 batches, and their size in bytes.
+fn behind(partitions: u32, tail_bytes: usize) -> (World, usize) {
+    let (answer_bytes, message_bytes) = (5 * RECORD_BYTES, 20 * RECORD_BYTES);
+    let settings = Settings { tail_bytes, answer_bytes, message_bytes, ..Settings::default() };
+    let mut world = World::new(usize::try_from(partitions).unwrap(), settings);
+    world.run();
+    world.crash(3);
+    let records = records::encode(&[Record { key: None, value: vec![7; RECORD_BYTES].into() }]);
+    for number in (0..partitions).cycle().take(120) {
+        let leader = world.metadata.partition(world.partition(number)).unwrap().leader.unwrap();
+        let batch = Produce { records: records.clone(), ..produce(&["a"], None) };
+        world.ask(leader.value(), number, PartitionRequest::Produce(batch));
+    }
+    world.run();
+    world.restart(3);
+    (world, 120 * records.len())
+}
+
+/// One answer takes from a quarter of a second to 25 s, from memory and from the disk.
+#[test]
+fn a_follower_catches_up_at_the_speed_of_a_slow_link() {
+    for (partitions, bytes_per_tick) in [(1, 1000), (3, 100), (3, 10_000), (60, 1000)] {
+        for tail_bytes in [0, usize::MAX] {
+            let case =
+                format!("{partitions} partitions, {bytes_per_tick} bytes a tick, tail of {tail_bytes}");
+            let (mut world, missing) = behind(partitions, tail_bytes);
+            let mut link = SlowLink::default();
+            for _ in 0..missing / bytes_per_tick * 11 / 10 {
+                link.tick(&mut world, bytes_per_tick);
+            }
+            assert_eq!(link.sent, missing, "{case}");
+            assert!((0..partitions).all(|number| world.in_sync(number) == 3), "{case}");
+        }
+    }
+}
+
+/// Returns a world whose leader has sent a record to its followers in vain, and the producer's request.
+fn after_lost_records() -> (World, RequestId) {
+    let mut world = World::new(1, Settings::default());
+    world.run();
+    let request = world.produce(1, 0, &["a"]);
+    world.drain(id(1));
+    world.messages.clear();
+    (world, request)
+}
+
+#[test]
+fn lost_records_are_sent_again_at_the_first_repeated_fetch() {
+    let (mut world, request) = after_lost_records();
+    world.sleep(500);
+    assert_eq!(world.replies[&request], first(0));
+}
+
+/// Each step carries one kind of message: repeated fetch, probe, echo, empty answer, fetch, records.
+#[test]
+fn a_message_that_is_lost_during_recovery_costs_one_more_repeated_fetch() {
+    for steps in 0..6 {
+        let (mut world, request) = after_lost_records();
+        world.run();
+        world.now = world.now + world.settings.wait_max;
+        world.hosts.values_mut().for_each(|host| host.replicas.handle_timeout(world.now));
+        (0..steps).for_each(|_| _ = world.step());
+        NODES.into_iter().for_each(|node| _ = world.drain(id(node)));
+        assert_eq!(world.messages.drain(..).count(), 2, "after {steps} steps");
+        world.run();
+        assert!(!world.replies.contains_key(&request), "after {steps} steps");
+        world.sleep(500);
+        assert_eq!(world.replies[&request], first(0), "after {steps} steps");
+    }
+}
+
+#[test]
+fn records_that_arrive_just_before_their_fetch_is_repeated_are_appended() {
+    let mut world = World::new(1, Settings::default());
+    world.run();
+    world.produce(1, 0, &["a"]);
+    world.drain(id(1));
+    world.now = world.now + world.settings.wait_max;
+    world.hosts.values_mut().for_each(|host| host.replicas.handle_timeout(world.now));
+    world.deliver();
+    let follower = world.hosts[&id(2)].replicas.replica(world.partition(0)).unwrap();
+    assert_eq!(follower.log().end, Offset::new(1));
+}
