@@ -19,6 +19,27 @@ impl Replica {
         Fetch { session: self.session, leader_epoch, at, last_epoch, knows }
     }
 
+    /// Returns the leader and a fetch that only asks where the leader's log starts.
+    ///
+    /// Its offset is beyond the end of any log. So the leader answers [`Answer::OutOfRange`] with its start, sends no
+    /// records, and counts no progress.
+    pub(crate) fn start_query(&self) -> Option<(NodeId, Fetch)> {
+        let Role::Follower { leader, epoch } = self.role else { return None };
+        let (at, knows) = (Offset::new(u64::MAX), Default::default());
+        Some((leader, Fetch { session: self.session, leader_epoch: epoch, at, last_epoch: None, knows }))
+    }
+
+    /// Handles the answer to [`start_query`](Replica::start_query): deletes what the leader no longer keeps.
+    ///
+    /// The logs were not compared. So uncommitted records stay for a later truncation, unless the whole log is deleted.
+    pub(crate) fn handle_leader_start(&mut self, start: Offset) {
+        if start >= self.log.end && start > self.high_watermark {
+            self.restart(start);
+        } else {
+            self.trim(start);
+        }
+    }
+
     /// Handles an answer of the leader, with records if it has some. Returns whether it answers the current fetch. A
     /// late or repeated answer changes nothing.
     pub fn fetched(&mut self, fetched: &Fetched, records: Vec<Batch>) -> bool {

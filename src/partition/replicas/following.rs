@@ -19,20 +19,28 @@ impl Replicas {
         id: PartitionId,
         fetches: &mut BTreeMap<NodeId, Vec<(PartitionId, Fetch)>>,
     ) {
-        let is_busy = self.is_disk_busy(0);
-        let Some(hosted) = self.hosted.get_mut(&id) else { return };
-        let Some((leader, fetch)) = hosted.replica.fetch() else { return };
-        if is_busy {
-            // The next fetch is sent when the disk has completed a write, or has room again.
+        let Some((leader, fetch)) = self.next_fetch(id) else { return };
+        if self.is_disk_busy(0) {
+            // Records are fetched when the disk has completed a write, or has room again.
             self.postponed.insert(id);
-            return;
+            if !self.is_disk_full {
+                return;
+            }
         }
+        let Some(hosted) = self.hosted.get_mut(&id) else { return };
         if hosted.asked.is_some_and(|asked| (asked.leader, asked.fetch) == (leader, fetch)) {
             return;
         }
         hosted.asked = Some(Asked { leader, fetch, at: now });
         self.upstreams.begin(now, leader, self.settings.wait_max);
         fetches.entry(leader).or_default().push((id, fetch));
+    }
+
+    /// Returns the leader of a partition and the fetch for it. A follower with a full disk takes no records, but has to
+    /// learn what retention has deleted: that may be what makes room.
+    fn next_fetch(&self, id: PartitionId) -> Option<(NodeId, Fetch)> {
+        let replica = self.replica(id)?;
+        if self.is_disk_full { replica.start_query() } else { replica.fetch() }
     }
 
     /// Repeats the fetches that a leader has not answered for some time: the fetch or the answer may be lost.
@@ -58,12 +66,19 @@ impl Replicas {
     /// Handles the answer of a leader for one partition.
     pub(super) fn take_delivery(&mut self, from: NodeId, delivery: Delivery) {
         let Delivery { partition: id, fetched, records } = delivery;
-        let Some(hosted) = self.hosted.get_mut(&id) else { return };
         // The answer is valid also while its fetch is about to be repeated.
-        let is_asked = hosted.replica.fetch() == Some((from, fetched.fetch));
+        let is_asked = self.next_fetch(id) == Some((from, fetched.fetch));
         // Damaged records are not written. They are fetched again.
         if !is_asked || !records.iter().all(|batch| records::is_sound(&batch.records)) {
             return;
+        }
+        let Some(hosted) = self.hosted.get_mut(&id) else { return };
+        if self.is_disk_full {
+            // The query stays open, so it is repeated after the waiting time.
+            if let Answer::OutOfRange { start } = fetched.answer {
+                hosted.replica.handle_leader_start(start);
+            }
+            return self.carry_out(id);
         }
         let is_refused = matches!(fetched.answer, Answer::Refused(_));
         let (has_records, end) = (!records.is_empty(), hosted.replica.log().end);

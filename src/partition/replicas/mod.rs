@@ -46,8 +46,8 @@
 //!
 //! # A full disk
 //!
-//! A node whose disk is [full](super::log::Room) takes no records: producers get the error `Busy`, and followers do not
-//! fetch. The node reports when there is room again.
+//! A node whose disk is [full](super::log::Room) takes no records: producers get the error `Busy`, and followers only
+//! ask where the leader's log starts. So retention frees their disks, too. The node reports when there is room again.
 //!
 //! # One session
 //!

@@ -204,3 +204,61 @@ fn what_was_written_while_the_clock_was_behind_is_kept_as_long_as_the_rest() {
     assert_eq!(world.starts(), [10, 10, 10], "the first ten are old, and this one is not");
     assert_eq!(world.values(2, 0, 10), ["new"]);
 }
+
+impl World {
+    fn note_disk(&mut self, node: u64, is_full: bool) {
+        self.hosts.get_mut(&id(node)).unwrap().replicas.note_disk(is_full);
+    }
+
+    fn restart_with_full_disk(&mut self, node: u64) {
+        self.crash(node);
+        self.restart(node);
+        self.note_disk(node, true);
+    }
+
+    fn take_deleted(&mut self, node: u64) -> u64 {
+        self.hosts.get_mut(&id(node)).unwrap().replicas.take_deleted()
+    }
+}
+
+#[test]
+fn followers_with_full_disks_delete_what_their_leader_has_deleted() {
+    for (bytes, seconds, start) in [(Some(3 * BATCH), None, 7), (None, Some(50), 10)] {
+        let mut world = world(10);
+        [2, 3].into_iter().for_each(|node| world.restart_with_full_disk(node));
+        world.keep(bytes, seconds);
+        world.pass(200);
+        assert_eq!(world.starts(), [start; 3]);
+        assert_eq!([2, 3].map(|node| world.take_deleted(node)), [start * BATCH; 2]);
+        [2, 3].into_iter().for_each(|node| world.note_disk(node, false));
+        world.sleep(1000);
+        assert_eq!(world.in_sync(0), 3);
+    }
+}
+
+#[test]
+fn a_follower_with_a_full_disk_is_sent_no_records_and_restarts_a_log_that_has_expired() {
+    let mut world = world(10);
+    world.restart_with_full_disk(3);
+    for _ in 0..5 {
+        world.produce(1, 0, &["0123456789"]);
+    }
+    let is_for_full_disk = |(_, to, message): &(NodeId, NodeId, Message)| {
+        *to == id(3)
+            && matches!(message, Message::Fetched(all) if all.iter().any(|one| !one.records.is_empty()))
+    };
+    while NODES.map(|node| world.drain(id(node))).contains(&true) {
+        assert!(!world.messages.iter().any(is_for_full_disk));
+        world.deliver();
+    }
+    world.keep(Some(2 * BATCH), None);
+    world.pass(200);
+    assert_eq!((world.starts(), world.in_sync(0)), (vec![13; 3], 2));
+    assert_eq!(world.take_deleted(3), 10 * BATCH);
+    world.note_disk(3, false);
+    world.run();
+    assert_eq!(world.in_sync(0), 3);
+    world.elect(0, 3);
+    world.run();
+    assert_eq!(world.values(3, 0, 13).len(), 2);
+}
