@@ -30,8 +30,9 @@ const ENDING: &str = ".flight";
 pub struct Settings {
     /// Folder for the flights. It is created with the first one.
     pub folder: PathBuf,
-    /// Maximum size of the recorded steps in bytes. The two images of the node in the ring come on top, but they
-    /// share their memory with the node as long as it holds the same data.
+    /// Approximate size of the recorded steps, and of the snapshots that only the recording still needs, in bytes.
+    /// The two images of the node in the ring come on top, but they share their memory with the node as long as it
+    /// holds the same data.
     pub bytes: usize,
     /// How payloads are written: whole or hashed.
     pub payloads: Payloads,

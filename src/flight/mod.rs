@@ -21,9 +21,9 @@
 //! ```
 //!
 //! When the newer half is full, the older one is dropped and a new image is taken. So a flight contains between one
-//! half and both halves of the ring. It is shorter if the previous flight was taken recently, or if a snapshot
-//! arrived recently and payloads are hashed. Only a digest of each output is kept, because the replay produces the
-//! outputs again.
+//! half and both halves of the ring. It is shorter if the previous flight was taken recently, if the node has recently
+//! replaced a snapshot that is larger than the ring, or if a snapshot arrived recently and payloads are hashed. Only a
+//! digest of each output is kept, because the replay produces the outputs again.
 //!
 //! # The state machine
 //!

@@ -4,6 +4,10 @@
 //! of memory. This costs one copy of the users' data, no memory beyond the encoded bytes, and nothing when the steps are
 //! dropped. When the newer half is full, the older one is dropped, a new image is taken, and the blocks are used again.
 //!
+//! The state of a snapshot costs nothing while the node holds it, too. Once the node has released it, only the ring keeps
+//! it in memory, so it counts towards the newer half. One such state may overfill a half. That half is dropped as
+//! soon as both halves exceed the ring. So a flight starts after the last snapshot if the state is larger than the ring.
+//!
 //! With hashed payloads, a flight starts after the last snapshot that arrived from a leader. The parts of a snapshot
 //! cannot be hashed in such a way that they still fit together.
 
@@ -84,12 +88,21 @@ struct Half {
     steps: Blocks,
     /// States of the snapshots that the node built, in order.
     built: Vec<Bytes>,
+    /// Bytes of snapshots that the node released while this half was the newer one. The half still holds them.
+    released: usize,
+}
+
+impl Half {
+    /// Returns the number of bytes that count towards the size of the ring.
+    fn bytes(&self) -> usize {
+        self.steps.length.saturating_add(self.released)
+    }
 }
 
 /// Records the inputs and outputs of a node. The driver has to report all of them, in order.
 pub struct Ring {
-    /// Maximum number of bytes for the steps of both halves. Steps between two calls of [`Ring::settled`], the
-    /// images, and the states of snapshots come on top. The node shares the states while it uses them.
+    /// Number of bytes for the steps and the released snapshots of both halves. Steps between two calls of
+    /// [`Ring::settled`] and the rest of the images come on top.
     bytes: usize,
     payloads: Payloads,
     key: Key,
@@ -99,14 +112,16 @@ pub struct Ring {
     newer: Option<Half>,
     /// Whether the last step was `Settled`, or there is no step yet.
     is_settled: bool,
-    /// State of a snapshot that the node built and has not saved yet.
-    built: Option<Bytes>,
+    /// States of the snapshots that the node held when it last settled, or has built since.
+    shared: Vec<Bytes>,
+    /// Bytes of an incomplete snapshot that the node held when it last settled.
+    shared_parts: u64,
     /// Whether a snapshot has arrived while payloads are hashed. Nothing before its arrival can be replayed then.
     begins_anew: bool,
     /// Whether a part of a snapshot has arrived since the last snapshot was saved.
     has_received: bool,
-    /// Images and states of the halves that were dropped last.
-    discarded: Vec<(Image, Vec<Bytes>)>,
+    /// Halves that were dropped last.
+    discarded: Vec<Half>,
 }
 
 /// The content of a ring, from which a flight is written.
@@ -122,8 +137,8 @@ pub struct Tape {
 }
 
 impl Ring {
-    /// Creates an empty ring for about this many bytes of steps. Payloads are hashed with `key`, which must be
-    /// unpredictable.
+    /// Creates an empty ring for about this many bytes of steps and old snapshots. Payloads are hashed with `key`, which
+    /// must be unpredictable.
     #[must_use]
     pub fn new(bytes: usize, payloads: Payloads, key: Key) -> Ring {
         Ring {
@@ -134,7 +149,8 @@ impl Ring {
             older: None,
             newer: None,
             is_settled: true,
-            built: None,
+            shared: Vec::new(),
+            shared_parts: 0,
             begins_anew: false,
             has_received: false,
             discarded: Vec::new(),
@@ -148,7 +164,7 @@ impl Ring {
         let Input::SnapshotBuilt(state) = input else {
             return self.push(&Kept::Input(now, Cow::Borrowed(input)));
         };
-        self.built = Some(state.clone());
+        self.shared.push(state.clone());
         self.push(&Kept::Built(now));
         if let Some(newer) = &mut self.newer {
             newer.built.push(state.clone());
@@ -164,7 +180,7 @@ impl Ring {
     pub fn output(&mut self, output: &Output) {
         if let Output::SaveSnapshot(snapshot) = output {
             // A snapshot that the node built itself shares its memory with the recorded state.
-            let is_own = self.built.take().is_some_and(|built| built.as_ptr() == snapshot.state.as_ptr());
+            let is_own = self.shared.iter().any(|state| is_same(state, &snapshot.state));
             // So does a large one that it has joined. Earlier images would keep all its parts.
             let has_received = core::mem::take(&mut self.has_received);
             self.begins_anew |= (!is_own || has_received) && self.payloads == Payloads::Hashed;
@@ -178,22 +194,25 @@ impl Ring {
     /// Records that the node has no further output. Starts a new half if the current one is full.
     pub fn settled<S: StateMachine>(&mut self, node: &Node<S>) {
         self.said(node);
-        if self.newer.is_none() {
+        let released = self.take_released(node);
+        let Some(newer) = &mut self.newer else {
             (self.newer, self.is_settled, self.begins_anew) = (begin(node), true, false);
             return;
+        };
+        if !core::mem::replace(&mut self.is_settled, true) {
+            newer.steps.push(&Kept::Settled);
         }
-        if !self.is_settled {
-            self.push(&Kept::Settled);
-            self.is_settled = true;
-        }
-        let length = self.newer.as_ref().map_or(0, |newer| newer.steps.length);
-        if self.begins_anew || length * 2 >= self.bytes {
+        newer.released = newer.released.saturating_add(released);
+        let length = newer.steps.length;
+        if self.begins_anew || newer.bytes() >= self.bytes / 2 {
             let has_turned = self.turn(node);
             if !has_turned && length > self.bytes && node.halted().is_none() {
                 // No image could be taken for a long time, so drop the recording instead of letting it grow.
                 (self.older, self.newer) = (None, None);
             }
         }
+        let room = self.bytes.saturating_sub(self.newer.as_ref().map_or(0, Half::bytes));
+        self.discarded.extend(self.older.take_if(|older| older.released > 0 && older.bytes() > room));
     }
 
     /// Records the answers of the state machine. This is also possible while the node has further outputs.
@@ -211,7 +230,7 @@ impl Ring {
         if core::mem::take(&mut self.begins_anew) {
             return None;
         }
-        let (Half { image, steps, mut built }, more) = match (older, newer) {
+        let (Half { image, steps, mut built, .. }, more) = match (older, newer) {
             (Some(older), newer) => (older, newer),
             (None, newer) => (newer?, None),
         };
@@ -227,16 +246,30 @@ impl Ring {
         Some(core::mem::take(&mut self.discarded)).filter(|discarded| !discarded.is_empty())
     }
 
+    /// Returns the number of bytes of snapshots that the node has released since it last settled.
+    fn take_released<S: StateMachine>(&mut self, node: &Node<S>) -> usize {
+        let is_released = |state: &mut Bytes| !node.snapshot_states().any(|held| is_same(held, state));
+        let states: usize = self.shared.extract_if(.., is_released).map(|state| state.len()).sum();
+        for held in node.snapshot_states() {
+            if !self.shared.iter().any(|state| is_same(state, held)) {
+                self.shared.push(held.clone());
+            }
+        }
+        let before = core::mem::replace(&mut self.shared_parts, node.snapshot_bytes_received());
+        let parts = if self.shared_parts < before { before } else { 0 };
+        states.saturating_add(usize::try_from(parts).unwrap_or(usize::MAX))
+    }
+
     /// Starts a new half, in the memory of the older one. Returns `false` if no image of the node can be taken now.
     fn turn<S>(&mut self, node: &Node<S>) -> bool {
         let Some(mut next) = begin(node) else { return false };
         self.discarded.clear();
-        if let Some(older) = self.older.take() {
-            next.steps = older.steps.cleared();
-            self.discarded.push((older.image, older.built));
+        if let Some(mut older) = self.older.take() {
+            next.steps = core::mem::take(&mut older.steps).cleared();
+            self.discarded.push(older);
         }
         self.older = self.newer.replace(next);
-        self.discarded.extend(self.older.take_if(|_| self.begins_anew).map(|half| (half.image, half.built)));
+        self.discarded.extend(self.older.take_if(|_| self.begins_anew));
         self.begins_anew = false;
         true
     }
@@ -253,7 +286,12 @@ impl Ring {
 fn begin<S>(node: &Node<S>) -> Option<Half> {
     let image = node.image()?;
     node.overhear();
-    Some(Half { image, steps: Blocks::default(), built: Vec::new() })
+    Some(Half { image, steps: Blocks::default(), built: Vec::new(), released: 0 })
+}
+
+/// Returns whether two states share their memory.
+fn is_same(one: &Bytes, other: &Bytes) -> bool {
+    one.as_ptr() == other.as_ptr()
 }
 
 impl Tape {
@@ -314,24 +352,4 @@ impl Iterator for Steps {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn steps_in_many_blocks_are_read_in_order_and_their_memory_is_used_again() {
-        let step = |place: usize| Input::SnapshotBuilt(vec![7; place * 20_011 % (3 * BLOCK_BYTES)].into());
-        let written = |mut blocks: Blocks| {
-            for place in 0..40 {
-                blocks.push(&Kept::Input(Instant::ORIGIN, Cow::Owned(step(place))));
-            }
-            blocks
-        };
-        let (older, newer) = (written(Blocks::default()), written(Blocks::default().cleared()));
-        let free = written(Blocks::default()).cleared().free;
-        assert!(!free.is_empty() && free.iter().all(|block| block.capacity() <= BLOCK_BYTES * 2));
-        let blocks = older.into_full().chain(newer.into_full());
-        let steps = Steps { blocks, block: Vec::new(), read: 0, built: Vec::new().into_iter() };
-        let expected = (0..40).chain(0..40).map(|place| Step::Input(Instant::ORIGIN, step(place)));
-        assert!(steps.eq(expected));
-    }
-}
+mod tests;

@@ -148,6 +148,12 @@ impl<S: StateMachine> Node<S> {
     pub fn snapshot_bytes_received(&self) -> u64 {
         self.state.transfers.bytes_received()
     }
+
+    /// Iterates over the states of the snapshots in memory: the latest one, and those being saved or sent.
+    pub(crate) fn snapshot_states(&self) -> impl Iterator<Item = &bytes::Bytes> {
+        let snapshots = self.cx.snapshot.iter().chain(self.state.snapshots.saving());
+        snapshots.map(|snapshot| &snapshot.state).chain(self.state.transfers.states())
+    }
 }
 
 impl<S> Node<S> {

@@ -355,4 +355,4 @@ fn boot_after(durable: &Durable, seed: Seed) -> BootId {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,7 +1,7 @@
 //! What a node makes of requests, and small nodes for the tests of its parts.
 
 #[path = "../../tests/support/cluster.rs"]
-pub(super) mod cluster;
+pub(crate) mod cluster;
 
 use std::collections::BTreeSet;
 

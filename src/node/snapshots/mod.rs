@@ -104,6 +104,17 @@ impl Snapshots {
         self.lacks_room
     }
 
+    /// Returns the snapshot that is being saved.
+    pub(super) fn saving(&self) -> Option<&Snapshot> {
+        match self.task.as_ref()? {
+            SnapshotTask::Saving(snapshot) | SnapshotTask::Receiving(_, _, snapshot) => Some(snapshot),
+            SnapshotTask::Building(..)
+            | SnapshotTask::Joining(..)
+            | SnapshotTask::Freeing
+            | SnapshotTask::Recording => None,
+        }
+    }
+
     /// Notes that a command was executed on a full disk, which can only have made the state smaller.
     pub(super) fn note_smaller(&mut self, now: Instant) {
         if self.lacks_room {

@@ -106,6 +106,11 @@ impl Transfers {
         self.outgoing.keys().copied()
     }
 
+    /// Iterates over the states that are being sent.
+    pub(in crate::node) fn states(&self) -> impl Iterator<Item = &Bytes> {
+        self.outgoing.values().map(|outgoing| &outgoing.state)
+    }
+
     /// Begins to send the latest snapshot to `to`, as Raft has requested. Returns false if a later one is needed, because `to`
     /// is not in it.
     pub(in crate::node) fn begin(&mut self, cx: &mut Context, to: NodeId) -> bool {
