@@ -245,13 +245,16 @@ impl Replicas {
         Some((*partition, self.hosted.get(partition)?.parked.get(node)?.fetch.at))
     }
 
-    /// Sends answers to a node, in as few messages as possible.
+    /// Sends answers to a node. Short ones share a message.
     pub(super) fn send_deliveries(&mut self, to: NodeId, deliveries: Vec<Delivery>) {
+        // A message that takes too long to arrive breaks its connection, and is sent again in vain. So answers are not
+        // combined beyond the size of a full one.
+        let bytes_max = self.settings.message_bytes.min(self.settings.answer_bytes);
         let mut open = Vec::new();
         let mut bytes = 0;
         for delivery in deliveries {
             let length = length(&delivery.records);
-            if bytes + length > self.settings.message_bytes && !open.is_empty() {
+            if bytes + length > bytes_max && !open.is_empty() {
                 let message = Message::Fetched(core::mem::take(&mut open));
                 self.outputs.push_back(Output::Send { to, message });
                 bytes = 0;

@@ -19,7 +19,8 @@ pub struct Settings {
     pub tail_bytes: usize,
     /// Maximum number of bytes of records of one partition in an answer, unless a single batch is larger.
     pub answer_bytes: usize,
-    /// Maximum number of bytes of records in a message, unless a single answer is larger.
+    /// Maximum number of bytes of records in a message, unless a single answer is larger. Answers share a message only
+    /// up to `answer_bytes`. Twice this many bytes may be in flight to a follower.
     pub message_bytes: usize,
     /// Maximum size of a batch in bytes. A larger one is rejected as `TooLarge`.
     pub batch_bytes_max: usize,

@@ -13,6 +13,8 @@ struct SlowLink {
     transmitted: usize,
     /// Bytes of records that were queued so far.
     sent: usize,
+    /// Bytes of records in the longest message so far.
+    longest: usize,
 }
 
 impl SlowLink {
@@ -23,6 +25,7 @@ impl SlowLink {
                 self.queue.pop_front_if(|(_, _, message)| record_bytes(message) <= self.transmitted)
             {
                 self.transmitted -= record_bytes(&message);
+                self.longest = self.longest.max(record_bytes(&message));
                 world.hosts.get_mut(&to).unwrap().replicas.handle_message(world.now, from, message);
             }
             let is_busy = NODES.map(|node| world.drain(id(node))).contains(&true);
@@ -79,6 +82,7 @@ fn a_follower_catches_up_at_the_speed_of_a_slow_link() {
                 link.tick(&mut world, bytes_per_tick);
             }
             assert_eq!(link.sent, missing, "{case}");
+            assert!(link.longest <= world.settings.answer_bytes, "{case}: a message of {}", link.longest);
             assert!((0..partitions).all(|number| world.in_sync(number) == 3), "{case}");
         }
     }
