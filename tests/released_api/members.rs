@@ -113,7 +113,7 @@ members! {
     driver::DriverError { needs_correction }
     driver::Handle { input, request, separate_inputs, shutdown, submit }
     driver::Leadership { fencing_token }
-    driver::RedbStorage { open, open_backend(driver::redb::backends::InMemoryBackend, _, _) }
+    driver::RedbStorage { open, open_backend(redb::backends::InMemoryBackend, _, _) }
     driver::Salvage<Program> { logs, lost_writes, read }
     driver::SegmentStorage<Program> {
         corrected_bits, open, open_sized, resume(_, _, _, fn(_)), resume_sized(_, _, _, _, fn(_)),
