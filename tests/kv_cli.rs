@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rivven_cluster::client::{Queue, RECIPE_PREFIX};
 use serde_json::{Value, json};
 
 #[path = "support/processes.rs"]
@@ -230,16 +231,23 @@ impl Nodes {
         Beside::start(&[options, &["--config", &self.config(1), "--", "sh", "-c", script]].concat())
     }
 
-    /// Waits until so many programs hold locks and offices, or wait for them.
-    fn until_queued(&self, count: usize) {
+    /// Waits until so many programs hold a lock or wait for it.
+    ///
+    /// Other locks do not count: the key of a killed holder stays until its lease expires.
+    fn until_queued(&self, lock: &str, count: usize) {
+        self.until_places(&Queue::Lock.prefix(lock), count);
+    }
+
+    /// Waits until the queues under a prefix have so many places.
+    fn until_places(&self, prefix: &str, count: usize) {
         let began = Instant::now();
         // Each program also has a key with its description.
         let places = || {
-            let keys = kv(self, &["list", "rivven/", "--keys-only"]);
+            let keys = kv(self, &["list", prefix, "--keys-only"]);
             keys.lines().filter(|key| !key.starts_with("rivven/program/")).count()
         };
         while places() != count {
-            assert!(began.elapsed() < PATIENCE, "{}", kv(self, &["list", "rivven/"]));
+            assert!(began.elapsed() < PATIENCE, "{}", kv(self, &["list", RECIPE_PREFIX]));
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -264,7 +272,7 @@ fn one_program_at_a_time_holds_a_lock() {
         assert_eq!(ended.status.code(), Some(code), "{command}: {}", text(&ended.stderr));
     }
     assert_eq!(rivven(&["lock", "codes", "--config", &nodes.config(1)]).status.code(), Some(2));
-    nodes.until_queued(0);
+    nodes.until_places(RECIPE_PREFIX, 0);
 
     // Without a majority, the lease cannot be renewed. The command would not end by itself.
     let mut holder = nodes.hold(&["lock", "a", "--ttl", "3s"], "echo $RIVVEN_FENCING_TOKEN; exec cat");
@@ -277,30 +285,31 @@ fn one_program_at_a_time_holds_a_lock() {
 }
 
 fn a_lock_passes_on_in_order(nodes: &Nodes) {
-    let mut first = nodes.hold(&["lock", "a/\u{e9} b", "--ttl", "5m"], HOLDER);
+    let name = "a/\u{e9} b";
+    let mut first = nodes.hold(&["lock", name, "--ttl", "5m"], HOLDER);
     let token_first = token(&first);
     // A program that is interrupted while it waits must not keep its place for the rest of its lease.
-    let mut interrupted = nodes.hold(&["lock", "a/\u{e9} b", "--ttl", "5m"], HOLDER);
-    nodes.until_queued(2);
-    let mut second = nodes.hold(&["lock", "a/\u{e9} b"], HOLDER);
-    nodes.until_queued(3);
+    let mut interrupted = nodes.hold(&["lock", name, "--ttl", "5m"], HOLDER);
+    nodes.until_queued(name, 2);
+    let mut second = nodes.hold(&["lock", name], HOLDER);
+    nodes.until_queued(name, 3);
     interrupted.signal("-TERM");
     assert_eq!(interrupted.ends(), Some(143));
-    nodes.until_queued(2);
+    nodes.until_queued(name, 2);
     assert!(second.lines.try_recv().is_err(), "the lock is taken");
     first.release();
     assert_eq!(first.ends(), Some(7));
     assert!(token(&second) > token_first);
     second.release();
     assert_eq!(second.ends(), Some(7));
-    nodes.until_queued(0);
+    nodes.until_places(RECIPE_PREFIX, 0);
 }
 
 fn a_killed_holder_loses_the_lock(nodes: &Nodes) {
     let mut killed = nodes.hold(&["lock", "a", "--ttl", "2s"], HOLDER);
     let token_killed = token(&killed);
     let mut next = nodes.hold(&["lock", "a"], HOLDER);
-    nodes.until_queued(2);
+    nodes.until_queued("a", 2);
     killed.signal("-KILL");
     assert_eq!(killed.ends(), None);
     assert!(token(&next) > token_killed);
@@ -309,7 +318,7 @@ fn a_killed_holder_loses_the_lock(nodes: &Nodes) {
 }
 
 fn signals_reach_the_command(nodes: &Nodes) {
-    let script = "trap 'exit 9' TERM; echo ready; sleep 20 > /dev/null 2>&1 & wait";
+    let script = "trap 'exit 9' TERM; (echo ready; exec sleep 60) & wait";
     let mut holder = nodes.hold(&["lock", "b", "--ttl", "5m"], script);
     assert_eq!(holder.line(), "ready");
     holder.signal("-TERM");
@@ -323,13 +332,13 @@ fn what_a_command_has_started_holds_the_lock(nodes: &Nodes) {
     let mut holder = nodes.hold(&["lock", "d", "--ttl", "5m"], script);
     let command = format!("/proc/{}", holder.line());
     let mut next = nodes.hold(&["lock", "d"], HOLDER);
-    nodes.until_queued(2);
+    nodes.until_queued("d", 2);
     let began = Instant::now();
     while std::path::Path::new(&command).exists() {
         assert!(began.elapsed() < PATIENCE, "the command does not end");
         std::thread::sleep(Duration::from_millis(20));
     }
-    nodes.until_queued(2);
+    nodes.until_queued("d", 2);
     assert!(next.lines.try_recv().is_err(), "the lock is taken");
     holder.release();
     assert_eq!(holder.ends(), Some(5));
@@ -350,6 +359,7 @@ fn readers_share_a_lock(nodes: &Nodes) {
     let mut readers = [nodes.hold(&reader, HOLDER), nodes.hold(&reader, HOLDER)];
     readers.iter().for_each(|reader| _ = token(reader));
     let mut writer = nodes.hold(&["lock", "c"], HOLDER);
+    nodes.until_queued("c", 3);
     for reader in &mut readers {
         assert!(writer.lines.try_recv().is_err(), "a reader has the lock");
         reader.release();
@@ -374,7 +384,7 @@ fn a_lock_that_is_taken_can_be_seen_and_need_not_be_waited_for(nodes: &Nodes) {
         assert!(text(&refused.stderr).contains("not free"), "{}", text(&refused.stderr));
     }
     let mut next = nodes.hold(&["lock", "e"], HOLDER);
-    nodes.until_queued(2);
+    nodes.until_queued("e", 2);
     let places = parse(&text(&on_lock(&["--show", "--json"]).stdout));
     assert_eq!((&places[0]["holds"], &places[0]["token"]), (&json!(true), &json!(token_holder)));
     assert_eq!(places[1]["holds"], false);
@@ -389,10 +399,9 @@ fn a_lock_that_is_taken_can_be_seen_and_need_not_be_waited_for(nodes: &Nodes) {
     assert_eq!(holder.ends(), Some(7));
     token(&next);
     // An operator can free a lock by its name, and its holder learns of it.
-    std::thread::sleep(Duration::from_millis(1100));
     kv(nodes, &["delete", "rivven/lock/1/e/", "--prefix"]);
     assert_eq!(next.ends(), Some(124));
-    nodes.until_queued(0);
+    nodes.until_places(RECIPE_PREFIX, 0);
 }
 
 fn the_leader_is_known(nodes: &Nodes) {
