@@ -15,6 +15,9 @@ use std::time::{Duration, Instant};
 
 #[path = "support/ports.rs"]
 mod ports;
+#[cfg(target_os = "linux")]
+#[path = "support/signals.rs"]
+mod signals;
 
 use self::ports::free_address;
 
@@ -403,16 +406,22 @@ fn with_however_few_files_it_may_open_it_runs_or_says_why_not() {
     service.until_it_leads();
 }
 
+/// Only on Linux does a node find out which signals it ignores.
+#[cfg(target_os = "linux")]
 #[test]
 fn a_node_whose_terminal_is_closed_stops_in_order_unless_it_is_to_outlive_it() {
+    use rustix::process::Signal;
     let mut service = Service::new("");
-    service.start("");
+    // Under `nohup` the node would inherit the ignored signal from this test, and a shell cannot reset it.
+    service.start(r#"exec env --default-signal=HUP "$0" run --config "$1""#);
     service.until_it_leads();
     service.signal("-HUP");
     let (code, said) = service.ended();
     assert_eq!(code, Some(0), "{said}");
     service.start("trap '' HUP");
     service.until_it_leads();
+    let id = service.process.as_ref().expect("it was started").id();
+    assert!(signals::is_in("SigIgn", id, Signal::HUP), "the signal stays ignored");
     service.signal("-HUP");
     service.until_it_leads();
     let (code, said) = service.terminate();

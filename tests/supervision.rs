@@ -14,8 +14,12 @@ use std::os::unix::net::UnixDatagram;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
+
 #[path = "support/ports.rs"]
 mod ports;
+#[path = "support/signals.rs"]
+mod signals;
 
 use self::ports::free_address;
 
@@ -180,6 +184,11 @@ fn the_exit_code_says_whether_it_is_useful_to_start_the_node_again() {
 /// The system passes only those signals to the first process of a container that it handles.
 #[test]
 fn a_command_that_is_the_first_process_of_a_container_ends_with_a_signal() {
+    let probe = Command::new("unshare").args(["--pid", "--fork", "true"]).output();
+    if !probe.is_ok_and(|probe| probe.status.success()) {
+        eprintln!("left out: this test needs root and namespaces of processes");
+        return;
+    }
     let mut service = Service::new("");
     service.run(None);
     until("a leader", || service.get("/ready").filter(|(code, _)| code.contains("200")));
@@ -190,14 +199,11 @@ fn a_command_that_is_the_first_process_of_a_container_ends_with_a_signal() {
     let unshare = service.processes[1].id().to_string();
     let child = || {
         let children = std::fs::read_to_string(format!("/proc/{unshare}/task/{unshare}/children")).ok()?;
-        children.split_whitespace().next().map(str::to_owned)
+        children.split_whitespace().next()?.parse::<u32>().ok()
     };
-    std::thread::sleep(Duration::from_secs(1));
-    let Some(first) = child() else {
-        eprintln!("left out: this test needs root and namespaces of processes");
-        return;
-    };
-    assert!(Command::new("kill").args(["-TERM", &first]).status().expect("it exists").success());
+    let first = until("the command", child);
+    until("its signal handler", || signals::is_in("SigCgt", first, Signal::TERM).then_some(()));
+    assert!(Command::new("kill").args(["-TERM", &first.to_string()]).status().expect("it exists").success());
     until("the end of the command", || service.processes[1].try_wait().expect("it is ours"));
 }
 
