@@ -76,9 +76,15 @@ fn compact(store: &mut SegmentStorage<SystemFolder>, index: u64) {
     store.write(&WriteBatch { compact: Some(snapshot), ..WriteBatch::default() }).expect("a sound disk");
 }
 
+/// Returns the bytes in a folder. The store's thread renames and removes files meanwhile, so a listing can be outdated.
 fn used(folder: &Path) -> u64 {
-    let files = std::fs::read_dir(folder).expect("a folder");
-    files.map(|file| file.and_then(|file| file.metadata()).expect("a file").len()).sum()
+    loop {
+        let files = std::fs::read_dir(folder).expect("a folder");
+        match files.map(|file| Ok(file?.metadata()?.len())).sum::<std::io::Result<u64>>() {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            bytes => return bytes.expect("a file"),
+        }
+    }
 }
 
 /// Otherwise a batch would have to wait until a whole file is written.
