@@ -19,8 +19,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::support;
 
-/// Difference between the port on which a node gossips and its other port.
-const GOSSIP_PORTS: u16 = 9_000;
+/// Difference between the port on which a node gossips and its other port. Both are below the ephemeral ports,
+/// which begin at 32,768.
+const GOSSIP_PORTS: u16 = 4_000;
 
 /// Maximum time to wait for any condition.
 pub const PATIENCE: Duration = Duration::from_secs(20);

@@ -14,6 +14,7 @@ use std::time::Duration;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::node::{Caller, Request};
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::quic::{
     Authority, Client, ConnectionLimits, Credentials, Identity, RenewalError, RunningNode,
 };
@@ -271,6 +272,11 @@ async fn those_who_take_all_the_memory_they_get_leave_some_for_others() {
 async fn a_long_poll_does_not_block_other_requests_of_its_client() {
     let limits = ConnectionLimits { requests_per_stream_max: 1, ..Default::default() };
     let cluster = Cluster::start(limits).await;
+    // Any command to the metadata ends the poll, and a new cluster proposes some until it has the highest feature level.
+    // The write after the raise is applied after the last of them.
+    let operator = cluster.nodes.client(&issue(&cluster.authority, "test", Caller::Operator));
+    operator.raise_feature_level_to(FEATURE_LEVEL).await.expect("the only node supports it");
+    cluster.goes_on().await;
     let (address, after) = (cluster.nodes.addresses[&1].clone(), LogIndex::new(u64::MAX));
     tokio::select! {
         biased;
