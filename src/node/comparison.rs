@@ -44,6 +44,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const STATE_BYTES_MAX: usize = 256 * 1024;
 /// Size up to which a state that is too large is encoded at a later mark, to find out whether it has shrunk.
 const MEASURED_BYTES_MAX: usize = 16 * STATE_BYTES_MAX;
+/// Number of bytes that this may cost for each mark, on average.
+const MEASURED_BYTES_PER_MARK: usize = STATE_BYTES_MAX / 4;
 /// Number of marks that wait for the leader's hashes.
 const MARKS_MAX: usize = 8;
 
@@ -121,8 +123,10 @@ impl Comparison {
             (None, Some(latest)) => ClusterState::state_in(&latest.state).map_or(0, <[u8]>::len),
             (Some(false) | None, None) => measured,
         };
-        // On average, a mark costs no more than that of the largest state that is compared.
-        length <= MEASURED_BYTES_MAX && length <= STATE_BYTES_MAX.saturating_mul(self.skipped)
+        length
+            <= STATE_BYTES_MAX
+                .max(MEASURED_BYTES_PER_MARK.saturating_mul(self.skipped))
+                .min(MEASURED_BYTES_MAX)
     }
 
     /// Notes the hashes at a mark. The leader puts its own into the log.

@@ -80,8 +80,8 @@ fn compact(store: &mut SegmentStorage<SystemFolder>, index: u64) {
 fn used(folder: &Path) -> u64 {
     loop {
         let files = std::fs::read_dir(folder).expect("a folder");
-        match files.map(|file| Ok(file?.metadata()?.len())).sum::<std::io::Result<u64>>() {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+        match files.map(|file| Ok(file?.metadata()?.len())).sum::<io::Result<u64>>() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             bytes => return bytes.expect("a file"),
         }
     }

@@ -394,6 +394,22 @@ impl Checkers {
         self.gossip.misled(node);
     }
 
+    /// Checks a batch that `node` hands to its disk.
+    fn begins_write(&mut self, node: u64, batch: &WriteBatch) {
+        let verdict = self.append_only.write(node, batch, &self.logs);
+        self.note(verdict);
+        let verdict = self.resources.write(node, batch);
+        self.note(verdict);
+        self.stored.write(node, batch);
+        let verdict = self.formation.write(node, batch);
+        self.note(verdict);
+        let verdict = self.promises.write(node, batch);
+        self.note(verdict);
+        self.commands.write(node, batch);
+        let verdict = self.records.write(node, batch);
+        self.note(verdict);
+    }
+
     /// Checks an output of `node`.
     pub fn output(&mut self, node: u64, output: &Output) {
         if let Output::Write(batch) = output {
@@ -411,20 +427,7 @@ impl Checkers {
                 let verdict = self.sessions.opened(node, *session);
                 self.note(verdict);
             }
-            Output::Write(batch) => {
-                let verdict = self.append_only.write(node, batch, &self.logs);
-                self.note(verdict);
-                let verdict = self.resources.write(node, batch);
-                self.note(verdict);
-                self.stored.write(node, batch);
-                let verdict = self.formation.write(node, batch);
-                self.note(verdict);
-                let verdict = self.promises.write(node, batch);
-                self.note(verdict);
-                self.commands.write(node, batch);
-                let verdict = self.records.write(node, batch);
-                self.note(verdict);
-            }
+            Output::Write(batch) => self.begins_write(node, batch),
             Output::Send { to: Peer::Node(to), message: Message::Raft(message) } => {
                 let verdict = self.promises.send(node, to.value(), message);
                 self.note(verdict);
@@ -454,14 +457,8 @@ impl Checkers {
             Output::Event(Event::Diverged(difference)) if !self.suspects.contains(&node) => {
                 self.difference = Some(format!("node {node} reports: {difference}"));
             }
-            Output::Event(Event::QueryPanicked { reason }) => {
-                self.broken(Rule::Invariant, format!("a query panicked on node {node}: {reason}"));
-            }
-            Output::Event(Event::StateUnreadable { at, reason }) => {
-                self.broken(
-                    Rule::Invariant,
-                    format!("node {node} cannot decode its own state at index {at}: {reason}"),
-                );
+            Output::Event(event @ (Event::QueryPanicked { .. } | Event::StateUnreadable { .. })) => {
+                self.broken(Rule::Invariant, format!("the state machine of node {node} fails: {event:?}"));
             }
             Output::SaveSnapshot(snapshot) => self.promises.save(node, snapshot.at),
             Output::BuildSnapshot

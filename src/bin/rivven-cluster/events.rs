@@ -69,6 +69,12 @@ fn describe(event: &Event) -> String {
         Event::AddressConflict(conflict) => format!("operator action required: {conflict}"),
         Event::RecordsUnreadable { reason } => format!("operator action required: {reason}"),
         Event::Diverged(difference) => format!("ALARM: {difference}"),
+        Event::StateUnreadable { at, reason } => {
+            format!(
+                "ALARM: the state at index {at} cannot be decoded again, so the log is not compacted: {reason}"
+            )
+        }
+        Event::QueryPanicked { reason } => format!("a query panicked, and was rejected: {reason:?}"),
         Event::Gossip(event) => describe_gossip(*event),
         Event::ManySeemGone => {
             "many nodes seem to have failed at once: they are fenced one at a time".to_owned()
