@@ -48,7 +48,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use rivven_cluster::id::{LogIndex, NodeId, PartitionId, Term};
-use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Output, Peer, Reply};
+use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Output, Peer, Reply, WriteBatch};
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::partition::replicas::Replicas;
 use rivven_cluster::raft::{Indexes, Membership, Role, SoftState};
