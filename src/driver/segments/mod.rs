@@ -94,11 +94,11 @@ const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 const INDEX_BYTES: usize = 64 * 1024 * 1024;
 
 /// Prefixes of the names of all files of a segment log.
-const NAMES: [&str; 6] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME, verification::PREFIX];
+const NAMES: [&str; 5] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME];
 
 /// Returns whether a file with this name belongs to a segment log.
 pub(super) fn is_of_store(name: &str) -> bool {
-    NAMES.iter().any(|prefix| name.starts_with(prefix))
+    NAMES.iter().any(|prefix| name.starts_with(prefix)) || verification::is_request(name)
 }
 
 /// A [`Storage`] in plain files.

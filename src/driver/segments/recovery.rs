@@ -60,15 +60,22 @@ pub(super) fn read<F: Folder>(
     names.sort();
     let spares = Spares::find(folder, &names).map_err(failed)?;
     let numbers = segment_numbers(&names);
-    let mut reader = Reader { folder, owner: first.owner, replay: Replay::default(), corrected_bits: 0 };
-    let requests: Vec<&String> = names.iter().filter(|name| name.starts_with(verification::PREFIX)).collect();
-    match scope {
-        Scope::Everything => reader.replay.listed = Some(Logs::default()),
-        Scope::SinceCheckpoint(_) if !requests.is_empty() => {}
-        Scope::SinceCheckpoint(_) => reader.resume(&numbers)?,
-    }
-    let last = reader.read(&numbers[reader.replay.full.len()..], scope)?;
-    let Reader { replay, corrected_bits, .. } = reader;
+    let replay_from = |checkpoint: bool| {
+        let mut reader = Reader { folder, owner: first.owner, replay: Replay::default(), corrected_bits: 0 };
+        match scope {
+            Scope::Everything => reader.replay.listed = Some(Logs::default()),
+            Scope::SinceCheckpoint(_) if checkpoint => reader.resume(&numbers)?,
+            Scope::SinceCheckpoint(_) => {}
+        }
+        let last = reader.read(&numbers[reader.replay.full.len()..], scope)?;
+        Ok::<_, StorageError>((reader, last))
+    };
+    // Only the end of the log shows whether a request for a verification is still valid.
+    let resumed = replay_from(true)?;
+    let is_complete = matches!(scope, Scope::Everything);
+    let is_requested = !is_complete && names.contains(&verification::name(resumed.0.replay.state.boot));
+    let (Reader { replay, corrected_bits, .. }, last) =
+        if is_requested { replay_from(false)? } else { resumed };
     let damage = payload_damage(&place, &replay);
     let is_emptied = numbers.is_empty() && names.iter().any(|name| is_of_log(name));
     let is_partial = !replay.index.is_whole_from(numbers.first().copied().unwrap_or_default());
@@ -77,15 +84,16 @@ pub(super) fn read<F: Folder>(
         let record = "the first segment".to_owned();
         return Err(damage.unwrap_or(StorageError::Damaged { place, record, reason }));
     }
-    let verifies =
-        matches!(scope, Scope::Everything) || requests.contains(&&verification::name(replay.state.boot));
     match damage {
-        Some(error) if verifies => return Err(error),
-        Some(ref error) => tracing::error!("{error}; this node continues with its other data"),
+        Some(error) if is_complete || is_requested => return Err(error),
+        Some(ref error) => {
+            tracing::error!("{error}; this node continues with its other data");
+            metrics::counter!("rivven_damage_found_total").increment(1);
+        }
         None => {}
     }
-    for request in requests {
-        // A request that stays costs the next start its checkpoint, and nothing else.
+    for request in names.iter().filter(|name| verification::is_request(name)) {
+        // A request that stays is void after this boot.
         let _ = folder.remove(request);
     }
     let (serial, checksum) = (replay.serial, replay.checksum);

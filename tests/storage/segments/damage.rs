@@ -275,8 +275,13 @@ fn a_request_for_a_verification_expires_with_the_next_boot() {
     store.verify_at_next_start();
     store.write(&WriteBatch { boot: Some(BootId::new(2)), ..WriteBatch::default() }).unwrap();
     drop(store);
-    assert_eq!(lost(&mut resume(folder.path()).unwrap().0), [1]);
+    let notes = folder.path().join("verify-output.txt");
+    fs::write(&notes, "a file of the operator").unwrap();
+    let (mut store, read) = resume(folder.path()).unwrap();
+    assert!(read <= 2, "{read} segments, although there is a checkpoint");
+    assert_eq!(lost(&mut store), [1]);
     assert!(!folder.path().join("verify-0000000000000001").exists());
+    assert!(notes.exists());
 }
 
 #[test]
