@@ -83,6 +83,7 @@ async fn fly(folder: &Path, base_port: u16, payloads: Payloads) -> Vec<PathBuf> 
             assert!(client.get(key()).await.expect("it is read").is_some());
         }
         for node in &nodes {
+            node.wait_ready().await.expect("it becomes ready");
             let written = node.recorder().expect("it is recorded").write().await.expect("it is written");
             assert!(written.steps > 100, "{written:?}");
         }

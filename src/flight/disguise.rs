@@ -159,7 +159,9 @@ fn length(bytes: &[u8]) -> [u8; 8] {
 
 impl Disguise for Digests {
     fn plain(&self, bytes: &[u8]) -> Cover {
-        self.digest_of(bytes, bytes)
+        // A replay has these bytes as they are, and cannot hash them.
+        let is_kept = matches!(self, Digests::Hashed(_)) && extension::is_extension(bytes);
+        if is_kept { Digests::Disguised.digest_of(bytes, bytes) } else { self.digest_of(bytes, bytes) }
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {
