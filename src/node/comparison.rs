@@ -59,7 +59,7 @@ pub(super) struct Comparison {
     /// Index of the last mark.
     last: LogIndex,
     /// Hashes at the last marks. Each with the index of the mark before it, and its own.
-    marks: VecDeque<(LogIndex, LogIndex, Hashes)>,
+    pub(super) marks: VecDeque<(LogIndex, LogIndex, Hashes)>,
     /// Index of the last mark at which the state was encoded, and its length in bytes.
     measured: (LogIndex, usize),
     /// Number of marks since then.
@@ -108,8 +108,10 @@ impl Comparison {
             if state.len() > STATE_BYTES_MAX {
                 return Ok(());
             }
+            read_back::verify(machine.verifier(), mark.version, &state)?;
+            // The program that corrects an unreadable format encodes this state differently, so only a readable one has a hash.
             hashes.state = Some(xxh3_64(&state));
-            read_back::verify(machine.verifier(), mark.version, &state)
+            Ok(())
         });
         (hashes, readable)
     }

@@ -6,9 +6,9 @@ use crate::formation;
 use crate::id::{NodeId, Term};
 use crate::ledger::ClusterState;
 use crate::machine::Machine;
-use crate::node::snapshots::SnapshotTask;
 use crate::node::snapshots::jobs::{self, Restored};
 use crate::node::snapshots::transfer::transfer_done;
+use crate::node::snapshots::{SnapshotTask, read_back};
 use crate::node::{Event, Halt, Node};
 use crate::raft::{self, HardState, Membership, Position, Recovered, Refusal, Snapshot};
 use crate::state_machine::{RestoreError, StateMachine};
@@ -150,7 +150,12 @@ impl<S: StateMachine> Node<S> {
     fn restore(&mut self, snapshot: &Snapshot) -> Result<(), RestoreError> {
         let (ledger, state) = ClusterState::restore(&snapshot.state)?;
         self.tap.asks();
-        let restored = self.state_machine.restore_as(ledger.version(), state);
+        // Nobody has read the first snapshot of a cluster back. It need not be decoded if it equals the present state.
+        let restored = self.state_machine.restore_as(ledger.version(), state).or_else(|error| {
+            let is_present =
+                || read_back::encode(|| self.state_machine.snapshot()).is_ok_and(|own| own == state);
+            if snapshot.at == raft::BIRTH && is_present() { Ok(()) } else { Err(error) }
+        });
         self.tap.restored(&restored);
         restored?;
         self.cx.cluster_state = ledger;

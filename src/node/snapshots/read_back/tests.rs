@@ -111,11 +111,26 @@ fn a_small_state_that_cannot_be_read_back_is_reported_at_once_and_until_it_can()
     for command in [Command::Skip, Command::Flatten] {
         let mut cluster = after(&[command, command]);
         assert_eq!(reasons(&cluster).len(), 1, "{command:?}");
+        let marks = &cluster.nodes[&1].state.comparison.marks;
+        assert_eq!(marks.back().unwrap().2.state, None, "a corrected format must not count as a divergence");
         assert!(!compacts(&mut cluster));
         execute(&mut cluster, Command::Clear);
         assert_eq!(cluster.nodes[&1].health().unreadable_state, None);
         assert!(compacts(&mut cluster));
     }
+}
+
+#[test]
+fn an_initial_state_that_cannot_be_read_back_does_not_prevent_a_restart() {
+    let machine =
+        || WithMap::new(Typed::new(State { skipped: vec![Skipped::default()], ..State::default() }));
+    let mut cluster = Cluster::form(vec![machine()]);
+    execute(&mut cluster, Command::Clear);
+    cluster.stop(1);
+    assert!(cluster.start(1, self::machine()).is_err(), "another initial state is no substitute");
+    cluster.start(1, machine()).unwrap();
+    cluster.pass(Duration::from_secs(5));
+    assert!(cluster.nodes[&1].state_machine().machine().state().skipped.is_empty());
 }
 
 #[test]
