@@ -60,7 +60,7 @@ fn a_store_withstands_noise() {
 
 #[test]
 fn whole_nodes_withstand_noise() {
-    let answered = noise("node", 80, 8000);
+    let answered = noise("node", 120, 8000);
     assert!(answered > 1000, "only {answered} requests were answered as wished");
 }
 

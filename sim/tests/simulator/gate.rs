@@ -192,7 +192,7 @@ impl World {
 
     /// The driver turns kind: everything arrives, in order, and all writes finish.
     fn heal(&mut self) {
-        for round in 0..60 {
+        for round in 0..200 {
             self.settle();
             // Node 1 wakes up more often, so that somebody wins.
             self.wait(1 + u64::from(round % 5 == 4));
