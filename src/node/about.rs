@@ -47,7 +47,7 @@ impl<S: StateMachine> Node<S> {
     pub fn health(&self) -> Health {
         let ready = match &self.halted {
             Some(halt) => Err(NotReady::Halted(halt.clone())),
-            None => self.state.readiness.check(&self.cx, self.accepts_only_deletions()),
+            None => self.state.readiness.check(&self.cx, &self.state.repair, self.accepts_only_deletions()),
         };
         Health { ready, unreadable_state: self.state.snapshots.unreadable }
     }

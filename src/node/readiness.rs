@@ -25,11 +25,13 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
+use super::membership::changes::enrolling::has_replicas_for;
 use super::part::Part;
+use super::partitions::repair::Repair;
 use super::{CallId, Message, NotReady};
 use crate::id::{LogIndex, NodeId};
 use crate::partition::metadata::{FenceReason, NodeState};
-use crate::raft::SoftState;
+use crate::raft::{Membership, SoftState};
 use crate::time::Instant;
 
 /// Bit in the number of a call that distinguishes a probe from a read.
@@ -90,7 +92,7 @@ impl Readiness {
     }
 
     /// Checks that a node which has not halted is ready.
-    pub(super) fn check(&self, cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
+    pub(super) fn check(&self, cx: &Context, repair: &Repair, lacks_room: bool) -> Result<(), NotReady> {
         let membership = cx.membership().ok_or(NotReady::NoCluster)?;
         self.check_caught_up(cx)?;
         let own = cx.config.id;
@@ -108,11 +110,10 @@ impl Readiness {
             return Ok(());
         }
         check_replicas(cx, lacks_room)?;
-        // A predecessor with the only copy of a partition stays a member and keeps its replicas, until an operator decides.
-        let metadata = cx.metadata();
-        let is_kept = |former: NodeId| membership.contains(former) && metadata.leaderless_count() > 0;
-        let has_replicas = |former: NodeId| metadata.partitions_of(former).next().is_some();
-        match predecessors().find(|former| has_replicas(*former) && !is_kept(*former)) {
+        if repair.is_rebuild_due(cx) {
+            return Err(NotReady::AwaitsRebuild);
+        }
+        match predecessors().chain(inherited(cx)).find(|former| has_replicas_for(cx, *former, own)) {
             Some(former) => Err(stuck(cx, lacks_room).unwrap_or(NotReady::TakingOver(former))),
             None => Ok(()),
         }
@@ -165,6 +166,22 @@ fn check_replicas(cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
             Err(stuck(cx, lacks_room).unwrap_or(NotReady::OutOfSync(count)))
         }
     }
+}
+
+/// Iterates over the removed members that the metadata still has, if this node has the highest ID of those that take replicas.
+///
+/// Nothing records which node replaces a member that an operator has removed. One unready node is enough to show that
+/// replicas are missing, and the others remain available to a load balancer.
+fn inherited(cx: &Context) -> impl Iterator<Item = NodeId> {
+    let own = cx.config.id;
+    let nodes = || cx.metadata().nodes();
+    let is_newest = |membership: &&Membership| {
+        let mut takers = nodes().filter(|(node, record)| membership.contains(*node) && !record.is_draining);
+        takers.all(|(node, _)| node <= own)
+            && cx.metadata().node(own).is_none_or(|record| !record.is_draining)
+    };
+    let removed = cx.membership().filter(is_newest).map(Membership::removed);
+    nodes().map(|(node, _)| node).filter(move |node| removed.is_some_and(|removed| removed.contains(node)))
 }
 
 /// Returns the reason why the replicas of this node cannot catch up without an operator, if there is one.

@@ -64,8 +64,8 @@ pub enum NotReady {
         "node {0}, which this node replaces, is still a voter; the leader replaces it after 30 s of silence"
     )]
     PredecessorVotes(NodeId),
-    /// The member that this node replaces still has replicas that must move.
-    #[error("the replicas of node {0}, which this node replaces, have not all moved yet")]
+    /// The member that this node replaces, or one that was removed, still has replicas that this node can take over.
+    #[error("the replicas of the former node {0} have not all moved yet")]
     TakingOver(NodeId),
     /// The node has replicas, and has not registered with the controller since it started.
     #[error("the node has not registered with the controller since it started")]
@@ -83,6 +83,9 @@ pub enum NotReady {
         "the replicas of the node cannot catch up, because it is fenced until it is restarted; see `explain node`"
     )]
     Fenced,
+    /// The node has damaged records, and will halt for its rebuild as soon as the leader permits it.
+    #[error("the node has damaged records, and is about to be rebuilt from the other nodes")]
+    AwaitsRebuild,
     /// A node of a later version has reported a reason that this version does not know.
     #[error("{0}")]
     Other(String),

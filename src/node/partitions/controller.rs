@@ -11,6 +11,7 @@ use crate::id::{NodeId, RequestId};
 use crate::node::background::Work;
 use crate::node::context::{Context, UNCLAIMED};
 use crate::node::features::Registrations;
+use crate::node::membership::changes::enrolling::superseded;
 use crate::node::part::Part;
 use crate::node::requests::origin::Origin;
 use crate::node::{BackgroundJob, Event, Rejection, Reply};
@@ -125,6 +126,7 @@ impl Part for Control {
         }
         let Some(mut controller) = self.controller.take() else { return };
         controller.keep_waiting(cx.now, cx.applied);
+        controller.set_superseded(superseded(cx));
         let metadata = cx.cluster_state.metadata();
         let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
         self.reviews_at = Some(cx.now + controller.interval());

@@ -46,6 +46,8 @@ use crate::time::Instant;
 
 /// Call number of the requests, which get no answer. The numbers of forwarded proposals begin at 1.
 pub(in crate::node) const CALL: u64 = 0;
+/// Feature level that a leader supports if it knows this protocol.
+const GRANTS: u16 = 5;
 /// Minimum number of other replicas in sync for each partition of the node. A single one may have undetected damage itself.
 const COPIES_MIN: usize = 2;
 /// Interval between reviews, as a multiple of the longest election timeout.
@@ -99,6 +101,14 @@ impl Repair {
         if self.blocked.len() < BLOCKED_MAX {
             self.blocked.extend(blocked);
         }
+    }
+
+    /// Returns whether this node is about to be rebuilt: it has damage, and the leader can grant its request.
+    pub(in crate::node) fn is_rebuild_due(&self, cx: &Context) -> bool {
+        let leader = cx.leader().and_then(|leader| cx.metadata().node(leader));
+        self.damage.is_some()
+            && leader.is_none_or(|leader| leader.features >= GRANTS)
+            && substitutes(cx, cx.config.id).is_some()
     }
 
     /// Sends the requests that are due. Returns the reason to halt if this node may be rebuilt now.

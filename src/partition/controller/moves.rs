@@ -48,8 +48,13 @@ impl Controller {
         self.moves.draft = (!changes.is_empty()).then_some((false, changes));
     }
 
-    /// Returns whether a node is given up: it is draining, is not a member of the Raft group, or was unavailable for
-    /// too long.
+    /// Sets the members that other nodes have replaced. They are given up as soon as they are fenced.
+    pub(crate) fn set_superseded(&mut self, nodes: BTreeSet<NodeId>) {
+        self.moves.superseded = nodes;
+    }
+
+    /// Returns whether a node is given up: it is draining, is not a member of the Raft group, has a successor, or was
+    /// unavailable for too long.
     pub(super) fn is_given_up(
         &self,
         now: Instant,
@@ -61,7 +66,8 @@ impl Controller {
         let away = self.watches.get(&node).and_then(|watch| watch.fenced_for(now));
         let is_replaced = !patience.is_zero() && away.is_some_and(|away| away >= patience);
         let is_draining = metadata.node(node).is_some_and(|record| record.is_draining);
-        is_draining || is_replaced || !observation(node).is_member
+        let is_superseded = away.is_some() && self.moves.superseded.contains(&node);
+        is_draining || is_replaced || is_superseded || !observation(node).is_member
     }
 
     pub(super) fn reconcile_plan(

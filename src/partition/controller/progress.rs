@@ -27,6 +27,8 @@ pub(super) struct Moves {
     pub(super) plans_at: Instant,
     /// Nodes that were given up when the last plan was made.
     pub(super) given_up: BTreeSet<NodeId>,
+    /// Members that other nodes have replaced.
+    pub(super) superseded: BTreeSet<NodeId>,
     /// Partitions whose reassignment was rejected, with the epoch of the record at that time.
     pub(super) refused: BTreeMap<PartitionId, PartitionEpoch>,
     /// Progress of the execution: the plan, whether it is being cancelled, and the number of changes that are finished.
@@ -45,6 +47,7 @@ impl Moves {
             next_check: now,
             plans_at: now,
             given_up: BTreeSet::new(),
+            superseded: BTreeSet::new(),
             refused: BTreeMap::new(),
             passed: (PlanId::default(), false, 0),
             waits_since: None,

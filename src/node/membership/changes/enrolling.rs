@@ -5,8 +5,8 @@
 //! [`SILENCE`], one joint change promotes the newcomer and removes the former member. Promoting it earlier would raise the
 //! quorum while a voter is dead. The controller then moves the replicas, and the admission stays open until the newcomer has them.
 //!
-//! A former member that has the only complete copy of a partition only loses its vote. A former voter that answers again for
-//! [`SILENCE`] is not replaced, and the newcomer becomes an additional member.
+//! A former member that has the only complete copy of a partition loses its vote and its other replicas, but stays a member.
+//! A former member that answers again for [`SILENCE`] is not replaced, and the newcomer becomes an additional member.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -118,7 +118,7 @@ pub(super) fn tend_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
     };
     let is_settled = |node: NodeId, former: NodeId| {
         if membership.contains(former) {
-            membership.is_voter(former) && steady.contains(&former)
+            steady.contains(&former)
         } else {
             !has_replicas_for(cx, former, node)
         }
@@ -141,9 +141,19 @@ pub(super) fn has_last_copy(cx: &Context, node: NodeId) -> bool {
 }
 
 /// Returns whether a former member has a replica that its successor can still take over.
-fn has_replicas_for(cx: &Context, former: NodeId, successor: NodeId) -> bool {
+pub(in crate::node) fn has_replicas_for(cx: &Context, former: NodeId, successor: NodeId) -> bool {
     let mut held = cx.metadata().partitions_of(former).filter_map(|id| cx.metadata().partition(id));
     held.any(|partition| partition.leader.is_some() && !partition.in_sync.contains(&successor))
+}
+
+/// Returns the members without a vote whose successors are members. Their replicas need not wait for their removal.
+pub(in crate::node) fn superseded(cx: &Context) -> BTreeSet<NodeId> {
+    let (Some(membership), enrollment) = (cx.membership(), cx.cluster_state.enrollment()) else {
+        return BTreeSet::new();
+    };
+    let arrived = enrollment.admissions.keys().filter(|node| membership.contains(**node));
+    let formers = arrived.flat_map(|node| enrollment.predecessors(*node));
+    formers.filter(|former| membership.learners().contains(former)).collect()
 }
 
 /// Returns whether the log has a valid token or an open admission.

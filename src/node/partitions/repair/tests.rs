@@ -4,7 +4,7 @@ use super::*;
 use crate::formation::FormationState;
 use crate::kv::KeyValue;
 use crate::node::tests::cluster::{Cluster, Disk, id};
-use crate::node::{Caller, Config, Limits, Partitioning, Reply, Request};
+use crate::node::{Caller, Config, Limits, NotReady, Partitioning, Reply, Request};
 use crate::partition::metadata::{Recovery, TopicSpec};
 use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::Acks;
@@ -130,6 +130,25 @@ fn a_rebuilt_replica_fetches_each_record_from_a_replica_that_can_read_it() {
     (1..=3).for_each(|node| world.reveal_damage(node, partition, node));
     assert_eq!(world.supervise(Duration::ZERO), [1, 2, 3]);
     world.assert_whole();
+}
+
+#[test]
+fn a_damaged_node_is_ready_only_while_the_cluster_cannot_spare_it() {
+    let mut world = World::new(3, 3);
+    world.cluster.stop(3);
+    world.cluster.pass(MINUTE);
+    world.reveal_damage(1, world.partition_of(1), 2);
+    world.cluster.pass(MINUTE);
+    assert_eq!(world.cluster.nodes[&1].health().ready, Ok(()));
+    world.start(3);
+    let mut reasons = Vec::new();
+    while world.halted().is_empty() {
+        let all: Result<(), _> = world.cluster.nodes.values().try_for_each(|node| node.health().ready);
+        reasons.push(all.expect_err("an operator would stop another node"));
+        assert!(reasons.len() < 6000);
+        world.cluster.pass(Duration::from_millis(10));
+    }
+    assert!(reasons.contains(&NotReady::AwaitsRebuild));
 }
 
 #[test]

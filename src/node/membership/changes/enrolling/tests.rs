@@ -10,6 +10,9 @@ use crate::node::tests::cluster::{Cluster, id};
 use crate::node::{CallId, Request};
 use crate::node::{Config, Input, Lane, Limits, Message, NotReady, Partitioning};
 use crate::partition::metadata::{Command, Recovery, TopicSpec};
+use crate::partition::records::{Record, encode};
+use crate::partition::replica::io::Acks;
+use crate::partition::replicas::io::{PartitionRequest, Produce};
 use crate::partition::retention::Retention;
 use crate::raft::Step;
 use crate::session::Proposal;
@@ -156,30 +159,88 @@ fn a_newcomer_becomes_ready_if_its_predecessor_comes_back_for_good() {
 }
 
 #[test]
-fn a_newcomer_is_not_ready_until_it_has_the_replicas_of_its_predecessor() {
-    let start = |cluster: &mut Cluster<KeyValue>, node| {
-        let config = Config { partitioning: Some(Partitioning::default()), ..cluster.config(node) };
-        cluster.start_with(config, KeyValue::default()).unwrap();
-    };
-    let mut cluster = Cluster::new(3, Limits::default(), ());
-    (1..=3).for_each(|node| start(&mut cluster, node));
-    cluster.pass(SECOND * 15);
-    let (name, retention) = ("orders".to_owned(), Retention::default());
-    let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery: Recovery::Manual, retention };
-    let topic = Command::CreateTopic { spec, assignments: vec![vec![id(1), id(2), id(3)]] };
-    cluster.ask(cluster.leader(), Caller::Operator, Request::Propose(Proposal::Metadata(Box::new(topic))));
-    assert_eq!(order(&mut cluster, &create()), Answer::Done);
+fn a_newcomer_becomes_ready_if_its_predecessor_comes_back_as_a_learner() {
+    let mut cluster = with_replicas();
     let former = lose_a_follower(&mut cluster);
-    start(&mut cluster, 4);
-    cluster.loses = Box::new(|_, message| message.lane() == Lane::Records);
+    cluster.ask(cluster.leader(), Caller::Operator, Request::ChangeMembers(vec![Step::Demote(id(former))]));
+    [former, 4].into_iter().for_each(|node| start_with_replicas(&mut cluster, node));
     cluster.pass(SILENCE * 2);
-    assert!(voters(&cluster).contains(&4));
-    assert_eq!(cluster.nodes[&4].health().ready, Err(NotReady::TakingOver(id(former))));
+    assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
+    assert!(cluster.nodes[&4].cx.cluster_state.enrollment().admissions.is_empty());
+}
+
+fn start_with_replicas(cluster: &mut Cluster<KeyValue>, node: u64) {
+    let config = Config { partitioning: Some(Partitioning::default()), ..cluster.config(node) };
+    cluster.start_with(config, KeyValue::default()).unwrap();
+}
+
+fn create_topic(cluster: &mut Cluster<KeyValue>, name: &str, nodes: &[u64]) {
+    let (name, retention, replicas) =
+        (name.to_owned(), Retention::default(), u16::try_from(nodes.len()).unwrap());
+    let spec =
+        TopicSpec { name, replicas, min_in_sync: replicas.min(2), recovery: Recovery::Manual, retention };
+    let topic = Command::CreateTopic { spec, assignments: vec![nodes.iter().copied().map(id).collect()] };
+    cluster.ask(cluster.leader(), Caller::Operator, Request::Propose(Proposal::Metadata(Box::new(topic))));
+}
+
+/// Three nodes with a token, and with a replica of the topic `orders` each, which has one record.
+fn with_replicas() -> Cluster<KeyValue> {
+    let mut cluster = Cluster::new(3, Limits::default(), ());
+    (1..=3).for_each(|node| start_with_replicas(&mut cluster, node));
+    cluster.pass(SECOND * 15);
+    create_topic(&mut cluster, "orders", &[1, 2, 3]);
+    let (partition, _) = cluster.nodes[&cluster.leader()].metadata().all_partitions().next().unwrap();
+    let records = encode(&[Record { key: None, value: "tea".into() }]);
+    let produce = Produce { acks: Acks::All, timeout: SILENCE, count: 1, stamp: None, records };
+    let ask = PartitionRequest::Produce(produce);
+    cluster.pass(SECOND);
+    let reply = cluster.ask(1, Caller::Client, Request::Ask { partition, epoch: None, ask });
+    assert!(matches!(reply, Reply::Told(Ok(_))), "{reply:?}");
+    assert_eq!(order(&mut cluster, &create()), Answer::Done);
+    cluster
+}
+
+/// Starts node 4, and checks that it alone is unready until it has taken over the replica of `orders`.
+fn assert_takes_over(cluster: &mut Cluster<KeyValue>, former: u64) {
+    start_with_replicas(cluster, 4);
+    cluster.loses = Box::new(|to, message| to == 4 && message.lane() == Lane::Records);
+    cluster.pass(SILENCE * 2);
+    assert!(voters(cluster).contains(&4));
+    let readiness: Vec<_> = cluster.nodes.values().map(|node| node.health().ready).collect();
+    assert_eq!(readiness, [Ok(()), Ok(()), Err(NotReady::TakingOver(id(former)))]);
     cluster.loses = Box::new(|_, _| false);
     cluster.pass(SILENCE);
     assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
     let mut partitions = cluster.nodes[&4].metadata().all_partitions();
     assert_eq!(partitions.next().unwrap().1.in_sync, [id(1), id(5 - former), id(4)]);
+}
+
+#[test]
+fn a_newcomer_is_not_ready_until_it_has_the_replicas_of_its_predecessor() {
+    let mut cluster = with_replicas();
+    let former = lose_a_follower(&mut cluster);
+    assert_takes_over(&mut cluster, former);
+}
+
+#[test]
+fn a_predecessor_with_the_only_copy_of_a_partition_gives_up_its_other_replicas() {
+    let mut cluster = with_replicas();
+    let former = if cluster.leader() == 3 { 2 } else { 3 };
+    create_topic(&mut cluster, "scratch", &[former]);
+    assert_eq!(lose_a_follower(&mut cluster), former);
+    assert_takes_over(&mut cluster, former);
+    assert!(cluster.nodes[&4].membership().unwrap().learners().contains(&id(former)));
+}
+
+#[test]
+fn the_newest_member_is_not_ready_until_it_has_the_replicas_of_a_removed_one() {
+    let mut cluster = with_replicas();
+    let former = if cluster.leader() == 3 { 2 } else { 3 };
+    cluster.stop(former);
+    cluster.ask(cluster.leader(), Caller::Operator, Request::ChangeMembers(vec![Step::Remove(id(former))]));
+    cluster.pass(SILENCE);
+    cluster.nodes.values().for_each(|node| assert_eq!(node.health().ready, Ok(())));
+    assert_takes_over(&mut cluster, former);
 }
 
 #[test]
