@@ -138,9 +138,13 @@ fn finds_a_difference(cluster: &mut Cluster<Padded>) -> bool {
 
 #[test]
 fn a_small_state_is_compared_however_long_the_log_is() {
-    let mut cluster = padded();
-    assert_eq!(cluster.propose(&vec![b'x'; 1000].into(), 300), 300);
-    assert!(finds_a_difference(&mut cluster));
+    // Before its first mark, a node knows the length of the state from its snapshot.
+    for marks in [0, 1] {
+        let mut cluster = padded();
+        (0..marks).for_each(|_| drop(cluster.execute("30")));
+        assert_eq!(cluster.propose(&vec![b'x'; 1000].into(), 300), 300);
+        assert!(finds_a_difference(&mut cluster), "after {marks} marks");
+    }
 }
 
 #[test]
