@@ -95,7 +95,7 @@ impl Bench {
         };
         let settings = PartitionSettings { replication_factor: 3, ..PartitionSettings::default() };
         let partitions = PartitionManager::open(open(), settings).await.expect("the cluster answers");
-        partitions.has_nodes(4).await;
+        partitions.wait_for_nodes(4).await;
         let writes = Arc::new(Mutex::new(Writes::default()));
         let done = Arc::new(Semaphore::new(0));
         tokio::spawn(write(open(), writes.clone(), done.clone()));
@@ -128,9 +128,9 @@ impl Bench {
 
     /// Waits until the metadata is as `wanted`.
     async fn until(&self, wanted: impl Fn(&Metadata) -> bool) {
-        let mut news = self.partitions.news();
+        let mut news = self.partitions.subscribe();
         let reached = async {
-            while !self.partitions.look(&wanted) {
+            while !self.partitions.with_metadata(&wanted) {
                 let _ = tokio::time::timeout(Duration::from_secs(1), news.recv()).await;
             }
         };

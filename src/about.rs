@@ -1,4 +1,4 @@
-//! Status of the state machine of a node: its rules, differences from other nodes, and its snapshots.
+//! The status of a node's state machine: its versions, its progress, and any divergence from other nodes.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,50 +6,49 @@ use crate::directory::AddressConflict;
 use crate::id::{LogIndex, NodeId};
 use crate::rules::{Rules, RulesInForce};
 
-/// State machine of a node, and what the node knows about those of the others.
+/// The status of a node's state machine.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct MachineStatus {
-    /// Name and versions that the program supports.
+    /// The name of the state machine, and the versions that this node's binary supports.
     pub rules: Rules,
-    /// Rules by which the cluster executes commands; `None` if its state machine has no name.
+    /// The name and the active version with which the cluster applies commands, or `None` if the log has recorded none.
     pub in_force: Option<RulesInForce>,
-    /// Members that this leader waits for before it raises the version.
+    /// On the leader, the members that must support the next version before the leader activates it.
     pub waits_for: Vec<NodeId>,
-    /// First difference between this node and a leader.
+    /// The first divergence that this node has detected between its state machine and a leader's.
     pub difference: Option<Difference>,
-    /// Index up to which the node has executed the log.
+    /// Index of the last entry that the node has applied.
     pub applied: LogIndex,
-    /// Index of its last snapshot.
+    /// Index of the node's latest snapshot.
     pub snapshot: LogIndex,
-    /// Addresses of members that do not fit together.
+    /// Members whose addresses conflict.
     pub address_conflicts: Vec<AddressConflict>,
 }
 
-/// The state machines of two nodes have become different: they answered the same commands differently, or have other states.
-/// Both executed the same log.
+/// A divergence between the state machines of two nodes.
 ///
-/// The usual cause is a program that executes earlier commands in a new way: see the chapter on
-/// [state machines](crate::guide::state_machine).
+/// Both nodes applied the same log, but produced different answers or states. The usual causes are a nondeterministic
+/// `apply`, and a binary that changes the semantics of existing commands without a new version. See
+/// [the guide](crate::guide::state_machine).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[error(
-    "the state machines of node {node} and node {leader} have become different {}: node {node} supports {}, node {leader} {}, and version {version} is in force",
+    "the state machines of node {node} and node {leader} have diverged {}: node {node} supports {}, node {leader} supports {}, and version {version} is active",
     place(*.after, *.until), versions(*.supports), versions(*.leader_supports)
 )]
 #[non_exhaustive]
 pub struct Difference {
-    /// Node that found the difference.
+    /// The node that detected the divergence.
     pub node: NodeId,
-    /// Oldest and latest version of the rules that its program supports.
+    /// The oldest and latest state machine versions that this node's binary supports.
     pub supports: (u16, u16),
-    /// Leader with which it compared itself.
+    /// The leader that the node compared itself with.
     pub leader: NodeId,
-    /// Oldest and latest version that the leader's program supports.
+    /// The oldest and latest state machine versions that the leader's binary supports.
     pub leader_supports: (u16, u16),
-    /// Version in force when it was found.
+    /// The version that was active when the node detected the divergence.
     pub version: u16,
-    /// Index after which a command was answered differently; `None` if all recent answers are equal, and only the states
-    /// differ.
+    /// The index after which a command produced different answers, or `None` if only the states differ.
     pub after: Option<LogIndex>,
     /// Index up to which the nodes were compared.
     pub until: LogIndex,

@@ -58,6 +58,7 @@
 //!
 //! The [guide] explains the design and how to run a cluster. The README follows.
 #![doc = include_str!("../README.md")]
+#![warn(unused_qualifications)]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(not(target_pointer_width = "64"))]
@@ -65,38 +66,77 @@ compile_error!("rivven-cluster needs a target with 64-bit pointers: its limits d
 
 mod about;
 pub mod client;
-pub mod description;
-pub mod directory;
-pub mod effort;
-mod enrollment;
-pub mod flight;
-pub mod formation;
-pub mod guide;
-pub mod history;
-pub mod id;
-pub mod kv;
-pub mod ledger;
-pub mod machine;
-pub mod node;
-pub mod partition;
-pub mod payload;
-pub mod raft;
-pub mod rng;
-mod rules;
-pub mod session;
-pub mod shared_map;
-pub mod state_machine;
-pub mod swim;
-pub mod time;
-pub mod typed;
-pub mod wire;
-
 #[cfg(feature = "config")]
 pub mod config;
 #[cfg(feature = "driver-core")]
 pub mod driver;
+mod enrollment;
+pub mod guide;
+pub mod id;
+pub mod kv;
+pub mod proto;
 #[cfg(feature = "quic-core")]
 pub mod quic;
+mod rules;
+pub mod state_machine;
+
+// These modules are documented under `proto`, and `typed` under `state_machine`. They are hidden from rustdoc alone, so that the
+// compiler still demands their documentation.
+#[cfg_attr(doc, doc(hidden))]
+pub mod directory;
+#[cfg_attr(doc, doc(hidden))]
+pub mod flight;
+#[cfg_attr(doc, doc(hidden))]
+pub mod formation;
+#[cfg_attr(doc, doc(hidden))]
+pub mod history;
+#[cfg_attr(doc, doc(hidden))]
+pub mod ledger;
+#[cfg_attr(doc, doc(hidden))]
+pub mod machine;
+#[cfg_attr(doc, doc(hidden))]
+pub mod node;
+#[cfg_attr(doc, doc(hidden))]
+pub mod partition;
+#[cfg_attr(doc, doc(hidden))]
+pub mod raft;
+#[cfg_attr(doc, doc(hidden))]
+pub mod rng;
+#[cfg_attr(doc, doc(hidden))]
+pub mod session;
+#[cfg_attr(doc, doc(hidden))]
+pub mod shared_map;
+#[cfg_attr(doc, doc(hidden))]
+pub mod swim;
+#[cfg_attr(doc, doc(hidden))]
+pub mod time;
+#[cfg_attr(doc, doc(hidden))]
+pub mod typed;
+#[cfg_attr(doc, doc(hidden))]
+pub mod wire;
+
+// Hooks for the simulator and the flight recorder.
+#[cfg_attr(doc, doc(hidden))]
+pub mod description;
+#[cfg_attr(doc, doc(hidden))]
+pub mod effort;
+#[cfg_attr(doc, doc(hidden))]
+pub mod payload;
+
+#[cfg(feature = "quic-core")]
+#[doc(inline)]
+pub use self::quic::{
+    Client, ClientConfig, Consumer, GroupConsumer, Lease, LockGuard, PartitionManager, Producer, RaftConfig,
+    RaftNode, SwimConfig, SwimNode, Watch,
+};
+#[doc(inline)]
+pub use self::{
+    client::ClientError,
+    kv::KeyValue,
+    partition::HashRing,
+    state_machine::StateMachine,
+    typed::{Replicated, Typed},
+};
 
 // The cluster for tests is shared with other crates, and names this one as they do.
 #[cfg(test)]

@@ -35,6 +35,10 @@ pub use self::decoder::{Decoded, Decoder};
 pub(crate) use self::panics::catch_panic;
 use crate::id::LogIndex;
 pub use crate::rules::{OtherRules, Rules, RulesInForce};
+#[doc(inline)]
+pub use crate::typed::{Replicated, Typed};
+#[doc(no_inline)]
+pub use crate::{history::History, shared_map::SharedMap};
 
 /// Circumstances in which a command is executed. They are the same on every node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

@@ -203,7 +203,7 @@ impl Load {
     fn begin(nodes: &Nodes) -> Load {
         let runtime = Runtime::new().expect("threads");
         let manager = runtime.block_on(open(nodes));
-        runtime.block_on(manager.has_nodes(3));
+        runtime.block_on(manager.wait_for_nodes(3));
         operate(nodes, &["topic", "create", TOPIC, "--partitions", "64"], 1);
         until_described(nodes, 1, "created", |_, in_sync, _| in_sync == 192);
         let fates = Arc::new(Mutex::new(Fates::default()));
@@ -216,10 +216,12 @@ impl Load {
         }
         let gaps = Arc::new(Mutex::new(Gaps::default()));
         let (seen, watched) = (gaps.clone(), manager.clone());
-        let mut news = manager.news();
+        let mut news = manager.subscribe();
         runtime.spawn(async move {
             loop {
-                watched.look(|metadata| seen.lock().unwrap_or_else(PoisonError::into_inner).look(metadata));
+                watched.with_metadata(|metadata| {
+                    seen.lock().unwrap_or_else(PoisonError::into_inner).look(metadata)
+                });
                 let _ = news.recv().await;
             }
         });
@@ -261,7 +263,7 @@ fn producers_lose_nothing_while_a_node_comes_one_drains_and_one_is_killed() {
     // A fourth node joins, and takes its share of the partitions.
     nodes.configure(4, &[2]);
     nodes.run(4);
-    load.runtime.block_on(load.manager.has_nodes(4));
+    load.runtime.block_on(load.manager.wait_for_nodes(4));
     operate(&nodes, &["plan", "start"], 1);
     until_described(&nodes, 4, "moved", |leads, in_sync, _| leads == [16; 4] && in_sync == 192);
 
@@ -281,8 +283,8 @@ fn producers_lose_nothing_while_a_node_comes_one_drains_and_one_is_killed() {
         metadata.all_partitions().any(|(_, partition)| partition.leader.is_none_or(is_it))
     };
     load.runtime.block_on(async {
-        let mut news = load.manager.news();
-        while load.manager.look(is_led_by_it) {
+        let mut news = load.manager.subscribe();
+        while load.manager.with_metadata(is_led_by_it) {
             let left = (SILENCE_MAX + ELECTION).saturating_sub(killed.elapsed());
             let _ = tokio::time::timeout(left, news.recv()).await.expect("a killed node does not lead on");
         }

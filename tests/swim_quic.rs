@@ -72,8 +72,8 @@ async fn members_find_each_other_hear_what_they_say_and_see_them_leave() {
     let [first, second, third] = three().await;
     let mut events = first.events();
     let long = vec![7; 3000];
-    second.describe(long.clone()).await.unwrap();
-    third.describe(b"rack 4".to_vec()).await.unwrap();
+    second.set_metadata(long.clone()).await.unwrap();
+    third.set_metadata(b"rack 4".to_vec()).await.unwrap();
     until("both texts are known", 10, async || {
         first.metadata(second.id()).await.unwrap() == long
             && first.metadata(third.id()).await.unwrap() == b"rack 4"

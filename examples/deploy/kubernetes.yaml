@@ -47,7 +47,7 @@ spec:
       containers:
         - name: rivven
           # Your own image, with the program on its PATH.
-          image: rivven-cluster:0.1.0
+          image: rivven-cluster:0.1.3
           workingDir: /data
           # With an empty volume, the node joins by itself, and replaces the member that had its address.
           command:

@@ -28,6 +28,7 @@
 //! All `select!`s are biased and all maps are ordered. Nothing reads the system's time or random numbers: TLS draws its
 //! keys from the seed, too. Writes of a dying process do not reach its disk, but messages that it has sent still
 //! arrive.
+#![warn(unused_qualifications)]
 
 pub mod checkers;
 pub mod faults;

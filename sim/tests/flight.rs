@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use rivven_cluster::driver::recorder::Settings;
 use rivven_cluster::driver::{
-    Clock, DriverError, Owner, SegmentStorage, SystemFolder, TokioClock, open_or_set_aside,
+    Clock, DriverError, Owner, SegmentStorage, SystemFolder, TokioClock, open_or_quarantine,
 };
 use rivven_cluster::flight::{Flight, FlightError, Payloads, Step};
 use rivven_cluster::id::{ClusterName, NodeId, PeerName};
@@ -148,7 +148,7 @@ fn launch(folder: &Path, clock: Broken) -> rivven_cluster::quic::RunningNode {
     let credentials = authority.issue(identity).expect("a certificate");
     let data = SystemFolder::claim(&folder.join("data")).expect("a folder");
     let owner = Owner { cluster, node: id };
-    let opened = open_or_set_aside(&data, |folder| SegmentStorage::open(folder, &owner, 1));
+    let opened = open_or_quarantine(&data, |folder| SegmentStorage::open(folder, &owner, 1));
     let (storage, durable) = opened.expect("an empty folder");
     let recorder = Some(Settings::in_folder(folder.join("flights")));
     let launch = NodeBuilder { recorder, ..NodeBuilder::new(config, bind, folder.join("data"), credentials) };

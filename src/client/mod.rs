@@ -1,23 +1,6 @@
-//! Clients of a cluster: commands, sessions, locks, watches, records, and topics.
+//! Clients of a cluster: keys, locks, leases, watches, producers and consumers.
 //!
-//! `Client` connects with QUIC, on tokio. Its rules are state machines without IO, so the simulator tests them, and a program
-//! with a transport of its own can use them. [`ClientMachine`] carries out requests, in sessions too. The others are its
-//! parts, and what is built on sessions:
-//!
-//! | machine | decides |
-//! |---|---|
-//! | [`Call`] | after each attempt: whether the request is sent again, or how it ended |
-//! | [`Nodes`] | which node gets the next request |
-//! | [`Numbers`] | the numbers of a session's commands, by which each is executed once |
-//! | [`LeaseTime`] | when a lease is renewed, and until when its program may rely on it |
-//! | [`Place`] | when a participant of a queue may go on: locks, elections, semaphores and barriers |
-//! | [`Holding`] | that the key of a participant is gone |
-//! | [`Namespace`] | the prefix of all keys of a client |
-//! | [`WatchPosition`] | which changes a watch asks for next |
-//! | [`PartitionCall`] | as `Call`, for a request to the leader of a partition |
-//! | [`Stamps`] | the stamps of a producer's batches, by which each is written once |
-//! | [`Reader`] | what a consumer asks for next, and whether the log is still that of its [`RecordPosition`] |
-//! | [`Group`] | which partitions a member of a consumer group reads, and what it commits |
+//! The logic of these clients is sans-IO. Use [`proto::client`](crate::proto::client) to run it over your own transport.
 
 mod call;
 mod group;
@@ -35,21 +18,30 @@ mod session;
 mod stamps;
 mod watch;
 
-pub use self::call::{Call, Failure, Next};
-pub use self::group::{Group, GroupInput, GroupKeys, GroupMember, GroupOutput, GroupRecords, GroupSettings};
-pub use self::holding::Holding;
-pub use self::lease::LeaseTime;
-pub use self::machine::{ClientInput, ClientMachine, ClientOutput};
-pub use self::namespace::Namespace;
-pub use self::nodes::Nodes;
+pub use self::group::{GroupMember, GroupRecords, GroupSettings};
 pub use self::outcome::{Answered, ClientError, Committed};
-pub use self::partition_call::{PartitionCall, PartitionError, Unanswered};
-pub use self::place::{Place, Queue, RECIPE_PREFIX, Rule};
+pub use self::partition_call::PartitionError;
+pub use self::place::RECIPE_PREFIX;
 pub use self::position::{Discontinuity, RecordPosition};
-pub use self::reader::{Consumed, Reader, ReaderStep, StartAt};
-pub use self::session::Numbers;
-pub use self::stamps::Stamps;
-pub use self::watch::WatchPosition;
+pub use self::reader::{Consumed, StartAt};
+
+// These are documented in `proto::client`.
+#[doc(hidden)]
+pub use self::{
+    call::{Call, Failure, Next},
+    group::{Group, GroupInput, GroupKeys, GroupOutput},
+    holding::Holding,
+    lease::LeaseTime,
+    machine::{ClientInput, ClientMachine, ClientOutput},
+    namespace::Namespace,
+    nodes::Nodes,
+    partition_call::{PartitionCall, Unanswered},
+    place::{Place, Queue, Rule},
+    reader::{Reader, ReaderStep},
+    session::Numbers,
+    stamps::Stamps,
+    watch::WatchPosition,
+};
 
 #[cfg(feature = "quic-core")]
 pub(crate) use self::outcome::{check_length, decode};
@@ -57,8 +49,15 @@ pub(crate) use self::outcome::{check_length, decode};
 pub(crate) use self::place::{is_place, shares};
 
 #[cfg(feature = "quic-core")]
+#[doc(inline)]
 pub use crate::quic::{
-    Client, ClientConfig, ClientSession, ConsumeFailure, Consumer, GroupConsumer, GroupFailure,
-    GroupPositions, Held, Lease, LockPlace, PartitionManager, PartitionSettings, ProduceFailure, Producer,
-    ProducerSettings, TypedClient, Watch,
+    Client, ClientConfig, ClientSession, ConsumeFailure, Consumer, Followed, GroupConsumer, GroupEvent,
+    GroupFailure, GroupPositions, Lease, LockGuard, LockPlace, MetadataEvent, NewTopic, Offsets, Ordered,
+    PartitionManager, PartitionSettings, ProduceFailure, Producer, ProducerSettings, Recorded, Route,
+    RouteBy, TokenError, TopicChanges, TypedClient, Watch, Written,
 };
+
+#[cfg(feature = "quic-core")]
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names stay public")]
+pub use crate::quic::Held;

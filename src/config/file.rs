@@ -170,7 +170,7 @@ impl NodeFile {
                 port.serve(node.handle().clone()).map_err(|error| NodeFileError::Metrics(address, error))?;
             node.spawn(async move { served.closed().await });
         }
-        let renewal = node.renewal().clone();
+        let renewal = node.certificate_reloader().clone();
         node.spawn(async move { _ = renewal.follow(files, credentials, RENEWAL_INTERVAL).await });
         node.spawn(sign(node.client().clone(), authority));
         if let Some(request) = first_token {
@@ -237,7 +237,7 @@ async fn sign(client: Client, folder: PathBuf) {
         {
             Ok(Some(authority)) => {
                 // If this fails, the newcomer reports what it waits for.
-                for node in client.sign_waiting(&authority).await.unwrap_or_default() {
+                for node in client.sign_pending_joins(&authority).await.unwrap_or_default() {
                     tracing::info!("signed the certificate of node {node}");
                 }
             }

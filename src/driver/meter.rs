@@ -1,7 +1,5 @@
 //! Metrics of a node, exported through the [`metrics`] facade.
 //!
-#![doc = include_str!("metrics.md")]
-//!
 //! A program that embeds a node installs the exporter of its choice, for version 0.25 of the crate
 //! [`metrics`](crate::driver::metrics). Without one, the metrics cost nothing. The state
 //! machines of the node count in plain integers and do not depend on this file. [`Meter`] reads these counters inside
@@ -27,7 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const STATES: [State; 4] = [State::Alive, State::Suspect, State::Dead, State::Left];
 
 /// The table of metrics in the module documentation.
-const TABLE: &str = include_str!("metrics.md");
+const TABLE: &str = include_str!("../guide/metrics.md");
 
 /// Registers the descriptions of all metrics. Call this once, after installing an exporter.
 pub fn describe() {

@@ -53,6 +53,9 @@ pub use self::disk::{Completion, Disk, PendingInput, ThreadDisk};
 pub use self::folder::{Bytes as FileBytes, Folder, SystemFolder};
 pub use self::held_queries::ReplyTo;
 pub use self::meter::Meter;
+pub use self::quarantine::{is_being_quarantined, open_or_quarantine, quarantine_store};
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names stay public")]
 pub use self::quarantine::{is_being_set_aside, open_or_set_aside, set_aside};
 pub use self::read_only::{ReadOnly, ReadOnlyFile};
 #[cfg(feature = "driver")]

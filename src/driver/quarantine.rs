@@ -41,21 +41,21 @@ const DONE: &str = "quarantined";
 /// # Errors
 ///
 /// [`StorageError`] if the folder belongs to another node, has another format, or cannot be used.
-pub fn open_or_set_aside<F: Folder>(
+pub fn open_or_quarantine<F: Folder>(
     folder: &F,
     open: impl Fn(F) -> Result<SegmentStorage<F>, StorageError>,
 ) -> Result<(SegmentStorage<F>, Durable), StorageError> {
     check_restored(folder)?;
     let names = || folder.list().map_err(|error| failed(folder, &error));
     if names()?.iter().any(|name| name == BEGUN) {
-        set_aside(folder)?;
+        quarantine_store(folder)?;
     }
     let mut storage = match open(folder.share()) {
         Err(error @ StorageError::Damaged { .. }) => {
             tracing::error!(
                 "{error}; this node renames the files to damaged.* and asks its cluster to add it again"
             );
-            set_aside(folder)?;
+            quarantine_store(folder)?;
             open(folder.share())?
         }
         opened => opened?,
@@ -72,7 +72,7 @@ pub fn open_or_set_aside<F: Folder>(
 /// # Errors
 ///
 /// [`StorageError::Failed`] with the error of the system.
-pub fn is_being_set_aside<F: Folder>(folder: &F) -> Result<bool, StorageError> {
+pub fn is_being_quarantined<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
     Ok(names.iter().any(|name| name == BEGUN))
 }
@@ -81,8 +81,8 @@ pub fn is_being_set_aside<F: Folder>(folder: &F) -> Result<bool, StorageError> {
 ///
 /// # Errors
 ///
-/// [`StorageError::Failed`] with the error of the system. The next call of [`open_or_set_aside`] finishes the work.
-pub fn set_aside<F: Folder>(folder: &F) -> Result<(), StorageError> {
+/// [`StorageError::Failed`] with the error of the system. The next call of [`open_or_quarantine`] finishes the work.
+pub fn quarantine_store<F: Folder>(folder: &F) -> Result<(), StorageError> {
     rename_all(folder).map_err(|error| failed(folder, &error))
 }
 
@@ -106,4 +106,25 @@ fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {
     folder.sync()?;
     folder.rename(BEGUN, DONE)?;
     folder.sync()
+}
+
+/// Renamed to [`open_or_quarantine`].
+#[deprecated(since = "0.1.3", note = "renamed to `open_or_quarantine`")]
+pub fn open_or_set_aside<F: Folder>(
+    folder: &F,
+    open: impl Fn(F) -> Result<SegmentStorage<F>, StorageError>,
+) -> Result<(SegmentStorage<F>, Durable), StorageError> {
+    open_or_quarantine(folder, open)
+}
+
+/// Renamed to [`is_being_quarantined`].
+#[deprecated(since = "0.1.3", note = "renamed to `is_being_quarantined`")]
+pub fn is_being_set_aside<F: Folder>(folder: &F) -> Result<bool, StorageError> {
+    is_being_quarantined(folder)
+}
+
+/// Renamed to [`quarantine_store`].
+#[deprecated(since = "0.1.3", note = "renamed to `quarantine_store`")]
+pub fn set_aside<F: Folder>(folder: &F) -> Result<(), StorageError> {
+    quarantine_store(folder)
 }

@@ -155,7 +155,7 @@ pub enum StorageError {
     /// A record differs from what was written. Nothing was changed.
     ///
     /// Check the disk. Do not replace the store by an older copy while its cluster runs: the copy lacks votes and
-    /// acknowledgements. [`open_or_set_aside`](super::open_or_set_aside) sets a damaged log aside, and the cluster adds
+    /// acknowledgements. [`open_or_quarantine`](super::open_or_quarantine) sets a damaged log aside, and the cluster adds
     /// the node again.
     #[error("{place} is damaged: {record}: {reason}; check the disk")]
     Damaged {

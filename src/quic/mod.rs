@@ -20,23 +20,37 @@ mod connection;
 mod gossip;
 mod join;
 mod node;
+mod renamed;
 mod server;
 mod tls;
 
+#[doc(hidden)]
 pub use self::client::consumer::{ConsumeFailure, Consumer, Offsets};
-pub use self::client::group::{GroupConsumer, GroupFailure, GroupNews};
+#[doc(hidden)]
+pub use self::client::group::{GroupConsumer, GroupEvent, GroupFailure};
+#[doc(hidden)]
 pub use self::client::group_positions::GroupPositions;
+#[doc(hidden)]
 pub use self::client::lease::Lease;
+#[doc(hidden)]
 pub use self::client::metadata::{Followed, Ordered};
+#[doc(hidden)]
 pub use self::client::partition_manager::{
-    NewTopic, News, PartitionManager, PartitionSettings, Route, RouteBy, TopicChanges,
+    MetadataEvent, NewTopic, PartitionManager, PartitionSettings, Route, RouteBy, TopicChanges,
 };
+#[doc(hidden)]
 pub use self::client::producer::{ProduceFailure, Producer, ProducerSettings, Written};
-pub use self::client::recipes::{Held, LockPlace};
+#[doc(hidden)]
+pub use self::client::recipes::{LockGuard, LockPlace};
+#[doc(hidden)]
 pub use self::client::session::ClientSession;
+#[doc(hidden)]
 pub use self::client::tokens::TokenError;
+#[doc(hidden)]
 pub use self::client::typed::TypedClient;
+#[doc(hidden)]
 pub use self::client::watch::Watch;
+#[doc(hidden)]
 pub use self::client::{Client, ClientConfig, Recorded};
 pub use self::connection::CloseReason;
 pub use self::connection::endpoint::{EndpointError, Environment, system_entropy};
@@ -55,30 +69,19 @@ pub use self::tls::authority::{Authority, development_authority};
 pub use self::tls::credentials::{Credentials, CredentialsError};
 pub use self::tls::identity::{Identity, IdentityError};
 pub use self::tls::token::{JoinToken, MalformedToken};
+#[doc(hidden)]
 pub use crate::client::{Answered, ClientError, Committed, PartitionError, RECIPE_PREFIX};
+#[doc(hidden)]
 pub use crate::client::{Consumed, StartAt};
 pub use crate::enrollment::{JoinRefusal, TokenStatus};
+
+#[doc(hidden)]
+#[expect(deprecated, reason = "released names stay public")]
+pub use self::renamed::{HangUp, Held, Launch, Renewal, Running, Seams};
+// These enums are re-exported, because `use` cannot import variants through a type alias.
+#[doc(hidden)]
+pub use self::client::{group::GroupEvent as GroupNews, partition_manager::MetadataEvent as News};
 
 /// Crates whose types appear here: those of [`Environment`], and the error in [`CredentialsError::Issue`]. Use them from here,
 /// so that their versions match. Most programs need none of them: [`Environment`] has constructors.
 pub use ::{quinn, rcgen, rustls};
-
-/// Renamed to [`CloseReason`].
-#[deprecated(note = "renamed to `CloseReason`")]
-pub type HangUp = CloseReason;
-
-/// Renamed to [`Environment`].
-#[deprecated(note = "renamed to `Environment`")]
-pub type Seams = Environment;
-
-/// Renamed to [`NodeBuilder`].
-#[deprecated(note = "renamed to `NodeBuilder`")]
-pub type Launch = NodeBuilder;
-
-/// Renamed to [`RunningNode`].
-#[deprecated(note = "renamed to `RunningNode`")]
-pub type Running = RunningNode;
-
-/// Renamed to [`CertificateReloader`].
-#[deprecated(note = "renamed to `CertificateReloader`")]
-pub type Renewal = CertificateReloader;

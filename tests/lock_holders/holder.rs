@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rivven_cluster::client::{Client, ClientConfig, ClientError, Held};
+use rivven_cluster::client::{Client, ClientConfig, ClientError, LockGuard};
 use rivven_cluster::id::PeerName;
 use rivven_cluster::quic::{Credentials, Environment};
 use rivven_cluster::rng::Stream;
@@ -149,7 +149,7 @@ impl Holder {
 
 /// Accesses the counter without a look at the lease, like a program that is paused right after it. So the counter may
 /// reject the request, but never while the lease certainly lasts: then two programs would have the lock at once.
-fn access(held: &Held, request: impl FnOnce(u64) -> Option<u64>) -> Option<u64> {
+fn access(held: &LockGuard, request: impl FnOnce(u64) -> Option<u64>) -> Option<u64> {
     let began = Instant::now();
     let remaining = held.lease().remaining().unwrap_or_default();
     let answer = request(held.token());

@@ -46,9 +46,12 @@ async fn a_running_client_takes_a_new_certificate() {
     let _running = nodes.launch(1, issue(&authority, "test", Caller::Node(node(1)))).expect("a node");
     let client = client(&nodes, &issue(&earlier, "test", Caller::Client));
     client.put("key", "value").await.expect_err("the node does not know this authority");
-    let operator = client.renewal().renew(&issue(&authority, "test", Caller::Operator));
+    let operator = client.certificate_reloader().renew(&issue(&authority, "test", Caller::Operator));
     operator.expect_err("this client is no operator");
-    client.renewal().renew(&issue(&authority, "test", Caller::Client)).expect("a sound certificate");
+    client
+        .certificate_reloader()
+        .renew(&issue(&authority, "test", Caller::Client))
+        .expect("a sound certificate");
     client.put("key", "value").await.expect("the node accepts it now");
 }
 

@@ -13,7 +13,7 @@ use rivven_cluster::kv::{Operation, Query, Range, Refusal, Test, Transaction, lo
 use rivven_cluster::node::{Caller, Status};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::quic::{
-    Authority, Client, ClientError, Held, Lease, RECIPE_PREFIX, RaftConfig, RaftNode, RunningNode,
+    Authority, Client, ClientError, Lease, LockGuard, RECIPE_PREFIX, RaftConfig, RaftNode, RunningNode,
 };
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -102,19 +102,19 @@ async fn until_queued(client: &Client, places: u64) {
     timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("there are never {places} places"));
 }
 
-type Waiting = JoinHandle<Result<Held, ClientError>>;
+type Waiting = JoinHandle<Result<LockGuard, ClientError>>;
 
 /// Runs a recipe in another task, with a lease of its own. Returns when there are `places` places in the queues.
 async fn enqueue<F>(client: &Client, places: u64, recipe: impl FnOnce(Lease) -> F) -> Waiting
 where
-    F: Future<Output = Result<Held, ClientError>> + Send + 'static,
+    F: Future<Output = Result<LockGuard, ClientError>> + Send + 'static,
 {
     let waiting = tokio::spawn(recipe(lease(client).await));
     until_queued(client, places).await;
     waiting
 }
 
-async fn its_turn(waiting: Waiting) -> Held {
+async fn its_turn(waiting: Waiting) -> LockGuard {
     soon(waiting).await.expect("no panic").expect("a majority is up")
 }
 
@@ -372,10 +372,10 @@ async fn a_semaphore_has_as_many_holders_as_permits() {
 async fn a_barrier_opens_when_all_programs_have_come() {
     let cluster = Cluster::start();
     let client = cluster.client();
-    let first = enqueue(&client, 1, |lease| async move { lease.meet("start", 3).await }).await;
-    let second = enqueue(&client, 2, |lease| async move { lease.meet("start", 3).await }).await;
+    let first = enqueue(&client, 1, |lease| async move { lease.barrier("start", 3).await }).await;
+    let second = enqueue(&client, 2, |lease| async move { lease.barrier("start", 3).await }).await;
     assert!(!first.is_finished() && !second.is_finished(), "one is missing");
-    let third = soon(lease(&client).await.meet("start", 3)).await.expect("all have come");
+    let third = soon(lease(&client).await.barrier("start", 3)).await.expect("all have come");
     for passed in [its_turn(first).await, its_turn(second).await, third] {
         passed.release().await.expect("a majority is up");
     }
@@ -396,7 +396,7 @@ async fn all_programs_pass_a_barrier_although_some_leave_it_at_once() {
         let mut programs = JoinSet::new();
         for lease in leases.clone() {
             programs.spawn(async move {
-                let passed = lease.meet(&format!("round {round}"), PROGRAMS).await?;
+                let passed = lease.barrier(&format!("round {round}"), PROGRAMS).await?;
                 passed.release().await
             });
         }
@@ -452,10 +452,10 @@ async fn a_program_that_does_not_want_to_wait_is_told_who_has_the_lock() {
     let cluster = Cluster::start();
     let client = cluster.client();
     let (first, second) = (lease(&client).await, lease(&client).await);
-    first.describe("program 1").await.expect("a majority is up");
+    first.set_description("program 1").await.expect("a majority is up");
     let held = first.lock("lock").await.expect("no other program wants it");
     for patience in [Duration::ZERO, Duration::from_millis(50)] {
-        let refused = soon(second.with_patience(patience).lock("lock")).await;
+        let refused = soon(second.with_timeout(patience).lock("lock")).await;
         assert_eq!(refused.expect_err("it is taken"), ClientError::NotFree);
     }
     until_queued(&client, 2).await;
@@ -464,7 +464,7 @@ async fn a_program_that_does_not_want_to_wait_is_told_who_has_the_lock() {
     assert_eq!((place.holds, place.is_shared, place.token), (true, false, held.token()));
     assert_eq!(place.description, Some("program 1".into()));
     held.release().await.expect("a majority is up");
-    let held = soon(second.with_patience(Duration::ZERO).lock("lock")).await.expect("it is free");
+    let held = soon(second.with_timeout(Duration::ZERO).lock("lock")).await.expect("it is free");
     held.release().await.expect("a majority is up");
 }
 
@@ -556,7 +556,7 @@ async fn the_rounds_of_a_loop_are_the_same_for_all_programs_at_a_barrier() {
         programs.spawn(async move {
             for round in 1..=4 {
                 begun.fetch_add(1, Ordering::Relaxed);
-                let passed = lease.meet("round", PROGRAMS).await?;
+                let passed = lease.barrier("round", PROGRAMS).await?;
                 assert!(
                     begun.load(Ordering::Relaxed) >= round * PROGRAMS,
                     "one is still in an earlier round"

@@ -189,7 +189,7 @@ async fn a_cluster_on_full_disks_serves_again_when_a_topic_is_deleted() {
     }
     let client = nodes.client(&issue(&authority, "test", Caller::Operator));
     let partitions = PartitionManager::open(client, PartitionSettings::default()).await.expect("it opens");
-    partitions.has_nodes(3).await;
+    partitions.wait_for_nodes(3).await;
     let partitions = Arc::new(partitions);
     for topic in ["kept", "large"] {
         partitions.create_topic(NewTopic::new(topic, 1)).await.expect("it is created");
@@ -277,7 +277,7 @@ async fn alone(folder: &SmallFolder) -> (JoinSet<()>, Arc<PartitionManager>) {
     let client = nodes.client(&issue(&authority, "test", Caller::Client));
     let settings = PartitionSettings { replication_factor: 1, ..PartitionSettings::default() };
     let partitions = Arc::new(PartitionManager::open(client, settings).await.expect("it opens"));
-    partitions.has_nodes(1).await;
+    partitions.wait_for_nodes(1).await;
     partitions.create_topic(NewTopic::new("only", 1)).await.expect("it is created");
     for number in 0..100 {
         produce(&partitions, "only", number).await.expect("there is room");

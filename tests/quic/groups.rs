@@ -48,7 +48,7 @@ async fn each_record_comes_once_while_members_and_partitions_are_added_and_a_mem
     let (mut due, mut first) = (produce(&partitions, 0..40).await, join(&partitions).await);
     tick_off(&mut due, &next(&mut first).await);
     let mut second = join(&partitions).await;
-    let mut news = second.news();
+    let mut news = second.subscribe();
     timeout(PATIENCE, news.recv()).await.expect("in time").expect("it gains a partition");
     partitions.add_partitions("orders", 2).await.expect("they are added");
     due.extend(produce(&partitions, 40..100).await);

@@ -171,7 +171,7 @@ async fn an_operator_adds_promotes_hands_over_and_removes() {
     // The operator chooses another leader.
     let leader = cluster.operator.members().await.expect("a majority is up").leader.expect("somebody leads");
     let next = [1, stays, 4].map(id).into_iter().find(|node| *node != leader);
-    cluster.operator.hand_over(next).await.expect("it is up");
+    cluster.operator.transfer_leadership(next).await.expect("it is up");
     assert_eq!(cluster.operator.members().await.expect("a majority is up").leader, next);
     // The leader itself is removed: it hands over first.
     let leader = next.expect("there are three");

@@ -9,8 +9,8 @@ use rivven_cluster::partition::controller::Settings;
 use rivven_cluster::partition::metadata::{Delta, NodeState, Refusal};
 use rivven_cluster::partition::planner::{PlanNode, Proof};
 use rivven_cluster::quic::{
-    ClientError, NewTopic, News, PartitionError, PartitionManager, PartitionSettings, RaftConfig, RaftNode,
-    RouteBy,
+    ClientError, MetadataEvent, NewTopic, PartitionError, PartitionManager, PartitionSettings, RaftConfig,
+    RaftNode, RouteBy,
 };
 
 const BASE_PORT: u16 = 19_500;
@@ -39,7 +39,7 @@ async fn start(node_id: u64) -> RaftNode {
 
 /// Waits until the copy of the metadata fulfils a condition.
 async fn until(partitions: &PartitionManager, is_so: impl Fn(&PartitionManager) -> bool) {
-    let mut news = partitions.news();
+    let mut news = partitions.subscribe();
     let waiting = async {
         while !is_so(partitions) {
             // A subscriber that has missed events only needs to check again.
@@ -57,14 +57,14 @@ async fn topics_are_created_routed_and_deleted_while_nodes_stop() {
     }
     let open = |node: &RaftNode| PartitionManager::open(node.client().clone(), PartitionSettings::default());
     let (one, two) = (open(&nodes[0]).await.expect("it opens"), open(&nodes[1]).await.expect("it opens"));
-    one.has_nodes(3).await;
-    let mut news = two.news();
+    one.wait_for_nodes(3).await;
+    let mut news = two.subscribe();
     let topic = one.create_topic(NewTopic::new("orders", 12)).await.expect("it is created");
     // The manager that created the topic knows it at once. The other one is notified.
     let first = one.route("orders", RouteBy::Partition(0)).expect("it is led");
     let told = tokio::time::timeout(PATIENCE, async {
         loop {
-            if let Ok(News::Changed(_, Delta::Topic(told))) = news.recv().await {
+            if let Ok(MetadataEvent::Changed(_, Delta::Topic(told))) = news.recv().await {
                 return told;
             }
         }
@@ -99,13 +99,14 @@ async fn topics_are_created_routed_and_deleted_while_nodes_stop() {
     let stopped = nodes.remove(2);
     stopped.shutdown().await.expect("it stops");
     let leads = |manager: &PartitionManager, node| {
-        manager.look(|metadata| {
+        manager.with_metadata(|metadata| {
             metadata.all_partitions().filter(|(_, found)| found.leader == Some(id(node))).count()
         })
     };
     until(&two, |two| leads(two, 3) == 0 && leads(two, 1) + leads(two, 2) == 15).await;
-    let state =
-        |manager: &PartitionManager| manager.look(|metadata| metadata.node(id(3)).map(|record| record.state));
+    let state = |manager: &PartitionManager| {
+        manager.with_metadata(|metadata| metadata.node(id(3)).map(|record| record.state))
+    };
     until(&two, |two| state(two) == Some(NodeState::Fenced)).await;
     let explained = two.explain(id(3)).await.expect("the leader explains");
     assert_eq!((explained.replicas, explained.leads), (15, 0));

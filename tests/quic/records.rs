@@ -43,7 +43,7 @@ pub async fn cluster(base_port: u16) -> (Vec<RaftNode>, Arc<PartitionManager>) {
     }
     let client = nodes[0].client().clone();
     let partitions = PartitionManager::open(client, PartitionSettings::default()).await.expect("it opens");
-    partitions.has_nodes(3).await;
+    partitions.wait_for_nodes(3).await;
     (nodes, Arc::new(partitions))
 }
 
@@ -221,8 +221,8 @@ async fn leaders_say_what_is_wrong_with_what_they_are_asked_and_that_too_few_are
         let topic = metadata.topic_named("strict").map(|(_, topic)| topic);
         topic.is_some_and(|topic| topic.partitions[0].in_sync.len() == 2)
     };
-    let mut news = partitions.news();
-    while !partitions.look(is_lacking) {
+    let mut news = partitions.subscribe();
+    while !partitions.with_metadata(is_lacking) {
         // A subscriber that has missed events checks the metadata as well.
         let _ = news.recv().await;
     }

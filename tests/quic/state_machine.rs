@@ -74,7 +74,7 @@ async fn typed_commands_and_locks_work_in_one_cluster() {
     assert_eq!(client.get("key").await.unwrap().as_deref(), Some(&b"value"[..]));
     let address = node.status().await.unwrap().address;
     let snapshot = client.snapshot(&address).await.unwrap();
-    let status = client.machine(&address).await.unwrap().unwrap();
+    let status = client.state_machine_status(&address).await.unwrap().unwrap();
     assert!(status.snapshot >= snapshot && snapshot.value() > 5, "{status:?}");
     assert_eq!((status.in_force.map(|rules| rules.version), status.difference), (Some(2), None));
     node.shutdown().await.unwrap();

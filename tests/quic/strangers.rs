@@ -475,7 +475,7 @@ async fn a_flood_of_datagrams_is_bounded_and_counted() {
 #[tokio::test]
 async fn what_is_counted_is_in_the_table_and_what_is_in_the_table_of_a_node_is_counted() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
-    let table = include_str!("../../src/driver/metrics.md");
+    let table = include_str!("../../src/guide/metrics.md");
     let in_table: BTreeSet<&str> =
         table.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
     sleep(Duration::from_millis(1500)).await;

@@ -6,7 +6,7 @@ use crate::support::{entry, formed, node};
 use bytes::Bytes;
 use rivven_cluster::driver::backup::{BACKUP_FORMAT, Backup, BackupError, Contents, back_up, write_file};
 use rivven_cluster::driver::{
-    Owner, ReadOnly, SegmentStorage, Storage, StorageError, SystemFolder, open_or_set_aside,
+    Owner, ReadOnly, SegmentStorage, Storage, StorageError, SystemFolder, open_or_quarantine,
 };
 use rivven_cluster::id::{BootId, LeaderEpoch, LogIndex, Offset, PartitionId, Term, TopicId, WriteId};
 use rivven_cluster::node::{StartError, WriteBatch};
@@ -168,7 +168,7 @@ fn restore_in_place(file: &[u8], folder: &Path) -> Result<Contents, BackupError>
 fn has_everything(folder: &Path) {
     let folder = SystemFolder::claim(folder).unwrap();
     let open = |folder| SegmentStorage::open(folder, &owner(1), 7);
-    let (_, durable) = open_or_set_aside(&folder, open).unwrap();
+    let (_, durable) = open_or_quarantine(&folder, open).unwrap();
     assert_eq!(durable.logs.get(partition()).unwrap().end(), Offset::new(200));
 }
 
@@ -203,7 +203,7 @@ fn no_node_starts_on_half_a_backup_and_it_can_be_restored_again() {
     fill(&to);
     std::fs::write(to.join("restore.begun"), "").unwrap();
     let open = |folder| SegmentStorage::open(folder, &owner(1), 7);
-    let refused = open_or_set_aside(&SystemFolder::claim(&to).unwrap(), open).map(|_| ()).unwrap_err();
+    let refused = open_or_quarantine(&SystemFolder::claim(&to).unwrap(), open).map(|_| ()).unwrap_err();
     assert!(matches!(refused, StorageError::Unfinished { .. }), "{refused}");
     restore_in_place(&file, &to).unwrap();
     has_everything(&to);

@@ -454,7 +454,7 @@ mod tests {
     /// The cluster has everything that a bad sector held. If the node refused to start, nothing could bring it back.
     #[test]
     fn a_log_with_a_sector_that_cannot_be_read_is_set_aside() {
-        use rivven_cluster::driver::{Owner, SegmentStorage, Storage as _, open_or_set_aside};
+        use rivven_cluster::driver::{Owner, SegmentStorage, Storage as _, open_or_quarantine};
         use rivven_cluster::formation::FormationState;
         use rivven_cluster::id::NodeId;
 
@@ -467,7 +467,7 @@ mod tests {
         disk.settle();
         let file = *disk.image().names.iter().find(|(name, _)| name.starts_with("log-")).unwrap().1;
         lock(&disk.disk).change(|files| files.file(file).lose_sector(4096));
-        let (_, durable) = open_or_set_aside(&disk.attach(), open).unwrap();
+        let (_, durable) = open_or_quarantine(&disk.attach(), open).unwrap();
         assert_eq!(durable.standing, FormationState::Damaged);
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rivven_cluster::driver::backup::{Backup, BackupError, Contents};
 use rivven_cluster::driver::{
-    Owner, RedbStorage, SegmentStorage, Storage, StorageError, open_or_set_aside, set_aside,
+    Owner, RedbStorage, SegmentStorage, Storage, StorageError, open_or_quarantine, quarantine_store,
 };
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::node::{Durable, WriteBatch};
@@ -297,13 +297,13 @@ impl Medium for SimFolder {
     fn open(&self, owner: &Owner) -> Result<(SegmentStorage<SimFolder>, Durable), StorageError> {
         let salt = owner.node.value();
         let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
-        let (mut store, resumed) = open_or_set_aside(&self.attach(), open)?;
+        let (mut store, resumed) = open_or_quarantine(&self.attach(), open)?;
         match with_batches(resumed, self.attach(), owner) {
             // As if a consumer had read the damaged records at once.
             Err(StorageError::Damaged { .. }) => {
                 store.verify_at_next_start();
                 drop(store);
-                let (store, resumed) = open_or_set_aside(&self.attach(), open)?;
+                let (store, resumed) = open_or_quarantine(&self.attach(), open)?;
                 Ok((store, with_batches(resumed, self.attach(), owner)?))
             }
             durable => Ok((store, durable?)),
@@ -320,7 +320,7 @@ impl Medium for SimFolder {
     }
 
     fn set_aside(&self) -> Result<(), StorageError> {
-        set_aside(&self.attach())
+        quarantine_store(&self.attach())
     }
 
     fn settle(&self) {

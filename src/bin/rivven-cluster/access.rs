@@ -40,7 +40,7 @@ impl Access {
         let config = ClientConfig { addresses, timeout: TIMEOUT };
         let client = Client::open(&environment, &credentials, config)?;
         // Some commands run for months.
-        tokio::spawn(client.renewal().clone().follow(files, credentials, RENEWAL_INTERVAL));
+        tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
         Ok(client)
     }
 

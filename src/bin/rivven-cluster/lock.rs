@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_cluster::kv::{Operation, Range, Transaction};
-use rivven_cluster::quic::{Client, ClientError, Held, Lease, RECIPE_PREFIX};
+use rivven_cluster::quic::{Client, ClientError, Lease, LockGuard, RECIPE_PREFIX};
 use rivven_cluster::session::LIFETIMES;
 use serde_json::{Value, json};
 use tokio::signal::unix::SignalKind;
@@ -164,7 +164,7 @@ enum Wish {
 }
 
 impl Wish {
-    async fn enter(&self, lease: &Lease, name: &str) -> Result<Held, ClientError> {
+    async fn enter(&self, lease: &Lease, name: &str) -> Result<LockGuard, ClientError> {
         match self {
             Wish::Lock => lease.lock(name).await,
             Wish::SharedLock => lease.lock_shared(name).await,
@@ -288,7 +288,7 @@ async fn hold(
 
 /// How a wait for a lock has ended.
 enum Waited {
-    Held(Box<Held>),
+    Held(Box<LockGuard>),
     Signalled(SignalKind),
     NotFree,
 }
@@ -346,7 +346,7 @@ impl Wait<'_> {
         signals: &mut Signals,
     ) -> Result<Waited, ClientError> {
         let patience = gives_up.map(|until| until.saturating_duration_since(Instant::now()));
-        let patient = patience.map_or_else(|| lease.clone(), |patience| lease.with_patience(patience));
+        let patient = patience.map_or_else(|| lease.clone(), |patience| lease.with_timeout(patience));
         let entered = async {
             describe(&lease, self.command).await;
             self.wish.enter(&patient, self.name).await
@@ -384,7 +384,7 @@ async fn leave(lease: &Lease) -> Result<(), ClientError> {
 }
 
 /// Runs a command until it ends, and returns its exit code. If the lease is lost, kills the command and returns `None`.
-async fn run(command: &[OsString], held: &Held, ttl: Duration, signals: &mut Signals) -> Option<u8> {
+async fn run(command: &[OsString], held: &LockGuard, ttl: Duration, signals: &mut Signals) -> Option<u8> {
     let mut running = match Running::start(command, held.token()) {
         Ok(running) => running,
         Err(error) => {

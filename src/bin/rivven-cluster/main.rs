@@ -1,4 +1,5 @@
 //! The command line: creates certificates, runs and operates nodes, and demonstrates and measures a cluster.
+#![warn(unused_qualifications)]
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,

@@ -126,7 +126,7 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
 
 pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
     let client = options.access.client()?;
-    let leader = client.hand_over(options.to.map(id).transpose()?).await?;
+    let leader = client.transfer_leadership(options.to.map(id).transpose()?).await?;
     client.close();
     match leader {
         Some(leader) => println!("node {leader} leads"),

@@ -86,7 +86,7 @@ pub async fn nodes(options: &Options) -> Result<(), Failure> {
     match &options.action {
         Action::List { access, json } => {
             let (client, manager) = access.partitions().await?;
-            manager.look(|metadata| list(metadata, *json))?;
+            manager.with_metadata(|metadata| list(metadata, *json))?;
             client.close();
         }
         Action::Drain { access, node } => {

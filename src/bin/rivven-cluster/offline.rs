@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rivven_cluster::driver::backup::{Backup, BackupError, check_restored, check_vacant, write_file};
 use rivven_cluster::driver::{
-    Folder, Owner, ReadOnly, SegmentStorage, Storage, StorageError, SystemFolder, is_being_set_aside,
+    Folder, Owner, ReadOnly, SegmentStorage, Storage, StorageError, SystemFolder, is_being_quarantined,
 };
 use rivven_cluster::id::{ClusterName, NodeId};
 use rivven_cluster::ledger::ClusterState;
@@ -68,7 +68,7 @@ fn open(path: &Path, owner: &Owner) -> Result<Store, Failure> {
 
 /// Refuses a data folder in which a quarantine or a restore is unfinished.
 pub fn check_whole(folder: &impl Folder) -> Result<(), Failure> {
-    if is_being_set_aside(folder)? {
+    if is_being_quarantined(folder)? {
         let place = folder.place();
         return Err(Failure(format!(
             "{place} is damaged, and its quarantine is unfinished: start the node to finish it"

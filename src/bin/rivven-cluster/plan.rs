@@ -75,7 +75,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
                 let Plan { changes, certificate } = planned;
                 print_json(&Shown { active, certificate, changes })?;
             } else {
-                manager.look(|metadata| print(active.as_ref(), &planned, metadata));
+                manager.with_metadata(|metadata| print(active.as_ref(), &planned, metadata));
             }
             client.close();
         }

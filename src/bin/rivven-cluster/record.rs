@@ -17,7 +17,7 @@ pub struct Options {
 pub async fn record(options: &Options) -> Result<(), Failure> {
     let (_, runnable) = settings(&options.access.config)?;
     let client = options.access.client()?;
-    let Recorded { path, steps, bytes } = client.record(&runnable.advertise_address).await?;
+    let Recorded { path, steps, bytes } = client.write_flight(&runnable.advertise_address).await?;
     client.close();
     println!("recorded {steps} steps, {bytes} bytes, on {}: {path}", runnable.advertise_address);
     Ok(())

@@ -63,7 +63,8 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let last = StartReport::read(&runnable.data_dir).unwrap_or(last);
     let status = status.map_err(|_| Failure(format!("tried {address} for {} s: {last}", options.timeout)))?;
     // A node without a cluster rejects the question.
-    let machine = timeout(patience, client.machine(&address)).await.ok().and_then(Result::ok).flatten();
+    let machine =
+        timeout(patience, client.state_machine_status(&address)).await.ok().and_then(Result::ok).flatten();
     let health = timeout(patience, client.health(&address)).await;
     client.close();
     let health = health.map_err(|_| "no answer in time".to_owned());

@@ -99,7 +99,7 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
 async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Failure> {
     let authority = Authority::read(authority)?;
     loop {
-        match client.sign_waiting(&authority).await {
+        match client.sign_pending_joins(&authority).await {
             Ok(nodes) if nodes.is_empty() && !follows => println!("no newcomer waits for this authority"),
             Ok(nodes) => nodes.iter().for_each(|node| println!("signed the certificate of node {node}")),
             Err(error) if follows => eprintln!("cannot sign at the moment, will retry: {error}"),

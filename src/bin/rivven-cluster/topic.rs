@@ -184,7 +184,7 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
             let id = match manager.create_topic(new.clone()).await {
                 // Nodes that have just been started are active in a moment.
                 Err(PartitionError::Assign(AssignError::TooFewNodes { replicas, .. }))
-                    if timeout(NODES_COME_WITHIN, manager.has_nodes(replicas.into())).await.is_ok() =>
+                    if timeout(NODES_COME_WITHIN, manager.wait_for_nodes(replicas.into())).await.is_ok() =>
                 {
                     manager.create_topic(new).await?
                 }
@@ -196,8 +196,8 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
         Action::Configure { access, name, min_in_sync, keep, keep_all } => {
             let (client, manager) = access.partitions().await?;
             let unknown = || Failure(format!("topic {name:?} does not exist"));
-            let spec =
-                manager.look(|metadata| metadata.topic_named(name).map(|(_, topic)| topic.spec.clone()));
+            let spec = manager
+                .with_metadata(|metadata| metadata.topic_named(name).map(|(_, topic)| topic.spec.clone()));
             let kept = spec.ok_or_else(unknown)?.retention;
             let retention = Retention {
                 bytes: keep.keep_bytes.or(kept.bytes.filter(|_| !keep_all)),
@@ -210,13 +210,13 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
         }
         Action::List { access, json } => {
             let (client, manager) = access.partitions().await?;
-            manager.look(|metadata| list(metadata, *json))?;
+            manager.with_metadata(|metadata| list(metadata, *json))?;
             client.close();
         }
         Action::Describe { access, name, json } => {
             let (client, manager) = access.partitions().await?;
             let (manager, offsets) = offsets(Arc::new(manager), name).await?;
-            manager.look(|metadata| describe(metadata, name, &offsets, *json))?;
+            manager.with_metadata(|metadata| describe(metadata, name, &offsets, *json))?;
             client.close();
         }
         Action::Extend { access, name, by } => {

@@ -39,7 +39,7 @@ pub struct Salvage<F> {
 
 impl<F: Folder> Salvage<F> {
     /// Reads the files whose names begin with `prefix`: `damaged.1.` for the first store that was
-    /// [set aside](crate::driver::set_aside), or nothing for the present one.
+    /// [set aside](crate::driver::quarantine_store), or nothing for the present one.
     ///
     /// # Errors
     ///

@@ -73,7 +73,7 @@ impl Client {
     /// # Errors
     ///
     /// [`ClientError::Rejected`] if there is no such voter, or it did not take over in time.
-    pub async fn hand_over(&self, to: Option<NodeId>) -> Result<Option<NodeId>, ClientError> {
+    pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<Option<NodeId>, ClientError> {
         if to.is_some() && self.members().await?.leader == to {
             return Ok(to);
         }

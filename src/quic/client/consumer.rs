@@ -44,7 +44,7 @@ pub enum ConsumeFailure {
         error: RecordsError,
     },
     /// Records that were read are not in the log any more, after a restore or an unclean election. Undo their results if
-    /// necessary, and [go on](Consumer::go_on).
+    /// necessary, and [go on](Consumer::skip_to_valid).
     #[error("{}", Discontinuity::Differs { had: *had, from: *from })]
     Differs {
         /// Offset of the position.
@@ -133,7 +133,7 @@ impl Consumer {
 
     /// Continues at the first record that was not read yet, if the last read has failed because the log does not continue at the
     /// position. Returns what has happened to the log, or `None` if the read had another result.
-    pub fn go_on(&mut self) -> Option<Discontinuity> {
+    pub fn skip_to_valid(&mut self) -> Option<Discontinuity> {
         let (discontinuity, reader) = self.stopped.take()?;
         (self.reader, self.id) = (reader, None);
         Some(discontinuity)
@@ -233,7 +233,7 @@ impl Consumer {
 
     /// Asks the followers in sync for records that the disk of the leader has lost.
     async fn ask_followers(&self, route: &Route, consume: Consume) -> Option<Answer> {
-        let followers: Vec<PeerName> = self.partitions.look(|metadata| {
+        let followers: Vec<PeerName> = self.partitions.with_metadata(|metadata| {
             let others =
                 metadata.partition(route.partition)?.in_sync.iter().filter(|node| **node != route.leader);
             others.map(|node| Some(metadata.node(*node)?.address.clone())).collect::<Option<_>>()

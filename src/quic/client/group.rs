@@ -69,7 +69,7 @@ impl GroupFailure {
 /// Something that has happened to a member. Partitions are named by their numbers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
-pub enum GroupNews {
+pub enum GroupEvent {
     /// It begins to read a partition.
     Gained(u32),
     /// It reads a partition no more.
@@ -95,7 +95,7 @@ struct Shared {
     state: Mutex<State>,
     wakes_task: Notify,
     wakes_program: Notify,
-    news: broadcast::Sender<GroupNews>,
+    news: broadcast::Sender<GroupEvent>,
 }
 
 #[derive(Default)]
@@ -261,7 +261,7 @@ impl GroupConsumer {
 
     /// Returns a receiver of what happens to this member from now on.
     #[must_use]
-    pub fn news(&self) -> broadcast::Receiver<GroupNews> {
+    pub fn subscribe(&self) -> broadcast::Receiver<GroupEvent> {
         self.shared.news.subscribe()
     }
 

@@ -110,7 +110,7 @@ impl Lease {
     /// Returns the same lease, whose locks, elections, permits and barriers wait no longer than this for their turn. They then
     /// end with [`ClientError::NotFree`]. With a patience of zero, they do not wait.
     #[must_use]
-    pub fn with_patience(&self, patience: Duration) -> Lease {
+    pub fn with_timeout(&self, patience: Duration) -> Lease {
         Lease { patience: Some(patience), ..self.clone() }
     }
 

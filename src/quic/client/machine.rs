@@ -18,7 +18,10 @@ impl Client {
     /// # Errors
     ///
     /// As [`Client::status`].
-    pub async fn machine(&self, address: &PeerName) -> Result<Option<MachineStatus>, ClientError> {
+    pub async fn state_machine_status(
+        &self,
+        address: &PeerName,
+    ) -> Result<Option<MachineStatus>, ClientError> {
         machine_in(self.request(address, NodeRequest::Machine.into()).await?)
     }
 

@@ -54,7 +54,7 @@ impl Client {
     /// # Errors
     ///
     /// As [`Client::propose`]. A refusal of the command is not an error but an [answer](Ordered::answer).
-    pub async fn order(&self, command: Command) -> Result<Ordered, ClientError> {
+    pub async fn propose_metadata(&self, command: Command) -> Result<Ordered, ClientError> {
         let proposal = Proposal::Metadata(Box::new(command));
         match self.carry_out(|| Request::Propose(proposal.clone())).await? {
             Reply::Ordered { at, answer } => Ok(Ordered { at, answer: *answer }),
@@ -69,7 +69,7 @@ impl Client {
     /// # Errors
     ///
     /// As [`Client::query`].
-    pub async fn follow(&self, after: LogIndex) -> Result<Option<Followed>, ClientError> {
+    pub async fn watch_metadata(&self, after: LogIndex) -> Result<Option<Followed>, ClientError> {
         let until = self.now() + self.patience();
         match self.carry_out_until(until, || Request::FollowMetadata { after }, true).await {
             Ok((Reply::Followed { applied, commands }, _)) => Ok(Some(Followed { applied, commands })),

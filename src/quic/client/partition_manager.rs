@@ -38,7 +38,7 @@ use crate::partition::retention::Retention;
 use crate::partition::{HashRing, RingError, RingNode};
 use crate::quic::Client;
 
-pub use self::follower::News;
+pub use self::follower::MetadataEvent;
 
 /// Maximum number of changes that are buffered for a slow subscriber.
 const NEWS_KEPT: usize = 1024;
@@ -174,7 +174,7 @@ pub struct PartitionManager {
     copy: Arc<RwLock<Copy>>,
     /// Log index that the copy corresponds to.
     at: watch::Receiver<LogIndex>,
-    news: broadcast::Sender<News>,
+    news: broadcast::Sender<MetadataEvent>,
     follower: JoinHandle<()>,
     /// Changes the copy beside that task.
     updates: Follower,
@@ -255,7 +255,7 @@ impl PartitionManager {
         let unknown = || PartitionError::TopicUnknown(name.to_owned());
         let length =
             |metadata: &Metadata| metadata.topic_named(name).map(|(_, topic)| topic.partitions.len());
-        let from = self.look(length).ok_or_else(unknown)?;
+        let from = self.with_metadata(length).ok_or_else(unknown)?;
         let from = u32::try_from(from).unwrap_or(u32::MAX);
         let plan = |metadata: &Metadata| {
             let (topic, record) = metadata.topic_named(name).ok_or_else(unknown)?;
@@ -280,15 +280,17 @@ impl PartitionManager {
     /// [`PartitionError::TopicUnknown`] if there is none of that name; [`Refusal::TopicVersionStale`] if another change
     /// was committed first; else as [`PartitionManager::create_topic`].
     pub async fn configure_topic(&self, name: &str, changes: TopicChanges) -> Result<(), PartitionError> {
-        let found = self.look(|metadata| metadata.topic_named(name).map(|(id, topic)| (id, topic.version)));
+        let found =
+            self.with_metadata(|metadata| metadata.topic_named(name).map(|(id, topic)| (id, topic.version)));
         let (topic, version) = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
         let TopicChanges { min_in_sync, recovery, retention } = changes;
         let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
         match self.order(command).await {
             // The command was resent after its answer was lost, and the first copy had been executed.
             Err(PartitionError::Refused(Refusal::TopicVersionStale { .. }))
-                if self
-                    .look(|metadata| metadata.topic(topic).is_some_and(|it| changes.are_made(&it.spec))) =>
+                if self.with_metadata(|metadata| {
+                    metadata.topic(topic).is_some_and(|it| changes.are_made(&it.spec))
+                }) =>
             {
                 Ok(())
             }
@@ -302,7 +304,7 @@ impl PartitionManager {
     ///
     /// [`PartitionError::TopicUnknown`] if there is none of that name; else as [`PartitionManager::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), PartitionError> {
-        let found = self.look(|metadata| metadata.topic_named(name).map(|(topic, _)| topic));
+        let found = self.with_metadata(|metadata| metadata.topic_named(name).map(|(topic, _)| topic));
         let topic = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
         match self.order(Command::DeleteTopic { topic }).await {
             // The first copy of this command, or another command, has deleted the topic.
@@ -323,7 +325,7 @@ impl PartitionManager {
         for (number, part) in changes.chunks(PLAN_PART).enumerate() {
             let from = u32::try_from(number * PLAN_PART).unwrap_or(u32::MAX);
             let is_last = number * PLAN_PART + part.len() == changes.len();
-            let last = self.look(|metadata| metadata.last_plan());
+            let last = self.with_metadata(|metadata| metadata.last_plan());
             let which = begun.map_or(PlanPart::First { last }, |plan| PlanPart::Further { plan, from });
             let command = Command::SubmitPlan { part: which, changes: part.to_vec(), is_last };
             let Outcome::Planned(plan) = self.order(command).await? else { continue };
@@ -338,7 +340,9 @@ impl PartitionManager {
     ///
     /// [`PartitionError::NoPlan`] if there is none; else as [`PartitionManager::create_topic`].
     pub async fn cancel_plan(&self) -> Result<PlanId, PartitionError> {
-        let plan = self.look(|metadata| metadata.plan().map(|plan| plan.id)).ok_or(PartitionError::NoPlan)?;
+        let plan = self
+            .with_metadata(|metadata| metadata.plan().map(|plan| plan.id))
+            .ok_or(PartitionError::NoPlan)?;
         self.order(Command::CancelPlan { plan }).await?;
         Ok(plan)
     }
@@ -351,19 +355,19 @@ impl PartitionManager {
     /// [`PartitionError::NodeUnknown`] if the node has never registered; else as [`PartitionManager::create_topic`].
     pub async fn set_draining(&self, node: NodeId, is_draining: bool) -> Result<(), PartitionError> {
         for _ in 0..ATTEMPTS {
-            let seen = self.look(|metadata| metadata.node(node).map(|record| record.changed));
+            let seen = self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
             let seen = seen.ok_or(PartitionError::NodeUnknown(node))?;
             match self.order(Command::SetDraining { node, seen, is_draining }).await {
                 Err(PartitionError::Refused(Refusal::NodeRecordStale { .. })) => {}
                 done => return done.map(|_| ()),
             }
         }
-        let current = self.look(|metadata| metadata.node(node).map(|record| record.changed));
+        let current = self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
         Err(Refusal::NodeRecordStale { node, current: current.unwrap_or_default() }.into())
     }
 
     /// Reads the local copy of the metadata.
-    pub fn look<T>(&self, at: impl FnOnce(&Metadata) -> T) -> T {
+    pub fn with_metadata<T>(&self, at: impl FnOnce(&Metadata) -> T) -> T {
         at(&self.copy.read().unwrap_or_else(PoisonError::into_inner).metadata)
     }
 
@@ -373,7 +377,7 @@ impl PartitionManager {
     ///
     /// [`PartitionError::TopicUnknown`] if there is none of that name.
     pub fn partitions(&self, topic: &str) -> Result<u32, PartitionError> {
-        let count = self.look(|metadata| {
+        let count = self.with_metadata(|metadata| {
             let (_, record) = metadata.topic_named(topic)?;
             u32::try_from(record.partitions.len()).ok()
         });
@@ -385,7 +389,7 @@ impl PartitionManager {
     /// # Errors
     ///
     /// [`PartitionError`] if there is no such topic or partition.
-    pub fn number(&self, topic: &str, by: RouteBy<'_>) -> Result<u32, PartitionError> {
+    pub fn partition_for(&self, topic: &str, by: RouteBy<'_>) -> Result<u32, PartitionError> {
         let partitions = self.partitions(topic)?;
         match by {
             RouteBy::Key(key) => Ok(partition_of(key, partitions)),
@@ -402,10 +406,10 @@ impl PartitionManager {
     ///
     /// [`PartitionError`] if there is no such topic or partition, or it has no leader.
     pub fn route(&self, topic: &str, by: RouteBy<'_>) -> Result<Route, PartitionError> {
-        let number = self.number(topic, by)?;
+        let number = self.partition_for(topic, by)?;
         // The topic may be deleted between the two reads.
         let unknown = || PartitionError::TopicUnknown(topic.to_owned());
-        self.look(|metadata| {
+        self.with_metadata(|metadata| {
             let (id, record) = metadata.topic_named(topic).ok_or_else(unknown)?;
             let partition = PartitionId { topic: id, number };
             let found = usize::try_from(number).ok().and_then(|number| record.partitions.get(number));
@@ -423,7 +427,7 @@ impl PartitionManager {
     /// [`RingError`] if the ring would be too large.
     pub fn ring(&self) -> Result<HashRing, RingError> {
         let mut ring = HashRing::new(self.settings.virtual_nodes);
-        let nodes: Vec<RingNode> = self.look(|metadata| {
+        let nodes: Vec<RingNode> = self.with_metadata(|metadata| {
             let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
             let node = |(id, record): (NodeId, &crate::partition::metadata::NodeRecord)| RingNode {
                 weight: record.weight,
@@ -443,7 +447,7 @@ impl PartitionManager {
     ///
     /// [`PlanError`] if `more` names a node that exists already.
     pub fn plan(&self, more: Vec<PlanNode>) -> Result<Plan, PlanError> {
-        self.look(|metadata| {
+        self.with_metadata(|metadata| {
             let mut nodes = planning::nodes(metadata, |_| false);
             nodes.extend(more);
             planning::rebalance(metadata, &nodes)
@@ -451,25 +455,25 @@ impl PartitionManager {
     }
 
     /// Waits until at least `count` nodes are active.
-    pub async fn has_nodes(&self, count: usize) {
+    pub async fn wait_for_nodes(&self, count: usize) {
         let mut at = self.at.clone();
         let is_active = |metadata: &Metadata| {
             metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count() >= count
         };
-        while !self.look(is_active) && at.changed().await.is_ok() {}
+        while !self.with_metadata(is_active) && at.changed().await.is_ok() {}
     }
 
     /// Subscribes to changes of the metadata. A subscriber that falls behind gets `RecvError::Lagged` with the number
-    /// of missed changes. It then [reads](PartitionManager::look) the metadata again.
+    /// of missed changes. It then [reads](PartitionManager::with_metadata) the metadata again.
     #[must_use]
-    pub fn news(&self) -> broadcast::Receiver<News> {
+    pub fn subscribe(&self) -> broadcast::Receiver<MetadataEvent> {
         self.news.subscribe()
     }
 
     /// Returns the current plan and its progress.
     #[must_use]
     pub fn progress(&self) -> Option<(ActivePlan, Schedule)> {
-        self.look(|metadata| {
+        self.with_metadata(|metadata| {
             let plan = metadata.plan()?;
             Some((plan.clone(), schedule(plan, metadata, steps::Limits::default(), |_| false)))
         })
@@ -504,7 +508,7 @@ impl PartitionManager {
 
     /// Compares the existing topic of this name, if there is one, with the wanted configuration.
     fn compare(&self, spec: &TopicSpec, partitions: u32) -> Option<Result<TopicId, PartitionError>> {
-        self.look(|metadata| {
+        self.with_metadata(|metadata| {
             let (id, topic) = metadata.topic_named(&spec.name)?;
             let difference = difference(topic, spec, partitions);
             Some(if difference.is_empty() {
@@ -518,7 +522,7 @@ impl PartitionManager {
     /// Executes a command and waits until the local copy includes it.
     async fn order(&self, command: Command) -> Result<Outcome, PartitionError> {
         let deadline = Instant::now() + self.client.patience();
-        let ordered = self.client.order(command).await?;
+        let ordered = self.client.propose_metadata(command).await?;
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
         let mut at = self.at.clone();
         let seen = at.wait_for(|at| *at >= ordered.at.index);
@@ -535,7 +539,7 @@ impl PartitionManager {
         let mut attempt = 0;
         loop {
             attempt += 1;
-            let command = self.look(&plan)?;
+            let command = self.with_metadata(&plan)?;
             match self.order(command).await {
                 Err(PartitionError::Refused(Refusal::NodeIsNotActive(_) | Refusal::NodeUnknown(_)))
                     if attempt < ATTEMPTS => {}

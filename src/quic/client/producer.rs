@@ -190,7 +190,7 @@ impl Producer {
             Some(key) => RouteBy::Key(key),
             None => RouteBy::Partition(self.next_turn()?),
         };
-        let partition = self.partitions.number(&self.topic, by)?;
+        let partition = self.partitions.partition_for(&self.topic, by)?;
         self.send_to(partition, record).await
     }
 

@@ -8,7 +8,7 @@
 //! | [`lock`](Lease::lock), [`elect`](Lease::elect) | it is the first |
 //! | [`lock_shared`](Lease::lock_shared) | no participant before it wants to be alone |
 //! | [`acquire`](Lease::acquire) | fewer than the limit are before it |
-//! | [`meet`](Lease::meet) | as many as expected are there |
+//! | [`meet`](Lease::barrier) | as many as expected are there |
 //! | [`register`](Lease::register) | at once |
 //!
 //! If a program is gone, its session ends, its keys are deleted, and the next one goes on.
@@ -16,7 +16,7 @@
 //! # Two holders at the same time
 //!
 //! In real time, [two programs can believe](crate::guide::coordination#two-holders-at-the-same-time) that they hold a lock.
-//! So each holder has a *fencing token*, [`Held::token`], which is greater than those of all earlier holders. Send it with
+//! So each holder has a *fencing token*, [`LockGuard::token`], which is greater than those of all earlier holders. Send it with
 //! each request to the resource that the lock protects. The resource remembers the greatest token that it has seen, and
 //! rejects lower ones. Of shared locks it remembers only the tokens of those that were alone: several readers may come in
 //! any order. The tokens of semaphores tell the holders apart, but do not fence them.
@@ -41,10 +41,10 @@ const FOLLOWED_AFTER: Duration = Duration::from_secs(1);
 
 /// A place in a queue that may go on: a lock, an office, a permit, or a registration.
 ///
-/// It ends when it is [released](Held::release), when it is dropped, on any thread, or when its lease is lost.
+/// It ends when it is [released](LockGuard::release), when it is dropped, on any thread, or when its lease is lost.
 #[derive(Debug)]
 #[must_use = "it is released when it is dropped"]
-pub struct Held {
+pub struct LockGuard {
     taken: Taken,
     token: LogIndex,
     /// The lease of the place, which is also lost when the key of the place is gone.
@@ -61,7 +61,7 @@ struct Taken {
     is_released: bool,
 }
 
-impl Held {
+impl LockGuard {
     /// Returns the [fencing token](crate::guide::coordination).
     #[must_use]
     pub fn token(&self) -> u64 {
@@ -113,12 +113,12 @@ impl Held {
         self.give_back(false).await
     }
 
-    /// Releases the place of a [barrier](Lease::meet), and waits until all others have left who were there at the same time. So
+    /// Releases the place of a [barrier](Lease::barrier), and waits until all others have left who were there at the same time. So
     /// each round of a loop begins with an empty barrier.
     ///
     /// # Errors
     ///
-    /// As [`Held::release`].
+    /// As [`LockGuard::release`].
     pub async fn leave(self) -> Result<(), ClientError> {
         self.give_back(true).await
     }
@@ -130,7 +130,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for LockGuard {
     fn drop(&mut self) {
         self.follower.abort();
     }
@@ -161,9 +161,9 @@ pub struct LockPlace {
     pub holds: bool,
     /// Whether it shares the lock.
     pub is_shared: bool,
-    /// Its [fencing token](Held::token).
+    /// Its [fencing token](LockGuard::token).
     pub token: u64,
-    /// How it has [described](Lease::describe) itself.
+    /// How it has [described](Lease::set_description) itself.
     pub description: Option<Bytes>,
 }
 
@@ -194,7 +194,7 @@ impl Lease {
     ///
     /// [`ClientError::LeaseLost`] if the lease is lost meanwhile; else as
     /// [`ClientSession::transact`](crate::quic::ClientSession::transact).
-    pub async fn lock(&self, name: &str) -> Result<Held, ClientError> {
+    pub async fn lock(&self, name: &str) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Lock, name, Rule::First, None).await
     }
 
@@ -204,7 +204,7 @@ impl Lease {
     /// # Errors
     ///
     /// As [`Lease::lock`].
-    pub async fn lock_shared(&self, name: &str) -> Result<Held, ClientError> {
+    pub async fn lock_shared(&self, name: &str) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Lock, name, Rule::Shared, None).await
     }
 
@@ -214,7 +214,7 @@ impl Lease {
     /// # Errors
     ///
     /// As [`Lease::lock`].
-    pub async fn elect(&self, name: &str, value: impl Into<Bytes>) -> Result<Held, ClientError> {
+    pub async fn elect(&self, name: &str, value: impl Into<Bytes>) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Election, name, Rule::First, Some(value.into())).await
     }
 
@@ -223,19 +223,19 @@ impl Lease {
     /// # Errors
     ///
     /// As [`Lease::lock`].
-    pub async fn acquire(&self, name: &str, permits: usize) -> Result<Held, ClientError> {
+    pub async fn acquire(&self, name: &str, permits: usize) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Semaphore, name, Rule::Permits(permits), None).await
     }
 
     /// Waits until `count` participants have been at the barrier at the same time. Each keeps its place until it releases it. To
-    /// use the barrier again and again, [leave](Held::leave) it.
+    /// use the barrier again and again, [leave](LockGuard::leave) it.
     ///
     /// No participant misses that the barrier was open, even if it was paused until the others had left.
     ///
     /// # Errors
     ///
     /// As [`Lease::lock`].
-    pub async fn meet(&self, name: &str, count: usize) -> Result<Held, ClientError> {
+    pub async fn barrier(&self, name: &str, count: usize) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Barrier, name, Rule::Participants(count), None).await
     }
 
@@ -245,7 +245,7 @@ impl Lease {
     /// # Errors
     ///
     /// As [`Lease::lock`].
-    pub async fn register(&self, service: &str, value: impl Into<Bytes>) -> Result<Held, ClientError> {
+    pub async fn register(&self, service: &str, value: impl Into<Bytes>) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Service, service, Rule::Always, Some(value.into())).await
     }
 
@@ -256,7 +256,7 @@ impl Lease {
         name: &str,
         rule: Rule,
         value: Option<Bytes>,
-    ) -> Result<Held, ClientError> {
+    ) -> Result<LockGuard, ClientError> {
         let (session, number) = (self.session(), self.next_place());
         let place = Place::new(queue, &session.client().name(name), rule, session.id(), number);
         // The place exists before its key, so that a caller who gives up in between leaves no key behind.
@@ -276,7 +276,7 @@ impl Lease {
         let holding = Holding::new(taken.place.key().clone(), token);
         let follower =
             self.runtime().spawn(follow_key(session.client().clone(), holding, gone)).abort_handle();
-        Ok(Held { lease: self.with_place(place), taken, token, follower })
+        Ok(LockGuard { lease: self.with_place(place), taken, token, follower })
     }
 
     /// Describes this program to others, such as its host and process. [`Client::lock_places`] returns the text with each lock
@@ -285,7 +285,7 @@ impl Lease {
     /// # Errors
     ///
     /// As [`ClientSession::transact`](crate::quic::ClientSession::transact).
-    pub async fn describe(&self, text: impl Into<Bytes>) -> Result<(), ClientError> {
+    pub async fn set_description(&self, text: impl Into<Bytes>) -> Result<(), ClientError> {
         let key = description_of(self.session().id());
         self.session().execute(&Transaction::new().then(Operation::hold(key, text))).await.map(drop)
     }
@@ -374,7 +374,7 @@ impl Client {
     /// # Errors
     ///
     /// As [`Client::lease`] and [`Lease::lock`].
-    pub async fn lock(&self, name: &str, lifetime: Duration) -> Result<Held, ClientError> {
+    pub async fn lock(&self, name: &str, lifetime: Duration) -> Result<LockGuard, ClientError> {
         self.lease(lifetime).await?.lock(name).await
     }
 }

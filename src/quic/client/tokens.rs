@@ -74,7 +74,7 @@ impl Client {
     /// # Errors
     ///
     /// [`TokenError`]; repeat the call.
-    pub async fn sign_waiting(&self, authority: &Authority) -> Result<Vec<NodeId>, TokenError> {
+    pub async fn sign_pending_joins(&self, authority: &Authority) -> Result<Vec<NodeId>, TokenError> {
         let answer = self.enroll(Order::Uncertified).await?;
         let Answer::Uncertified(mut waiting) = answer else { return Err(unexpected(&answer)) };
         waiting.retain(|(_, open)| open.authority == authority.hash());

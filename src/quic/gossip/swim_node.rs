@@ -252,7 +252,7 @@ impl SwimNode {
     /// # Errors
     ///
     /// [`SwimNodeError::Config`] if it is too long, [`SwimNodeError::Stopped`] if this member has left or was fenced.
-    pub async fn describe(&self, metadata: Vec<u8>) -> Result<(), SwimNodeError> {
+    pub async fn set_metadata(&self, metadata: Vec<u8>) -> Result<(), SwimNodeError> {
         if metadata.len() > METADATA_MAX {
             return Err(ConfigError::Metadata(metadata.len()).into());
         }
@@ -273,7 +273,7 @@ impl SwimNode {
 
     /// Returns the handle that replaces the member's credentials while it runs.
     #[must_use]
-    pub fn renewal(&self) -> &CertificateReloader {
+    pub fn certificate_reloader(&self) -> &CertificateReloader {
         &self.renewal
     }
 

@@ -15,7 +15,7 @@ use tracing::Instrument as _;
 use crate::driver::recorder::{self, Recorder};
 use crate::driver::{
     Clock, Driver, DriverError, Handle, Observer, Owner, SegmentStorage, StartReport, Storage, StorageError,
-    SystemFolder, ThreadDisk, TokioClock, Watched, inbox, open_or_set_aside, set_aside, watched,
+    SystemFolder, ThreadDisk, TokioClock, Watched, inbox, open_or_quarantine, quarantine_store, watched,
 };
 use crate::flight::Key;
 use crate::id::{NodeId, PeerName};
@@ -273,7 +273,7 @@ impl NodeBuilder {
         }
         let disk =
             ThreadDisk::start(storage).map_err(|error| system("cannot start the storage thread", error))?;
-        let renewal = transport.renewal();
+        let renewal = transport.certificate_reloader();
         let (watcher, watched) = watched();
         let driver = Driver::new(node, clock, transport, disk, (recorder, (watcher, observer)), receiver)
             .with_inputs(inputs);
@@ -305,12 +305,12 @@ fn open_sound(
 ) -> Result<(SegmentStorage<SystemFolder>, Durable), StorageError> {
     let report = StartReport::begin(folder);
     let open = |folder| SegmentStorage::resume(folder, owner, salt, |progress| report.note(progress));
-    let (storage, durable) = open_or_set_aside(folder, open)?;
+    let (storage, durable) = open_or_quarantine(folder, open)?;
     let Err(error) = durable.check(node) else { return Ok((storage, durable)) };
     tracing::error!("{error}; this node renames the files to damaged.* and asks its cluster to add it again");
     drop(storage);
-    set_aside(folder)?;
-    open_or_set_aside(folder, open)
+    quarantine_store(folder)?;
+    open_or_quarantine(folder, open)
 }
 
 fn listen(bind: SocketAddr) -> Result<Environment, LaunchError> {

@@ -249,7 +249,7 @@ impl RaftNode {
         });
         let running = started.await.map_err(|_| RaftNodeError::Cancelled)??;
         client.attach(own_address, running.handle.clone());
-        running.renewal.include(client.renewal());
+        running.renewal.include(client.certificate_reloader());
         Ok(RaftNode { running, client, tasks: reception.into_iter().collect(), ended: None, _owner: owner })
     }
 
@@ -357,7 +357,7 @@ impl RaftNode {
 
     /// Returns the handle that replaces the certificate of the node and its client while they run.
     #[must_use]
-    pub fn renewal(&self) -> &CertificateReloader {
+    pub fn certificate_reloader(&self) -> &CertificateReloader {
         &self.running.renewal
     }
 

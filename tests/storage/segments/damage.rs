@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::fs;
 use std::path::Path;
 
-use rivven_cluster::driver::{Salvage, SegmentStorage, Storage, StorageError, SystemFolder, set_aside};
+use rivven_cluster::driver::{
+    Salvage, SegmentStorage, Storage, StorageError, SystemFolder, quarantine_store,
+};
 use rivven_cluster::id::{BootId, Offset};
 use rivven_cluster::node::WriteBatch;
 use rivven_cluster::partition::log::{Change, Read, What};
@@ -262,7 +264,7 @@ fn a_verification_finds_damage_before_the_checkpoint_until_the_store_is_quaranti
     resume(folder.path()).unwrap().0.verify_at_next_start();
     assert!(is_damaged(folder.path()));
     assert!(is_damaged(folder.path()), "after a crash before the quarantine");
-    set_aside(&SystemFolder::claim(folder.path()).unwrap()).unwrap();
+    quarantine_store(&SystemFolder::claim(folder.path()).unwrap()).unwrap();
     assert!(folder.path().join("damaged.1.verify-0000000000000001").exists());
 }
 
@@ -288,7 +290,7 @@ fn a_request_for_a_verification_expires_with_the_next_boot() {
 fn salvage_reads_around_the_damage_of_a_store_that_was_set_aside() {
     let folder = long_log(30);
     damage(folder.path(), 0xff);
-    set_aside(&SystemFolder::claim(folder.path()).unwrap()).unwrap();
+    quarantine_store(&SystemFolder::claim(folder.path()).unwrap()).unwrap();
     let mut salvage =
         Salvage::read(SystemFolder::look(folder.path()).unwrap(), &owner(1), "damaged.1.").unwrap();
     let all =

@@ -13,7 +13,7 @@ pub(super) async fn look_after_partitions(client: Client, mut choices: Stream, u
             && let Some(command) = draw_command(&metadata, &mut choices)
         {
             // The command may be rejected or lost. The cluster must tolerate both.
-            let _ = client.order(command).await;
+            let _ = client.propose_metadata(command).await;
         }
         tokio::time::sleep(rest(&mut choices)).await;
     }

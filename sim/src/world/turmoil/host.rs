@@ -224,7 +224,7 @@ where
     // The socket in it would keep the port in use.
     drop(seams);
     let late = seed.stream("new certificates", 0).below(RENEWED_LATE_MAX);
-    let renewal = shared.renewals.follow(identity, transport.renewal(), late);
+    let renewal = shared.renewals.follow(identity, transport.certificate_reloader(), late);
     let latency = seed.stream("disk latency", 0);
     let (node_faults, checkers) = (Arc::clone(&shared.node_faults), Arc::clone(&shared.checkers));
     let shape = shared.shape.clone();
@@ -406,7 +406,7 @@ fn connect<A>(
     let client = Client::open(seams, &credentials, config)?;
     let late = seams.entropy.stream("new certificates", 0).below(RENEWED_LATE_MAX);
     if shared.renewals.steps.is_some() {
-        tokio::spawn(shared.renewals.follow(identity, client.renewal().clone(), late));
+        tokio::spawn(shared.renewals.follow(identity, client.certificate_reloader().clone(), late));
     }
     Ok(client)
 }

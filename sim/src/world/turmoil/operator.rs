@@ -63,7 +63,7 @@ impl Operator {
     async fn move_replicas(&mut self) {
         if let Ok((_, metadata)) = self.client.metadata().await
             && let Some(command) = move_replicas(&metadata, &mut self.choices)
-            && let Ok(ordered) = self.client.order(command).await
+            && let Ok(ordered) = self.client.propose_metadata(command).await
             && ordered.answer == Ok(Outcome::Changed)
         {
             self.count();
@@ -92,7 +92,7 @@ async fn ask(client: &Client, fault: &Fault) -> Result<bool, ClientError> {
             if part(node) != Some(Part::Voter) || members.leader == Some(node) {
                 return Ok(false);
             }
-            return client.hand_over(Some(node)).await.map(|_| true);
+            return client.transfer_leadership(Some(node)).await.map(|_| true);
         }
         Fault::Removal { .. } if part(node).is_some() => removal(&members, node),
         Fault::Demotion { .. } if part(node) == Some(Part::Voter) => demotion(&members, node),

@@ -62,7 +62,7 @@ impl User {
         let mut producers = BTreeMap::new();
         let mut sent = 0;
         while !self.is_over() {
-            if let Some((topic, partition)) = manager.look(|metadata| self.choose(metadata)) {
+            if let Some((topic, partition)) = manager.with_metadata(|metadata| self.choose(metadata)) {
                 let begin = || Arc::new(Producer::new(manager.clone(), topic.clone(), settings));
                 let producer = producers.entry(topic.clone()).or_insert_with(begin).clone();
                 let mut written = JoinSet::new();
@@ -88,7 +88,7 @@ impl User {
         let Some(manager) = self.open().await else { return };
         let mut consumers = BTreeMap::new();
         while !self.is_over() {
-            if let Some((topic, partition)) = manager.look(|metadata| self.choose(metadata)) {
+            if let Some((topic, partition)) = manager.with_metadata(|metadata| self.choose(metadata)) {
                 let begin =
                     || (Consumer::new(manager.clone(), topic.clone(), partition, StartAt::Earliest), None);
                 let (consumer, next) = consumers.entry((topic.clone(), partition)).or_insert_with(begin);

@@ -164,7 +164,7 @@ impl Load {
         if self.managers.is_empty() {
             for client in &self.connections {
                 let manager = PartitionManager::open(client.clone(), PartitionSettings::default()).await?;
-                manager.has_nodes(3).await;
+                manager.wait_for_nodes(3).await;
                 self.managers.push(Arc::new(manager));
             }
         }

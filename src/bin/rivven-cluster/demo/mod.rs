@@ -26,9 +26,9 @@ use crate::cluster::{Cluster, Observed};
 
 /// Maximum time for a single step. After that the demo fails.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
-/// Fast elections, since little else runs on the machine; and the audit reads the whole log, so nothing is compacted.
-const RAFT: &str = "    election_timeout_min_ms: 150\n    election_timeout_max_ms: 300\n    \
-                    snapshot_entries: 1000000000\n    snapshot_bytes: 1000000000000\n";
+/// The audit reads the whole log, so nothing is compacted. Election timeouts keep their defaults, so that the failover time
+/// is the one that users get.
+const RAFT: &str = "    snapshot_entries: 1000000000\n    snapshot_bytes: 1000000000000\n";
 /// After two and a half seconds without a heartbeat, a node loses its partition leaderships.
 const PARTITIONING: &str =
     "  partitioning:\n    fence_delay_ms: 2000\n    silence_max_ms: 2500\n    unfence_hold_ms: 500\n";
@@ -81,7 +81,7 @@ async fn keep_flights(cluster: &Cluster, folder: &Path) -> Result<(), Failure> {
     let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
     std::fs::create_dir_all(folder)?;
     for (node, address) in cluster.peer_names() {
-        let written = operator.record(&address).await?;
+        let written = operator.write_flight(&address).await?;
         let kept = folder.join(format!("node-{node}.flight"));
         std::fs::copy(&written.path, &kept)?;
         println!("  recorded {} steps of node {node} in {}", written.steps, kept.display());

@@ -76,7 +76,7 @@ pub async fn play(
 ) -> Result<Audited, Failure> {
     let client = cluster.client(Caller::Client, CLIENT_TIMEOUT)?;
     let partitions = PartitionManager::open(client.clone(), PartitionSettings::default()).await?;
-    within("all nodes to hold partitions", partitions.has_nodes(3)).await?;
+    within("all nodes to hold partitions", partitions.wait_for_nodes(3)).await?;
     partitions.create_topic(NewTopic::new(TOPIC, PARTITIONS)).await?;
     let partitions = Arc::new(partitions);
     let producer = Arc::new(Producer::new(partitions.clone(), TOPIC, ProducerSettings::default()));
@@ -138,7 +138,7 @@ async fn are_in_sync(partitions: &PartitionManager) {
     };
     // The cluster needs some time to detect the latest failure.
     tokio::time::sleep(NOTICED).await;
-    while !partitions.look(is_so) {
+    while !partitions.with_metadata(is_so) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

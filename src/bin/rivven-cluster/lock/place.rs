@@ -51,7 +51,7 @@ pub async fn describe(lease: &Lease, command: &[OsString]) {
     // Arguments can be secret.
     let program = command.first().map(OsString::as_os_str).unwrap_or(OsStr::new("elect")).to_string_lossy();
     let text = format!("{since} {host}, process {}: {program}", std::process::id());
-    drop(lease.describe(text).await);
+    drop(lease.set_description(text).await);
 }
 
 /// Prints the programs that have a lock or wait for it.

@@ -98,7 +98,7 @@ pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
 async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManager>) -> Result<(), Failure> {
     let topic = &options.topic;
     let mut numbers = match options.partition {
-        Some(number) => partitions.number(topic, RouteBy::Partition(number))?..number + 1,
+        Some(number) => partitions.partition_for(topic, RouteBy::Partition(number))?..number + 1,
         None => 0..partitions.partitions(topic)?,
     };
     let mut file = PositionFile::read(options.position.as_deref(), topic)?;
@@ -107,8 +107,9 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
     }
     let (sender, mut receiver) = mpsc::channel(64);
     let reader = |number: u32, from: StartAt, file: &PositionFile| {
-        let id = partitions
-            .look(|metadata| metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number }));
+        let id = partitions.with_metadata(|metadata| {
+            metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number })
+        });
         let (consumer, from) = match id.and_then(|id| file.position(id)) {
             Some(position) => (Consumer::resume(partitions.clone(), topic, position), None),
             None => (Consumer::new(partitions.clone(), topic, number, from), Some(from)),
@@ -228,7 +229,7 @@ impl Reader {
     /// Prepares the next attempt after a failure, or returns the failure.
     async fn go_on(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
         let number = self.number;
-        match self.consumer.go_on() {
+        match self.consumer.skip_to_valid() {
             None => return self.wait(failure).await,
             Some(Discontinuity::Deleted { .. }) if matches!(self.from, Some(StartAt::Offset(_))) => {
                 return Err(failure.into());

@@ -111,7 +111,7 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     let (client, partitions) = options.access.partitions().await?;
     let partitions = Arc::new(partitions);
     if let Some(number) = options.partition {
-        partitions.number(&options.topic, RouteBy::Partition(number))?;
+        partitions.partition_for(&options.topic, RouteBy::Partition(number))?;
     }
     let count = partitions.partitions(&options.topic)?;
     let producer = Arc::new(Producer::new(partitions, &options.topic, options.settings()));

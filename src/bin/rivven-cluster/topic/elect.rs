@@ -42,7 +42,7 @@ struct Choice {
 
 pub async fn elect(options: &Options) -> Result<(), Failure> {
     let (client, manager) = options.access.partitions().await?;
-    let choices = manager.look(|metadata| choose(metadata, options))?;
+    let choices = manager.with_metadata(|metadata| choose(metadata, options))?;
     if choices.is_empty() {
         client.close();
         println!("no leader to elect");
@@ -108,7 +108,7 @@ async fn order(client: &Client, choices: &[Choice]) -> Result<(), Failure> {
     for Choice { partition, epoch, leader } in choices {
         let election = Election::Unclean(*leader);
         let command = Command::ElectLeader { partition: *partition, epoch: *epoch, election };
-        let Ordered { answer, .. } = client.order(command).await?;
+        let Ordered { answer, .. } = client.propose_metadata(command).await?;
         match answer {
             Ok(Outcome::Changed | Outcome::Same) => {
                 println!("partition {}: node {leader} leads", partition.number);

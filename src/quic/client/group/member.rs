@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, sleep_until};
 
-use super::{GroupFailure, GroupNews, Shared};
+use super::{GroupEvent, GroupFailure, Shared};
 use crate::client::{
     Answered, ClientError, Discontinuity, Group, GroupInput, GroupOutput, GroupRecords, PartitionError,
     StartAt, WatchPosition,
@@ -49,7 +49,7 @@ async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
     let mut session = Session { shared, lease, tasks: JoinSet::new(), readers: BTreeMap::new() };
     let ended = session.drive().await;
     for number in session.readers.keys() {
-        let _ = shared.news.send(GroupNews::Lost(*number));
+        let _ = shared.news.send(GroupEvent::Lost(*number));
     }
     if let Some(failure) = ended.as_ref().err().filter(|failure| !failure.is_temporary()) {
         shared.report(failure.clone());
@@ -136,14 +136,14 @@ impl Session<'_> {
                 let reader = PartitionReader { shared: Arc::clone(shared), consumer, number, token, bytes };
                 self.readers
                     .insert(number, (self.tasks.spawn(reader.run(Arc::clone(&continues))), continues));
-                let _ = shared.news.send(GroupNews::Gained(number));
+                let _ = shared.news.send(GroupEvent::Gained(number));
             }
             GroupOutput::Continue(number) => {
                 self.readers.get(&number).iter().for_each(|(_, continues)| continues.notify_one())
             }
             GroupOutput::Stop(number) => {
                 self.readers.remove(&number).iter().for_each(|(task, _)| task.abort());
-                let _ = shared.news.send(GroupNews::Lost(number));
+                let _ = shared.news.send(GroupEvent::Lost(number));
             }
             GroupOutput::Committed(_) | GroupOutput::Ended(_) => unreachable!("these go to the program"),
         }
@@ -203,10 +203,10 @@ impl PartitionReader {
             ConsumeFailure::Differs { .. } | ConsumeFailure::Partition(PartitionError::TopicReplaced(_))
         );
         let went_on: Option<Discontinuity> =
-            if differs && shared.settings.stops_at_difference { None } else { self.consumer.go_on() };
+            if differs && shared.settings.stops_at_difference { None } else { self.consumer.skip_to_valid() };
         if let Some(discontinuity) = went_on {
             tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
-            let _ = shared.news.send(GroupNews::WentOn(number, discontinuity));
+            let _ = shared.news.send(GroupEvent::WentOn(number, discontinuity));
         } else {
             shared.report(GroupFailure::Partition { number, failure });
             sleep(IDLE_WAIT).await;

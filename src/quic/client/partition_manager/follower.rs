@@ -15,7 +15,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 /// Change of the metadata.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum News {
+pub enum MetadataEvent {
     /// The command at this index made this change.
     Changed(LogIndex, Delta),
     /// The manager fetched a full copy, so anything may have changed.
@@ -34,14 +34,14 @@ pub(super) struct Follower {
     pub(super) client: Client,
     pub(super) copy: Arc<RwLock<Copy>>,
     pub(super) at: watch::Sender<LogIndex>,
-    pub(super) news: broadcast::Sender<News>,
+    pub(super) news: broadcast::Sender<MetadataEvent>,
 }
 
 impl Follower {
     pub(super) async fn run(self) {
         loop {
             let after = *self.at.borrow();
-            match self.client.follow(after).await {
+            match self.client.watch_metadata(after).await {
                 Ok(Some(followed)) => self.execute(followed),
                 Ok(None) => match self.client.metadata().await {
                     Ok((at, metadata)) => self.replace(at, metadata),
@@ -61,7 +61,7 @@ impl Follower {
                 copy.at = index;
                 for delta in deltas {
                     // There may be no subscriber.
-                    let _ = self.news.send(News::Changed(index, delta));
+                    let _ = self.news.send(MetadataEvent::Changed(index, delta));
                 }
             }
         }
@@ -73,7 +73,7 @@ impl Follower {
         let mut copy = self.copy.write().unwrap_or_else(PoisonError::into_inner);
         if at > copy.at {
             *copy = Copy { at, metadata };
-            let _ = self.news.send(News::FetchedAnew(at));
+            let _ = self.news.send(MetadataEvent::FetchedAnew(at));
             self.at.send_replace(at);
         }
     }
