@@ -9,6 +9,7 @@ use crate::rules::{Rules, RulesInForce};
 /// The status of a node's state machine.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
+#[doc(alias = "StateMachineStatus")]
 pub struct MachineStatus {
     /// The name of the state machine, and the versions that this node's binary supports.
     pub rules: Rules,
@@ -37,6 +38,7 @@ pub struct MachineStatus {
     place(*.after, *.until), versions(*.supports), versions(*.leader_supports)
 )]
 #[non_exhaustive]
+#[doc(alias = "Divergence")]
 pub struct Difference {
     /// The node that detected the divergence.
     pub node: NodeId,

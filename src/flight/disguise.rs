@@ -1,4 +1,4 @@
-//! Replaces payloads in a flight with hashes, in such a way that the node behaves the same with them.
+//! Replaces the payloads in a flight recording with hashes, without changing the behavior of the replayed node.
 //!
 //! A payload of `n` bytes is replaced by its SipHash-1-3 (Aumasson and Bernstein 2012), repeated up to `n` bytes.
 //! Equal payloads remain equal in all places, and a guess cannot be tested without the key. The structure around
@@ -29,14 +29,14 @@ use crate::session;
 /// Otherwise consumers that read everything would keep the node's task busy with hashing.
 const HASHED_RECORDS_MAX: usize = 4096;
 
-/// Key with which payloads are hashed.
+/// The key for hashing payloads.
 ///
-/// A flight with hashed payloads contains neither the key, nor anything from which it can be derived.
+/// A recording with hashed payloads contains neither the key nor anything from which it can be derived.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Key([u64; 2]);
 
 impl Key {
-    /// Draws a key. The seed of the stream must be unpredictable, and the recorded node must not have it.
+    /// Generates a key from `stream`, whose seed must be unpredictable and must not be the recorded node's seed.
     pub fn draw(stream: &mut Stream) -> Key {
         Key([stream.draw(), stream.draw()])
     }

@@ -1,4 +1,4 @@
-//! The file format of a flight. Numbers are sizes in bytes:
+//! The file format of a flight recording. Numbers are sizes in bytes:
 //!
 //! ```text
 //!   "RVFLIGHT" 8 │ format 4 │ program version: length 1, text │ head │ rows of steps … │ empty row
@@ -9,7 +9,7 @@
 //! memory for only a few of them: decoded steps take many times the memory that they take in the ring. An empty row
 //! marks the end.
 //!
-//! A flight contains the internal state of a node, so only the version that wrote it can read it.
+//! A recording contains the internal state of a node, so only the release that wrote it can read it.
 
 use core::borrow::Borrow;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::node::Image;
 use crate::payload::disguised;
 use crate::wire::codec;
 
-/// Version of the file format. It changes with every change to the state of a node.
+/// Version of the file format. It changes whenever the layout of a node's internal state changes.
 pub const FLIGHT_FORMAT: u32 = 6;
 
 const MAGIC: &[u8; 8] = b"RVFLIGHT";
@@ -30,21 +30,21 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Size in bytes at which a row of steps ends.
 const ROW_BYTES: usize = 256 * 1024;
 
-/// Error in reading a flight: this program cannot replay it.
+/// The reason why a flight recording cannot be decoded.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FlightError {
-    /// The file is not a flight.
+    /// The file is not a flight recording.
     #[error("it is not a recording of a node")]
     NoFlight,
-    /// The flight was recorded by another version; replay it with that version.
+    /// Another release wrote the recording. Replay it with that release.
     #[error(
         "it was recorded by version {version} in format {format}, but this is version {VERSION}, which replays only its own recordings in format {FLIGHT_FORMAT}: use the version that recorded it"
     )]
     OtherVersion {
-        /// Version that recorded the flight.
+        /// The release that wrote the recording.
         version: String,
-        /// File format of the flight.
+        /// The file format of the recording.
         format: u32,
     },
     /// The file is incomplete, or a checksum does not match.
@@ -56,18 +56,18 @@ pub enum FlightError {
 }
 
 impl Flight {
-    /// Encodes the flight as a file. A flight that was read from a file is written unchanged.
+    /// Encodes the recording in the file format. A recording that was decoded from a file is encoded unchanged.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let Flight { reason, payloads, key, image, steps } = self;
         Chunks::new(reason, *payloads, *key, image, steps.iter()).flatten().collect()
     }
 
-    /// Decodes a flight that [`Flight::encode`] or [`Chunks`] wrote.
+    /// Decodes a recording that [`Flight::encode`] or [`Chunks`] produced.
     ///
     /// # Errors
     ///
-    /// [`FlightError`] if the bytes are not a flight of this version.
+    /// Fails unless the bytes are an intact recording from this release.
     pub fn decode(bytes: &[u8]) -> Result<Flight, FlightError> {
         let rest = bytes.strip_prefix(MAGIC).ok_or(FlightError::NoFlight)?;
         let (format, rest) = rest.split_first_chunk().ok_or(FlightError::Damaged)?;
@@ -95,7 +95,7 @@ impl Flight {
     }
 }
 
-/// Iterator over the chunks of a flight's file, in the order in which they are written.
+/// An iterator that encodes a flight recording incrementally. Its chunks, concatenated, form the file.
 pub struct Chunks<I> {
     /// First chunk, until it is returned.
     head: Option<Vec<u8>>,
@@ -129,7 +129,7 @@ impl<I: Iterator<Item: Borrow<Step>>> Chunks<I> {
         Chunks { head: Some(head), steps, hashes, written: 0, is_over: false }
     }
 
-    /// Returns the number of steps that were written so far.
+    /// Returns the number of steps encoded so far.
     #[must_use]
     pub fn steps(&self) -> usize {
         self.written

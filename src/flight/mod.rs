@@ -1,15 +1,15 @@
-//! The flight recorder: keeps the latest inputs of a node in production, so that they can be replayed.
+//! The flight recorder, which keeps a production node's most recent inputs for deterministic replay.
 //!
 //! # The problem
 //!
-//! A node halts, or sends a wrong message, in a cluster that cannot be stopped and whose logs contain little. A
-//! simulated run could be repeated from its seed, but a run in production has none.
+//! A node halts or misbehaves in a cluster that you cannot stop, and its logs do not explain why. A simulated run can
+//! be reproduced from its seed, but a production run cannot.
 //!
 //! # The idea
 //!
-//! A [`Node`](crate::node::Node) is a function of its state and its inputs (the first law of
-//! [machines](crate::machine)), and its random streams are part of its state. So it is enough to keep an [`Image`] of
-//! the node and all inputs since then, in a ring of limited size with two halves:
+//! A [`Node`](crate::node::Node) is [deterministic](crate::machine), and its random number generators are part of its
+//! state. An [`Image`] of the node and all inputs since then therefore reproduce its behavior. The recorder keeps them
+//! in a bounded ring buffer with two halves:
 //!
 //! ```text
 //!   driver ── input, timeout, output ──► Recorder     older half              newer half
@@ -20,34 +20,35 @@
 //!   Flight ── restore ──► a bare node around a StandIn ── the same steps ──► the same outputs, or a bug
 //! ```
 //!
-//! When the newer half is full, the older one is dropped and a new image is taken. So a flight contains between one
-//! half and both halves of the ring. It is shorter if the previous flight was taken recently, if the node has recently
-//! replaced a snapshot that is larger than the ring, or if a snapshot arrived recently and payloads are hashed. Only a
-//! digest of each output is kept, because the replay produces the outputs again.
+//! When the newer half is full, the recorder drops the older one and takes a new image, so a recording normally covers
+//! between half of the ring and all of it. It is shorter in three cases: another recording was written recently, the
+//! node has recently replaced a snapshot that is larger than the ring, or payloads are hashed and a snapshot has
+//! recently arrived from the leader. The recorder keeps only a digest of each output, because the replay reproduces the
+//! outputs.
 //!
 //! # The state machine
 //!
-//! The state machine belongs to the application, and may be large, so it is not part of the image. Its answers are
-//! recorded among the steps. In a replay, a [`StandIn`] returns them again. So a flight can be replayed without the
-//! application in which it was recorded.
+//! The state machine belongs to the application and may be large, so the image excludes it. The recorder captures its
+//! return values instead, and a [`StandIn`] returns them during the replay. You can therefore replay a recording
+//! without the application that produced it.
 //!
 //! # Payloads
 //!
-//! A flight may be sent to people outside of the organization. Unless the operator asks for whole payloads, it
-//! contains keyed hashes of the same length in place of commands, queries, answers, records and the state in
-//! snapshots (see `disguise`). The node behaves the same with them: it reads only envelopes, lengths and checksums,
-//! and those are recomputed. The flight does not contain the key.
+//! Operators may need to share a recording outside their organization. By default, a recording replaces commands,
+//! queries, answers, records and the application state in snapshots with keyed hashes of the same length, and does not
+//! contain the key. The node behaves identically with the hashes, because it reads only envelopes, lengths and
+//! checksums, and the recorder recomputes the checksums. [`Payloads::Whole`] keeps the original payloads.
 //!
-//! The cluster's own data remains readable: IDs, addresses, terms, indexes, names of topics and lengths. A reader can
-//! also see which payloads are equal, among the flights of one process.
+//! Cluster metadata remains readable: IDs, addresses, terms, indexes, topic names and lengths. A reader can also tell
+//! which payloads are equal, across all recordings of one process.
 //!
 //! # Guarantees
 //!
-//! 1. The replay of a flight produces the same outputs, whatever the state of the node was at the start.
-//! 2. A node that continues from an image behaves as if nothing had happened (`sim/tests/simulator/determinism.rs`
-//!    checks this at random moments of simulated runs, with every node).
-//! 3. A flight with hashed payloads contains no part of a payload (`sim/tests/flight.rs` and
-//!    `sim/tests/simulator/determinism.rs` check this).
+//! 1. A replay produces the recorded outputs, whatever state the node was in when the recording began.
+//! 2. A node that is restored from an image behaves exactly like the original. `sim/tests/simulator/determinism.rs`
+//!    checks this for every node at random points in simulated runs.
+//! 3. A recording with hashed payloads contains no part of any payload. `sim/tests/flight.rs` and
+//!    `sim/tests/simulator/determinism.rs` check this.
 
 mod disguise;
 mod file;
@@ -67,7 +68,7 @@ pub use self::replay::{Difference, Player};
 pub use self::ring::{Ring, Steps, Tape};
 pub use self::stand_in::StandIn;
 
-/// One recorded event of a node.
+/// One step of a flight recording.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub enum Step {
     /// The node handled this input, at this time.
@@ -76,9 +77,9 @@ pub enum Step {
     Timeout(Instant),
     /// The node produced an output with this digest.
     Output(Digest),
-    /// The node had no further output.
+    /// The driver finished draining the node's outputs.
     Settled,
-    /// The state machine returned this to the node, since the last `Settled`.
+    /// The state machine returned this value to the node since the last `Settled`.
     Said(Said),
 }
 
@@ -89,17 +90,18 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Digest(u64);
 
-/// Reason why a flight was written.
+/// The reason why a flight recording was written.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Reason {
     /// An operator or the application requested it.
     Asked,
-    /// A peer sent something that no correct peer sends.
+    /// A peer sent a message that shows a safety violation: see [`Event::Alarm`](crate::node::Event::Alarm).
     Alarm(String),
     /// The node halted.
     Halted(String),
-    /// The node panicked, which is a bug. It happened during the last input or timeout, or while the node produced
-    /// its next output. The text of a panic in the state machine is omitted.
+    /// The node panicked while it handled the last input or timeout, or while it produced its next output.
+    ///
+    /// If the state machine panicked and payloads are hashed, the panic message is omitted.
     Panicked(String),
 }
 
@@ -114,7 +116,7 @@ impl core::fmt::Display for Reason {
     }
 }
 
-/// Form in which a flight contains payloads.
+/// How a flight recording stores payloads.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Payloads {
@@ -125,12 +127,13 @@ pub enum Payloads {
     Whole,
 }
 
-/// A recording of a node: its initial state, and the steps that followed.
+/// A flight recording: an image of a node, and the steps that followed it.
 #[derive(Clone, Debug)]
+#[doc(alias = "FlightRecording")]
 pub struct Flight {
-    /// Reason why the flight was written.
+    /// The reason why the recording was written.
     pub reason: Reason,
-    /// Form in which the flight contains payloads.
+    /// How the recording stores payloads.
     pub payloads: Payloads,
     /// Key for the hashes of payloads in digests. `None` if the flight was read from a file with hashed payloads.
     key: Option<Key>,
@@ -147,7 +150,7 @@ impl Flight {
         self.image.node()
     }
 
-    /// Returns the times of the first and the last step, by the node's clock.
+    /// Returns the start and end time of the recording, on the node's clock.
     #[must_use]
     pub fn times(&self) -> (Instant, Instant) {
         let begins = self.image.taken_at();
@@ -158,8 +161,7 @@ impl Flight {
         (begins, self.steps.iter().rev().find_map(at).unwrap_or(begins))
     }
 
-    /// Returns a player that starts with the node's state before the first step. Its state machine returns the
-    /// recorded answers.
+    /// Creates a player whose node is restored from the image, with a [`StandIn`] as its state machine.
     #[must_use]
     pub fn player(&self) -> Player<StandIn> {
         Player::new(self.image.as_ref().clone().restore(StandIn::of(&self.steps)), self.key)

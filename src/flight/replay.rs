@@ -13,7 +13,7 @@ use crate::payload::disguised;
 use crate::state_machine::StateMachine;
 use crate::wire::codec;
 
-/// A node that repeats the recorded steps of another one.
+/// Replays a flight recording step by step, and compares the node's outputs with the recorded ones.
 pub struct Player<S> {
     node: Node<S>,
     /// Whether the last step was an output. Then the node must have no further output before the next input.
@@ -21,7 +21,7 @@ pub struct Player<S> {
     digests: Digester,
 }
 
-/// First difference between the outputs of a replay and the recorded ones.
+/// The first point at which a replay diverges from its recording.
 #[derive(Debug)]
 pub struct Difference {
     /// The step that was recorded at this point.
@@ -59,27 +59,30 @@ impl<S: StateMachine> Player<S> {
         &self.node
     }
 
-    /// Returns the node, for use outside of the replay.
+    /// Ends the replay and returns the node.
     #[must_use]
     pub fn into_node(self) -> Node<S> {
         self.node
     }
 
-    /// Returns the node's next output after the last step. If the recorded node panicked while it produced this
-    /// output, the replayed one panics here.
+    /// Returns the node's next output after the last recorded step.
+    ///
+    /// # Panics
+    ///
+    /// If the recorded node panicked while it produced this output, the replayed node panics here.
     pub fn poll(&mut self) -> Option<Output> {
         self.node.poll()
     }
 
-    /// Replays the next step. Returns the node's output if the step is one.
+    /// Replays the next step. If the step records an output, returns the output that the node produced.
     ///
     /// # Errors
     ///
-    /// The [`Difference`] if the node's output is not the recorded one. The replay cannot continue after that.
+    /// Fails if the node's output differs from the recorded one. The replay cannot continue after that.
     ///
     /// # Panics
     ///
-    /// If the node panics, as the recorded node may have done.
+    /// Panics if the node panics, which reproduces a panic of the recorded node.
     pub fn step(&mut self, step: &Step) -> Result<Option<Output>, Difference> {
         let differs = |found: Option<Output>| Difference {
             recorded: Box::new(step.clone()),

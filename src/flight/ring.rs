@@ -1,15 +1,15 @@
-//! The ring: the recording of a running node, in two halves.
+//! The ring buffer that records a running node, in two halves.
 //!
-//! An image shares its bytes with the node, so it costs only a few small copies. Steps are encoded at once, into blocks
-//! of memory. This costs one copy of the users' data, no memory beyond the encoded bytes, and nothing when the steps are
-//! dropped. When the newer half is full, the older one is dropped, a new image is taken, and the blocks are used again.
+//! An image shares its large buffers with the node, so it costs only a few small copies. Steps are encoded immediately
+//! into reusable blocks, which costs one copy of each payload and makes dropping them free. When the newer half is
+//! full, the ring drops the older one, takes a new image, and reuses the blocks.
 //!
-//! The state of a snapshot costs nothing while the node holds it, too. Once the node has released it, only the ring keeps
-//! it in memory, so it counts towards the newer half. One such state may overfill a half. That half is dropped as
-//! soon as both halves exceed the ring. So a flight starts after the last snapshot if the state is larger than the ring.
+//! A snapshot costs no extra memory while the node also holds it. Once the node releases it, it counts toward the newer
+//! half. One such snapshot may overfill a half, which is then dropped as soon as both halves together exceed the ring's
+//! size. If the state is larger than the ring, a recording therefore starts after the last snapshot.
 //!
-//! With hashed payloads, a flight starts after the last snapshot that arrived from a leader. The parts of a snapshot
-//! cannot be hashed in such a way that they still fit together.
+//! With hashed payloads, a recording starts after the last snapshot that arrived from a leader, because its chunks
+//! cannot be hashed in a way that lets the replay reassemble them.
 
 use std::borrow::Cow;
 
@@ -42,7 +42,7 @@ const BLOCK_BYTES: usize = 256 * 1024;
 
 /// Encoded steps, each of them in one block.
 ///
-/// One large buffer would have to grow while the node runs. Copying 16 MiB into new memory took more than 50 ms.
+/// A single buffer would have to grow while the node runs, and copying megabytes would stall the node.
 #[derive(Debug, Default)]
 struct Blocks {
     full: Vec<Vec<u8>>,
@@ -99,7 +99,7 @@ impl Half {
     }
 }
 
-/// Records the inputs and outputs of a node. The driver has to report all of them, in order.
+/// A bounded ring buffer that records a node. The driver must report every input, timeout and output, in order.
 pub struct Ring {
     /// Number of bytes for the steps and the released snapshots of both halves. Steps between two calls of
     /// [`Ring::settled`] and the rest of the images come on top.
@@ -124,7 +124,7 @@ pub struct Ring {
     discarded: Vec<Half>,
 }
 
-/// The content of a ring, from which a flight is written.
+/// The contents of a [`Ring`], taken to be written as a flight recording.
 #[derive(Debug)]
 pub struct Tape {
     reason: Reason,
@@ -137,8 +137,9 @@ pub struct Tape {
 }
 
 impl Ring {
-    /// Creates an empty ring for about this many bytes of steps and old snapshots. Payloads are hashed with `key`, which
-    /// must be unpredictable.
+    /// Creates an empty ring that holds about `bytes` bytes of steps and released snapshots.
+    ///
+    /// Payloads are hashed with `key`, which must be unpredictable.
     #[must_use]
     pub fn new(bytes: usize, payloads: Payloads, key: Key) -> Ring {
         Ring {
@@ -157,7 +158,7 @@ impl Ring {
         }
     }
 
-    /// Records an input, before the node handles it.
+    /// Records an input. Call this before the node handles it.
     pub fn input(&mut self, now: Instant, input: &Input) {
         self.has_received |=
             matches!(input, Input::Message { message: Message::Transfer(SnapshotMessage::Part { .. }), .. });
@@ -171,7 +172,7 @@ impl Ring {
         }
     }
 
-    /// Records a timeout, before the node handles it.
+    /// Records a timeout. Call this before the node handles it.
     pub fn timeout(&mut self, now: Instant) {
         self.push(&Kept::Timeout(now));
     }
@@ -191,7 +192,7 @@ impl Ring {
         }
     }
 
-    /// Records that the node has no further output. Starts a new half if the current one is full.
+    /// Records the end of a drain, and starts a new half if the current one is full.
     pub fn settled<S: StateMachine>(&mut self, node: &Node<S>) {
         self.said(node);
         let released = self.take_released(node);
@@ -215,14 +216,14 @@ impl Ring {
         self.discarded.extend(self.older.take_if(|older| older.released > 0 && older.bytes() > room));
     }
 
-    /// Records the answers of the state machine. This is also possible while the node has further outputs.
+    /// Records the state machine's return values. Unlike [`Ring::settled`], this may be called during a drain.
     pub fn said<S>(&mut self, node: &Node<S>) {
         for said in node.take_said() {
             self.push(&Kept::Said(said));
         }
     }
 
-    /// Takes the whole recording; returns `None` if there is none yet, or none that can be replayed.
+    /// Takes the recording out of the ring, or returns `None` if there is none that can be replayed.
     ///
     /// The next recording starts with the next call of [`Ring::settled`].
     pub fn take(&mut self, reason: Reason) -> Option<Tape> {
@@ -241,7 +242,7 @@ impl Ring {
         Some(Tape { reason, payloads: self.payloads, key: self.key, image, steps: (steps, more), built })
     }
 
-    /// Takes what the recording does not need any more. It may hold a whole state, so drop it on another thread.
+    /// Takes the data that the ring has discarded. It may hold a whole snapshot, so drop it on another thread.
     pub fn take_discarded(&mut self) -> Option<impl Send + use<>> {
         Some(core::mem::take(&mut self.discarded)).filter(|discarded| !discarded.is_empty())
     }

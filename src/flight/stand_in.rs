@@ -10,8 +10,9 @@ use crate::id::LogIndex;
 use crate::node::{Said, extension};
 use crate::state_machine::{Frozen, Hashes, RestoreError, StateMachine};
 
-/// A state machine that returns recorded answers in the same order, and empty ones after the last.
+/// A stub state machine that returns the recorded answers in order, and empty answers after the last one.
 #[derive(Debug, Default)]
+#[doc(alias = "Stub")]
 pub struct StandIn {
     said: RefCell<VecDeque<Said>>,
     missed: Cell<u64>,

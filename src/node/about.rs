@@ -1,4 +1,4 @@
-//! Answers requests to the node itself: see [`extension`].
+//! Serves requests that address the node itself instead of its state machine: see [`extension`].
 
 use super::extension::{self, NodeRequest};
 use super::membership::changes::enrolling::answer_enrollment;
@@ -7,7 +7,7 @@ use crate::id::{LogIndex, RequestId};
 use crate::state_machine::{RulesInForce, StateMachine};
 
 impl Request {
-    /// Returns the request with which an operator makes a node take a snapshot now.
+    /// Creates a request that makes a node take a snapshot immediately. Only operators and nodes may send it.
     #[must_use]
     pub fn snapshot() -> Request {
         NodeRequest::Snapshot.into()
@@ -42,7 +42,7 @@ impl<S: StateMachine> Node<S> {
         Reply::Answer { applied: self.cx.applied, answer: extension::encode(answer) }
     }
 
-    /// Returns whether the node is ready, and the problems that [`Node::status`] does not show.
+    /// Returns the node's readiness, and the problems that [`Node::status`] does not report.
     #[must_use]
     pub fn health(&self) -> Health {
         let ready = match &self.halted {
@@ -52,14 +52,16 @@ impl<S: StateMachine> Node<S> {
         Health { ready, unreadable_state: self.state.snapshots.unreadable }
     }
 
-    /// Returns the rules by which commands are executed; `None` if the state machine has no name.
+    /// Returns the name and active version of the cluster's state machine, or `None` if the log has recorded none.
     #[must_use]
+    #[doc(alias = "active_version")]
     pub fn rules_in_force(&self) -> Option<&RulesInForce> {
         self.cx.cluster_state.rules()
     }
 
-    /// Returns the rules of the state machine, and what this node knows about those of the others.
+    /// Returns the status of the state machine: its versions, its progress, and any divergence from the leader.
     #[must_use]
+    #[doc(alias = "state_machine_status")]
     pub fn machine_status(&self) -> MachineStatus {
         MachineStatus {
             rules: self.state.programs.own.clone(),

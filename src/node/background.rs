@@ -4,11 +4,11 @@
 //!   node ─► Job ─► (another thread) ─► Input ─► node
 //! ```
 //!
-//! The work for snapshots grows with the state. Background jobs grow with the number of partitions: the search for a
-//! reassignment plan, and the encoding of the metadata for clients.
+//! Snapshot jobs take time proportional to the size of the state. Background jobs take time proportional to the number
+//! of partitions: they search for a reassignment plan, or encode the metadata for clients.
 //!
-//! Their result is a request from the node to itself, with an ID that no driver assigns. So recorders and replays treat
-//! it like any other input.
+//! The result of a background job is a request from the node to itself, with an ID that no driver assigns. The flight
+//! recorder and its replay therefore treat it like any other input.
 
 use bytes::Bytes;
 
@@ -21,11 +21,11 @@ use crate::partition::planner::Change;
 use crate::session::Proposal;
 use crate::state_machine::Frozen;
 
-/// Work for another thread: see [`Node::poll_job`](super::Node::poll_job).
+/// CPU-intensive work that the driver runs on another thread, returned by [`Node::poll_job`](super::Node::poll_job).
 pub enum Job {
-    /// Encodes, decodes or frees a state.
+    /// Encodes, decodes or frees a snapshot.
     Snapshot(Frozen),
-    /// Searches for a plan, or encodes the metadata.
+    /// Searches for a reassignment plan, or encodes the cluster metadata.
     Background(BackgroundJob),
 }
 
@@ -40,7 +40,7 @@ impl Job {
     }
 }
 
-/// A [`Job`] that the node can also do itself.
+/// A [`Job`] that searches for a reassignment plan, or encodes the cluster metadata.
 #[derive(Clone, Debug)]
 pub struct BackgroundJob {
     id: RequestId,
@@ -72,8 +72,9 @@ impl BackgroundJob {
         Input::Request { id, from: Caller::Node(node), request }
     }
 
-    /// Returns the input to pass to the node if the job cannot run. The node then does the work itself, or requests
-    /// it again later.
+    /// Returns the input to pass to the node if the driver cannot run the job.
+    ///
+    /// The node then does the work itself, or issues the job again later.
     #[must_use]
     pub fn failed(&self) -> Input {
         let request = match self.work {

@@ -1,11 +1,10 @@
-//! An image of the node: its whole state except the state machine, from which another process can continue exactly.
+//! Images: checkpoints of a node's in-memory state, excluding the state machine.
 //!
-//! A recorded run begins with an image (see [`crate::flight`]), and a simulation copies its nodes by images. The rule
-//! that makes an image useful: a restored node answers every later input exactly as the original does. The simulator
-//! checks this rule for every node, repeatedly and while it injects faults.
+//! A [flight recording](crate::flight) begins with an image, and the simulator uses images to copy nodes. A node that
+//! is restored from an image must respond to every later input exactly as the original does. The simulator checks this
+//! invariant repeatedly for every node while it injects faults.
 //!
-//! Snapshots, queues and messages are shared with the node and not copied. So an image is cheap to take, but not to
-//! serialize.
+//! An image shares snapshots, queues and messages with the node, so it is cheap to take but not to serialize.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,8 +16,11 @@ use crate::id::NodeId;
 use crate::raft;
 use crate::time::Instant;
 
-/// State of a [`Node`] between two drains, without its state machine.
+/// A checkpoint of a [`Node`]'s in-memory state, excluding its state machine.
+///
+/// A [flight recording](crate::flight) begins with an image.
 #[derive(Clone, Debug, Deserialize, Serialize)]
+#[doc(alias = "Checkpoint")]
 pub struct Image {
     cx: Context<raft::Image, ()>,
     state: State,
@@ -30,6 +32,7 @@ impl<S> Node<S> {
     /// Returns `None` if the node has not been drained, if the driver has not yet taken the job that
     /// [`Output::BuildSnapshot`](super::Output::BuildSnapshot) announced, or if the node has halted.
     #[must_use]
+    #[doc(hidden)]
     pub fn image(&self) -> Option<Image> {
         if !self.cx.outputs.is_empty() || self.cx.jobs.waiting.is_some() || self.halted.is_some() {
             return None;
@@ -43,11 +46,13 @@ impl<S> Node<S> {
 }
 
 impl Image {
-    /// Restores the node that the image was taken of. `state_machine` must be in the state that the node's own was in.
+    /// Restores the node from the image.
+    ///
+    /// `state_machine` must be in the same state as the original node's state machine was when the image was taken.
     ///
     /// # Panics
     ///
-    /// If the image was not taken by [`Node::image`].
+    /// May panic if the image was deserialized from bytes that no node produced.
     #[must_use]
     pub fn restore<S>(self, state_machine: S) -> Node<S> {
         let Image { mut cx, state } = self;
@@ -61,7 +66,7 @@ impl Image {
         self.cx.config.id
     }
 
-    /// Returns the time of the image, by the node's clock.
+    /// Returns the time at which the image was taken, on the node's clock.
     #[must_use]
     pub fn taken_at(&self) -> Instant {
         self.cx.now

@@ -1,16 +1,16 @@
-//! Cluster time: the clock in the log, by which sessions end.
+//! Cluster time: the replicated clock by which sessions expire.
 //!
 //! # The problem
 //!
-//! A leader writes the time into each entry. Its successor must not go on from a later time than the former leader would have
-//! written by now, or a session would end while its client still relies on it. If it goes on from the time of the last entry,
-//! each change of the leader gives a crashed client time back: in an idle cluster that entry is old.
+//! The leader writes the time into each entry. A new leader must not continue from a later time than its predecessor
+//! would have reached, or a session would expire while its client still relies on it. If it continued from the time of
+//! the last entry, which is old in an idle cluster, every failover would extend the session of a crashed client.
 //!
 //! # The idea
 //!
-//! Every node measures how much time has passed since it got the last entry with a time, until it last heard from a leader.
-//! The former leader wrote that time before, and both clocks run equally fast. So the sum is never too late, and only the time
-//! without a leader does not count.
+//! Every node measures the time from receiving the last timestamped entry until it last heard from a leader, and a new
+//! leader adds that to the entry's time. The former leader wrote the timestamp earlier, and both clocks run at the same
+//! rate, so the sum is never too late. Only the time without a leader is not counted.
 
 use core::time::Duration;
 

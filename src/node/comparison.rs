@@ -1,23 +1,23 @@
-//! Finds nodes whose state machines have become different.
+//! Detects state machines that have diverged.
 //!
 //! ```text
 //!   leader: mark ─► log ─► all nodes: hash of their answers since the last mark, and of a short state
 //!   leader: its own hashes ─► log ─► each node compares them with its own
 //! ```
 //!
-//! Equal logs give equal states only if all nodes execute them in the same way. A program that corrects a bug without a new
-//! [version](crate::state_machine::StateMachine::rules) breaks that, and so does one that uses a clock.
-//! Nothing else would show it: each node goes on with its own state, and reads depend on the node that answers.
+//! Equal logs produce equal states only if all nodes apply them identically. A binary that fixes a bug without a new
+//! [version](crate::state_machine::StateMachine::rules) violates that, and so does an `apply` that reads a clock.
+//! Nothing else would reveal it: each node continues with its own state, and reads depend on which node serves them.
 //!
-//! A mark follows a second after a command, so an idle cluster writes nothing. The hashes are in the log, so a node that starts
-//! again also compares what it replays.
+//! The leader appends a mark one second after a command, so an idle cluster writes nothing. The hashes are in the log,
+//! so a restarted node also checks the entries that it replays.
 //!
 //! # Which states are compared
 //!
-//! The state is encoded on the node's task, so only a small one is hashed. The length of the commands says nothing about the
-//! length of the state, so each node asks its [state machine](StateMachine::is_larger_than). If that does not know, the node
-//! relies on the last length that it has measured, at a mark or in a snapshot. It measures a state that is slightly too large
-//! again after some marks, and a much larger one only with the next snapshot.
+//! The state is encoded on the node's task, so only a small state is hashed. The size of the commands does not predict
+//! the size of the state, so each node asks its [state machine](StateMachine::is_larger_than). If the state machine
+//! does not know, the node uses the size that it last measured, at a mark or in a snapshot. It measures a slightly
+//! oversized state again after a few marks, and a much larger one only at the next snapshot.
 
 use core::time::Duration;
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! Configuration of a node, and the checks on it.
+//! The configuration of a node, and its validation.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -15,45 +15,44 @@ use crate::partition::replicas;
 use crate::raft::{Flow, Timing};
 use crate::swim;
 
-/// Configuration of one node.
+/// The configuration of a [`Node`](crate::node::Node).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Config {
-    /// ID of the node; the same as in its certificate.
+    /// ID of the node. It must match the ID with which the transport authenticates the node.
     pub id: NodeId,
     /// Address at which other nodes reach it.
     pub address: PeerName,
     /// Addresses of the other nodes.
     ///
-    /// A founding member lists all other founding members. A node that joins later lists some members.
+    /// A founding node lists all other founding nodes. A node that joins an existing cluster lists some of its members.
     pub peers: BTreeSet<PeerName>,
     /// Election timeout and heartbeat interval of Raft.
     pub timing: Timing,
     /// Limits on the node's work, memory and time.
     pub limits: Limits,
-    /// Limits on the log entries that the node sends at a time while it is the leader.
+    /// Flow control for log replication, which applies while the node is the leader.
     pub flow: Flow,
-    /// Whether a node that joins becomes a voter as soon as it has caught up.
+    /// Whether a joining node becomes a voter as soon as it has caught up.
     ///
     /// Otherwise it is a standby: a learner that an operator can promote, and that the leader promotes when a voter
-    /// has been silent for [`Limits::replace_after`]. The setting takes effect when the node joins. After that,
-    /// operators promote and demote the node, and a restart changes nothing.
+    /// has been unresponsive for [`Limits::replace_after`]. The setting applies only when the node joins. Afterward,
+    /// operators promote and demote the node, and changing the setting has no effect.
     pub votes: bool,
-    /// Settings of SWIM; `None` if the node does not gossip.
+    /// The SWIM settings, or `None` to disable gossip.
     pub gossip: Option<Gossip>,
-    /// Settings of the partition replicas; `None` if the node holds none. Either all nodes of a cluster have them or
-    /// no node has.
+    /// The partitioning settings, or `None` to disable partitioning. Enable it on all nodes of a cluster or on none.
     pub partitioning: Option<Partitioning>,
 }
 
 /// Largest factor by which a heartbeat interval is multiplied.
 const BEATS_MAX: u32 = 1000;
 
-/// Maximum number of content bytes in one message. It is half of what a frame holds, because the message also needs
-/// space for its description and possibly for one more item.
+/// Maximum payload of one message in bytes. It is half the frame limit, which leaves room for the message's own fields
+/// and for one more item.
 const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 impl Config {
-    /// Returns the default configuration of a founding member: it votes, and has neither gossip nor partitions.
+    /// Creates the configuration of a voter with default timeouts and limits, without gossip or partitioning.
     #[must_use]
     pub fn new(id: NodeId, address: PeerName, peers: BTreeSet<PeerName>) -> Config {
         Config {
@@ -69,11 +68,11 @@ impl Config {
         }
     }
 
-    /// Checks that a node can work with this configuration.
+    /// Validates the configuration.
     ///
     /// # Errors
     ///
-    /// [`StartError`] for the first invalid setting.
+    /// Returns the error for the first invalid setting.
     pub fn validate(&self) -> Result<(), StartError> {
         let config = self.clone().checked()?;
         if let Some(gossip) = &config.gossip {
@@ -126,8 +125,9 @@ fn within_messages(settings: replicas::Settings) -> replicas::Settings {
 /// Settings for the partition replicas of a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Partitioning {
-    /// Share of the replicas that the node gets, relative to the other nodes; from 1. It takes effect when the node
-    /// registers for the first time. After that, operators change it.
+    /// The node's share of the replicas, relative to other nodes. Must be at least 1.
+    ///
+    /// The setting applies only when the node first registers. Afterward, operators change the weight.
     pub weight: u32,
     /// Failure domain of the node.
     pub rack: Option<String>,
@@ -135,8 +135,9 @@ pub struct Partitioning {
     pub settings: controller::Settings,
     /// Limits and timeouts of the replicas on this node.
     pub replicas: replicas::Settings,
-    /// Feature level that the node reports, at most [`FEATURE_LEVEL`]. With a lower level it behaves like an earlier
-    /// version, which shows the effect of an upgrade.
+    /// The feature level that the node reports, at most [`FEATURE_LEVEL`].
+    ///
+    /// A lower level makes the node behave like an earlier release, which is useful for testing upgrades.
     pub features: u16,
 }
 
@@ -170,20 +171,20 @@ impl Default for Partitioning {
     }
 }
 
-/// Settings of SWIM on a node: see [`swim`].
+/// The [SWIM](swim) settings of a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Gossip {
     /// Name of the cluster. SWIM drops datagrams from members of other clusters.
     pub cluster: ClusterName,
-    /// Address at which other members reach it for gossip.
+    /// The gossip address that the node advertises to other members.
     pub address: SocketAddr,
-    /// Addresses of members that SWIM contacts to join, and to heal a partition of the network.
+    /// Addresses of the members that SWIM contacts to join the group and to heal a network partition.
     pub seeds: BTreeSet<PeerName>,
     /// Failure domain of the node; 0 if there are none.
     pub zone: u16,
     /// Timing of probes, suspicion and gossip.
     pub timing: swim::Timing,
-    /// Maximum size of a datagram in bytes, from 512.
+    /// Maximum size of a datagram in bytes. Must be at least 512.
     pub datagram_max: usize,
 }
 
@@ -195,63 +196,70 @@ pub struct Limits {
     ///
     /// Values above 8 MiB count as 8 MiB, because a larger command could not be sent to any follower.
     pub command_bytes_max: usize,
-    /// Maximum number of commands in progress, from 1. Further commands are rejected as busy.
+    /// Maximum number of commands in flight. Further commands are rejected as busy. Must be at least 1.
     pub proposals_max: usize,
-    /// Maximum number of waiting reads, from 1. Further reads are rejected as busy.
+    /// Maximum number of pending reads. Further reads are rejected as busy. Must be at least 1.
     pub reads_max: usize,
-    /// Maximum size of all waiting queries in bytes, from 1. Further reads are rejected as busy.
+    /// Maximum total size of pending queries in bytes. Further reads are rejected as busy. Must be at least 1.
     pub reads_bytes_max: usize,
-    /// Number of bytes of answers to reads that the node produces in one turn, from 1. After that, and after at least
-    /// one answer, it handles all other work before it continues.
+    /// Number of bytes of read replies after which the node yields to other work.
+    ///
+    /// The node produces at least one reply before it yields, however large that reply is.
     pub answer_bytes_per_turn: usize,
     /// Number of applied entries after which the node takes a snapshot and compacts the log.
     pub snapshot_entries: u64,
-    /// Number of bytes of applied commands, and of records written or deleted, after which the node takes a snapshot
-    /// and compacts the log.
+    /// Number of bytes after which the node takes a snapshot and compacts the log.
     ///
-    /// If twice the size of the last snapshot is more, that counts instead: writing the same state repeatedly must
-    /// not cost more than the log.
+    /// Applied commands count, and so do written and deleted records. The threshold is at least twice the size of the
+    /// last snapshot, which bounds the write amplification of a large state.
     pub snapshot_bytes: u64,
-    /// Maximum number of compacted entries that stay in memory, for followers that are away for a short time.
+    /// Maximum number of compacted entries kept in memory, so that a briefly absent follower needs no snapshot.
     ///
-    /// A leader also keeps the entries that a running follower lacks, whatever their number.
+    /// A leader also keeps the entries that a live follower still needs, regardless of this limit.
     pub retained_entries: u64,
-    /// Maximum size of these entries in bytes. For those that a running follower lacks, it is the size of the last
-    /// snapshot if that is more.
+    /// Maximum size in bytes of the compacted entries kept in memory.
+    ///
+    /// For entries that a live follower still needs, the limit is at least the size of the last snapshot.
     pub retained_bytes: u64,
-    /// Size of one part of a snapshot transfer in bytes, from 1.
+    /// Size of one chunk of a snapshot transfer in bytes. Values above 8 MiB count as 8 MiB.
     pub snapshot_part_bytes: u64,
-    /// Maximum size in bytes of a snapshot state that the node accepts from a leader. It cannot catch up by a larger
-    /// one.
+    /// Maximum size in bytes of a snapshot that the node accepts from a leader.
+    ///
+    /// A node that needs a larger snapshot cannot catch up.
     pub snapshot_state_bytes_max: u64,
-    /// Maximum size in bytes of the committed entries in one reply. If more were requested, the reply holds fewer.
+    /// Maximum size in bytes of the entries in one [`Reply::Entries`](crate::node::Reply::Entries).
+    ///
+    /// Values above 8 MiB count as 8 MiB.
     pub entries_bytes_max: usize,
-    /// Time of silence after which the leader replaces a voter by a standby, if there is one. Zero disables the
-    /// replacement.
+    /// How long a voter may be unresponsive before the leader replaces it with a standby, if there is one.
+    ///
+    /// Zero disables automatic replacement.
     pub replace_after: Duration,
-    /// Time for which a node without a cluster waits for members of an earlier cluster before it founds a new one.
+    /// How long a node without a cluster waits for members of an existing cluster before it bootstraps a new one.
     ///
-    /// It must be longer than the time that peers take between two attempts to connect. See [`LISTENING_TIME`].
+    /// It must exceed the interval at which peers retry their connections. The default is [`LISTENING_TIME`].
     pub founding_delay: Duration,
-    /// Time for which other machines may still have an earlier address of this node. Zero if its address never changes.
+    /// How long DNS caches on other hosts may hold a stale address for this node. Zero if its address never changes.
     ///
-    /// With a longer time, a node without peers founds a cluster only after it has reached itself at its own address, and waits
-    /// for this time if it first failed to. [`formation`] explains why. The driver must pass in the links to this address, too.
+    /// If this is not zero, a node without peers bootstraps a cluster only after it has reached itself at its own
+    /// address. If it first failed to reach itself, it also waits for this duration. [`formation`] explains why. The
+    /// driver must report the connection to the node's own address like any other.
     ///
     /// [`formation`]: crate::formation
     pub address_cache_time: Duration,
-    /// Whether the node answers reads by a lease while it leads, without asking a majority.
+    /// Whether the node serves linearizable reads under a leader lease, without contacting a quorum.
     ///
-    /// The [guide](crate::guide::consensus) says what this assumes about clocks. If these assumptions are wrong, a read
-    /// may miss an acknowledged write.
+    /// Leases rely on bounded clock drift, as [the guide](crate::guide::consensus) describes. If that assumption is
+    /// violated, a read may miss an acknowledged write.
     pub lease_reads: bool,
-    /// Highest feature level that the node supports, at most [`FEATURE_LEVEL`]. With a lower one it behaves like an earlier
-    /// version, to test upgrades.
+    /// The highest feature level that the node supports, at most [`FEATURE_LEVEL`].
+    ///
+    /// A lower level makes the node behave like an earlier release, which is useful for testing upgrades.
     pub feature_level_max: u16,
 }
 
 impl Limits {
-    /// Value of [`address_cache_time`](Limits::address_cache_time) for a node whose address is a name.
+    /// The recommended [`address_cache_time`](Limits::address_cache_time) for a node whose address is a DNS name.
     pub const NAME_CACHE_TIME: Duration = NAME_CACHE_TIME;
 
     fn validate(&self) -> Result<(), LimitError> {

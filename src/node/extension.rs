@@ -1,16 +1,16 @@
-//! Extensions: how the interface of a node grows without breaking a released program or the wire format.
+//! Extensions: how a node's interface grows without breaking existing applications or the wire format.
 //!
 //! # The problem
 //!
 //! [`Request`], [`Reply`], [`Message`], [`Input`](super::Input) and [`Output`](super::Output) are exhaustive enums, and
-//! structs such as [`Status`](super::Status) have only public fields. A new variant or field would break the build of every
-//! program that matches or constructs them. It would also break a rolling upgrade: the encoding is positional, so a peer
-//! closes the stream on which it receives an unknown variant.
+//! structs such as [`Status`](super::Status) have only public fields. A new variant or field would break the build of
+//! every application that matches or constructs them. It would also break a rolling upgrade: the encoding is
+//! positional, so a peer closes the stream on which it receives an unknown variant.
 //!
 //! # The idea
 //!
-//! Those types are frozen, and `tests/released_api` keeps them so. An addition is a variant of a private or
-//! `#[non_exhaustive]` type, and travels inside a released variant that earlier versions tolerate. Programs get a typed
+//! Those types are frozen, which `tests/released_api` enforces. An addition is a variant of a private or
+//! `#[non_exhaustive]` type, carried inside a released variant that earlier releases tolerate. Applications get a typed
 //! method for it, such as `Client::health`. Only this module knows the carriers.
 //!
 //! | to add | extend | carrier | an earlier version |

@@ -1,48 +1,39 @@
-//! Feature levels: how nodes of two versions work together during an upgrade.
+//! Feature levels, which let nodes of different releases work together during a rolling upgrade.
+//!
+//! [The guide](crate::guide::upgrading) lists the features of each level. Describe a new level there.
 //!
 //! ```text
 //!  all nodes are upgraded ─► an operator raises the level ─► in the log ─► new features are used
 //! ```
 //!
-//! The metadata of a cluster contains its feature level. When a node registers, it reports the highest level that it
-//! understands ([`FEATURE_LEVEL`](crate::partition::metadata::FEATURE_LEVEL)). The features of a level are used only
-//! after the cluster has reached it. So no node receives a message that it cannot read, whichever version the leader
-//! has.
+//! The cluster metadata contains the feature level. When a node registers, it reports the highest level that it
+//! supports ([`FEATURE_LEVEL`](crate::partition::metadata::FEATURE_LEVEL)). Nodes use a feature only after the cluster
+//! has reached its level, so no node receives a message that it cannot decode, whichever release the leader runs.
 //!
-//! The level can be raised only after every member has registered and understands the new level. It never falls, so a
-//! downgrade is impossible from then on. A node of an earlier version that meets a higher level halts and reports it,
-//! whether it finds the level in its own snapshot, in its log or in a snapshot from its leader. It has lost nothing,
-//! and a later version can continue with its data folder.
+//! The level can be raised only after every member has registered its support, and it is never lowered. A node halts
+//! if it finds an unsupported level in its own snapshot, in its log or in a snapshot from the leader. Its data
+//! directory stays intact, and a later release can start from it.
 //!
 //! # Clusters without partitioning
 //!
-//! Their nodes have no heartbeats in which they could register. They register when a client or an operator raises the level:
+//! These nodes send no controller heartbeats, which normally carry the registration. They register on demand, when a
+//! client or an operator tries to raise the level:
 //!
 //! ```text
 //!  raise ─► leader: busy ─► registers itself ─► in the log ─► the others send theirs ─► in the log ─► raise again
 //! ```
 //!
-//! Nodes of an earlier version send nothing. If one is missing after a while, the leader names it.
+//! Nodes of an earlier release may not register. If a registration is still missing after two election timeouts, the
+//! leader rejects the request with [`Rejection::Unregistered`], which names the member.
 //!
-//! # New clusters
+//! # When a leader raises the level itself
 //!
-//! The founders of a cluster are all up when it forms. So its first leader raises the level at once, as far as all of them
-//! understand it. Later, one node that is down would prevent that. Proposals wait for it, for two election timeouts at most, so
-//! that the first commands are not executed by the rules of level 1. A process that was started again does not raise the level:
-//! it may belong to a cluster whose operator wants to keep rollback possible.
+//! All founding nodes are up during bootstrap, whereas later a single unavailable node would block the change. The
+//! first leader therefore raises the level immediately to the highest one that they all support. It holds proposals
+//! back for up to two election timeouts, so that the first commands are not applied with the semantics of level 1. A
+//! restarted process does not do this, because its operator may want to keep rollback possible.
 //!
-//! # Features of each level
-//!
-//! - 2: followers send several forwarded proposals in one message ([`Message::Forwards`](super::Message::Forwards)).
-//! - 3: sessions are leases ([`crate::session`]), and the key-value map has transactions, locks and watches
-//!   ([`crate::kv`]). Voters keep promises to their leader, which then may answer reads by a lease
-//!   ([`Limits::lease_reads`](super::Limits::lease_reads)). A leader that is configured to do so raises the level to 3
-//!   by itself.
-//! - 4: clients end their sessions, and a full table ends none that is in use ([`crate::session`]). The keys of locks are
-//!   apart from the others, the map counts the changes of each key, and a watch needs no history of other keys
-//!   ([`crate::kv`]).
-//! - 5: the map keeps the indexes of keys before its first transaction, and the key of a lock stays in its session when it is
-//!   overwritten ([`crate::kv`]).
+//! A leader with [`Limits::lease_reads`](super::Limits::lease_reads) raises the level to 3, which leases require.
 
 use core::time::Duration;
 

@@ -1,7 +1,7 @@
-//! The gate: no message leaves the node before the writes that it depends on are durable.
+//! The durability gate: no message leaves the node until the writes that it depends on are durable.
 //!
-//! [The guide](crate::guide::gate) has the rule and its reasons. A message that depends on a batch waits in a queue, which
-//! is released strictly in order.
+//! [The guide](crate::guide::gate) explains why. A message that depends on a batch waits in a queue, which the gate
+//! releases strictly in order.
 //!
 //! ```text
 //!  Persist(n) ──► open batch ──flush──► in flight ──Written──► durable

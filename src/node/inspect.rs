@@ -1,4 +1,4 @@
-//! What a program can ask a node without an input: its status, its state, and the state of its protocols.
+//! Read-only accessors for a node's status, its state machine and its protocols.
 
 use super::gossip::{gossip_status, has_left_gossip};
 use super::partitions::heartbeat::has_left_partitions;
@@ -13,14 +13,15 @@ use crate::swim::Swim;
 use crate::time::Instant;
 
 impl<S: StateMachine> Node<S> {
-    /// Returns the state machine, with everything that this node has applied.
+    /// Returns the local state machine, which reflects the entries that this node has applied and may be stale.
     #[must_use]
     pub fn state_machine(&self) -> &S {
         &self.state_machine
     }
 
-    /// Returns the number of open sessions, as of the last entry that this node has applied. At most
-    /// [`SESSIONS_MAX`](crate::session::SESSIONS_MAX).
+    /// Returns the number of open sessions, as of the last entry that this node has applied.
+    ///
+    /// The number never exceeds [`SESSIONS_MAX`](crate::session::SESSIONS_MAX).
     #[must_use]
     pub fn sessions(&self) -> usize {
         self.cx.cluster_state.sessions()
@@ -46,32 +47,37 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Checks that this node leads and has committed an entry in its term. That term is then durable, and no other
-    /// node can ever lead in it.
+    /// Returns whether this node is the leader and has committed an entry in its term.
+    ///
+    /// The term is then durable and no other node can ever lead in it, so it can serve as a fencing token.
     #[must_use]
     pub fn has_committed_in_its_term(&self) -> bool {
         self.cx.raft.as_ref().is_some_and(Raft::has_committed_in_its_term)
     }
 
-    /// Returns the number of commands that wait until the leader appends them. They wait only while others are in flight.
+    /// Returns the number of commands that the leader has queued for its next append.
     #[must_use]
+    #[doc(hidden)]
     pub fn commands_waiting(&self) -> usize {
         self.state.proposals.queued.len()
     }
 
     /// Returns the index of the first log entry that is still in memory, once the cluster has formed.
     #[must_use]
+    #[doc(hidden)]
     pub fn first_entry(&self) -> Option<LogIndex> {
         self.cx.raft.as_ref().map(Raft::first_entry)
     }
 
-    /// Returns the number of bytes that the log entries take in memory.
+    /// Returns the memory used by Raft log entries, in bytes.
     #[must_use]
     pub fn log_bytes(&self) -> u64 {
         self.cx.raft.as_ref().map_or(0, Raft::log_bytes)
     }
 
-    /// Returns whether the disk was full, so that the node refuses commands that make its state larger.
+    /// Returns whether the node rejects commands that grow its state, because its disk is full.
+    ///
+    /// While this is `true`, the driver should check for free space and report it with [`Node::room_is_back`].
     #[must_use]
     pub fn accepts_only_deletions(&self) -> bool {
         self.state.snapshots.lacks_room()
@@ -83,43 +89,50 @@ impl<S: StateMachine> Node<S> {
         self.halted.as_ref()
     }
 
-    /// Returns the role, term and leader, once the cluster has formed. Cheaper than [`Node::status`].
+    /// Returns the role, term and leader, or `None` until the node belongs to a cluster.
+    ///
+    /// This is cheaper than [`Node::status`].
     #[must_use]
+    #[doc(alias("role", "leader", "soft_state"))]
     pub fn standing(&self) -> Option<raft::SoftState> {
         self.cx.standing()
     }
 
-    /// Returns the members, once the cluster has formed. Cheaper than [`Node::status`].
+    /// Returns the Raft membership, or `None` until the node belongs to a cluster.
+    ///
+    /// This is cheaper than [`Node::status`].
     #[must_use]
     pub fn membership(&self) -> Option<&raft::Membership> {
         self.cx.membership()
     }
 
-    /// Returns the topics, the partitions and the nodes that hold them, as of the last entry that this node has
-    /// applied.
+    /// Returns the cluster metadata (topics, partitions and nodes), as of the last entry that this node has applied.
     #[must_use]
     pub fn metadata(&self) -> &Metadata {
         self.cx.metadata()
     }
 
-    /// Returns the positions of the log (last, persisted, committed, applied), once the cluster has formed. Cheaper
-    /// than [`Node::status`].
+    /// Returns the last, persisted, commit and applied indexes, or `None` until the node belongs to a cluster.
+    ///
+    /// This is cheaper than [`Node::status`].
     #[must_use]
     pub fn indexes(&self) -> Option<raft::Indexes> {
         self.cx.indexes()
     }
 
-    /// Returns the term in which this node leads, if it may answer reads without a majority at `now`.
+    /// Returns the node's term if it holds a leader lease at `now`.
     #[must_use]
+    #[doc(hidden)]
     pub fn read_lease(&self, now: Instant) -> Option<Term> {
         self.state.reads.lease_at(&self.cx, now).map(|lease| lease.term)
     }
 
-    /// Returns whether a node that leaves can stop.
+    /// Returns whether the graceful shutdown that [`Input::Leave`](super::Input::Leave) began is complete.
     ///
-    /// That is so when others lead the cluster and its partitions, when it has answered all commands, and when the members
-    /// know that it leaves; or when no other member is left.
+    /// It is complete when the node has replied to all commands, has transferred the leadership of the cluster and of
+    /// its partitions, and has left the gossip group. The node does not wait for a successor if no other member is up.
     #[must_use]
+    #[doc(alias = "is_shut_down")]
     pub fn has_left(&self) -> bool {
         let (cx, State { forwards, leaving, proposals, tracker, .. }) = (&self.cx, &self.state);
         let is_needed = || cx.leads() && tracker.successor(cx, None).is_some();
@@ -131,20 +144,21 @@ impl<S: StateMachine> Node<S> {
             && !is_needed()
     }
 
-    /// Returns the state of SWIM, once the node gossips.
+    /// Returns the node's SWIM protocol, or `None` until gossip has started.
     #[must_use]
     pub fn gossip(&self) -> Option<&Swim> {
         self.cx.swim.as_deref()
     }
 
-    /// Returns the replicas of this node, if it takes part in partitioning.
+    /// Returns the node's partition replicas, or `None` if partitioning is disabled.
     #[must_use]
     pub fn replicas(&self) -> Option<&Replicas> {
         self.state.replica_host.replicas.as_ref()
     }
 
-    /// Returns the number of bytes that this node holds of a snapshot that it has not received completely.
+    /// Returns the number of bytes received so far of an incoming snapshot.
     #[must_use]
+    #[doc(hidden)]
     pub fn snapshot_bytes_received(&self) -> u64 {
         self.state.transfers.bytes_received()
     }
@@ -157,22 +171,26 @@ impl<S: StateMachine> Node<S> {
 }
 
 impl<S> Node<S> {
-    /// Starts to record the answers of the state machine, for [`take_said`](Node::take_said).
+    /// Starts capturing the state machine's return values for the flight recorder: see `take_said`.
+    #[doc(hidden)]
     pub fn overhear(&self) {
         self.tap.said.borrow_mut().get_or_insert_default();
     }
 
-    /// Takes the answers of the state machine since the last call, in order.
+    /// Takes the state machine's return values since the last call, in order.
     #[must_use]
+    #[doc(hidden)]
     pub fn take_said(&self) -> Vec<Said> {
         // The next batch of commands has about as many answers.
         let take = |said: &mut Vec<Said>| core::mem::replace(said, Vec::with_capacity(said.len()));
         self.tap.said.borrow_mut().as_mut().map(take).unwrap_or_default()
     }
 
-    /// Checks that a call of the state machine has not returned. After a panic, this means that the state machine
-    /// panicked.
+    /// Returns whether a call into the state machine is in progress.
+    ///
+    /// After a panic, `true` means that the panic came from the state machine.
     #[must_use]
+    #[doc(hidden)]
     pub fn is_in_state_machine(&self) -> bool {
         self.tap.is_asked.get()
     }

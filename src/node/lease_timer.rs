@@ -1,7 +1,7 @@
-//! Ends sessions in an idle cluster.
+//! Expires sessions in an idle cluster.
 //!
-//! Sessions are leases (see [`crate::session`]), and end when an entry with a later time is applied. In an idle cluster
-//! there is no such entry, so the leader appends one when the next session ends.
+//! Sessions are leases (see [`crate::session`]) that expire when an entry with a later time is applied. An idle cluster
+//! has no such entry, so the leader appends one when the next session is due to expire.
 
 use core::time::Duration;
 

@@ -1,8 +1,8 @@
-//! Leaving: what a node hands over before it stops, so that no caller or member waits for it.
+//! Graceful shutdown: a node transfers its responsibilities before it stops, so that no caller or member waits for it.
 //!
-//! First others lead its partitions, and the gossip group learns that it leaves. Then it accepts no more commands, answers
-//! those that it has accepted, and transfers the leadership. So no outcome is unknown, and there is no election timeout in
-//! which the cluster has no leader.
+//! First, other replicas become the leaders of its partitions, and the node leaves the gossip group. It then stops
+//! accepting commands, replies to those that it has accepted, and transfers Raft leadership. As a result, no command
+//! has an unknown outcome, and the cluster does not spend an election timeout without a leader.
 
 use core::time::Duration;
 

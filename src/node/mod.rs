@@ -1,8 +1,11 @@
-//! The node: combines the state machines of one process into a single [`Machine`].
+//! A complete cluster node as one sans-IO [`Machine`].
 //!
-//! A [`Node`] receives [`Input`]s and produces [`Output`]s. Inside it, formation creates the cluster, Raft replicates
-//! the log, the state machine applies it, SWIM detects which members are alive, and the gate holds each message back
-//! until the state that it depends on is durable.
+//! Use this module to embed a node in your own event loop, with your own transport and storage. Start with [`Node`],
+//! which documents the contract, and [the guide](crate::guide::driving).
+//!
+//! A node consumes [`Input`]s and produces [`Output`]s. Inside it, the formation protocol bootstraps the cluster, Raft
+//! replicates the log, your state machine applies it, and SWIM detects failed members. The durability gate holds each
+//! message back until the state that it depends on is durable.
 //!
 //! ```text
 //!                 ┌──────────────────────────── Node ────────────────────────────┐
@@ -18,38 +21,40 @@
 //!                 └──────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Work that has to wait for something is a *part*: a type in a file of its own, which implements the trait in `part`. `state`
-//! lists the parts, and `context` is what they share. A part changes only itself and the context. It may read other parts.
-//! Every output of an inner machine and every message from a peer passes through `route`, which connects them.
-//! `links` and `replies` are in the context, because many parts use them.
-//!
-//! - `requests`: which requests a caller may send. `proposals` and `reads` wait for a majority, `replies` for the reply's turn,
-//!   `forward` for the leader, and `metadata_watch` for the next change of the metadata.
-//! - `snapshots`: builds and saves snapshots. `transfer` sends them to followers in parts.
-//! - `membership`: `join` joins an existing cluster, `changes` promotes learners that have caught up, and `links`
-//!   selects the nodes to connect to.
-//! - `gossip`: runs SWIM, which starts after the first write is durable.
-//! - `partitions`: `heartbeat` reports this node to the controller, `controller` runs on the leader, and `replicas`
-//!   connects the partition replicas to the rest of the node. `repair` has a node with damaged records rebuilt.
-//! - `background`: work for another thread.
-//! - `features`: which features may be used while some nodes run an earlier version.
-//! - `lease_timer`: ends sessions in an idle cluster.
-//! - `leaving`: what a node hands over before it stops.
-//! - `other_cluster`: what happens when two clusters of the same name meet.
-//! - `readiness`: whether the cluster can rely on this node while another one is stopped.
-//! - `recovery`: how an operator continues with one node after a majority is lost.
-//! - `rules`: name and versions of the state machine. `comparison` finds nodes that executed commands differently, and `about`
-//!   answers questions about both.
-//!
-//! Requests are collected and proposed together when the driver drains the node, so a burst of commands is a single
-//! append.
+//! The node queues proposals and appends them together when the driver drains its outputs, so a burst of commands
+//! becomes a single append.
 //!
 //! # Compatibility
 //!
-//! [`Input`], [`Output`], [`Request`], [`Reply`], [`Message`] and [`Caller`] never get another variant, and [`Status`],
-//! [`Config`] and [`Limits`] never get another field. So a driver may match and construct them exhaustively. Later features
-//! travel inside the existing variants, and have methods and `#[non_exhaustive]` types of their own, such as [`Node::health`].
-//! `node/extension.rs` describes how each type is extended.
+//! [`Input`], [`Output`], [`Request`], [`Reply`], [`Message`] and [`Caller`] will not gain variants, and [`Status`],
+//! [`Config`] and [`Limits`] will not gain fields, so a driver may match and construct them exhaustively. New features
+//! are carried inside existing variants, and are exposed through their own methods and `#[non_exhaustive]` types, such
+//! as [`Node::health`]. `src/node/extension.rs` describes how each type is extended.
+//!
+//! # Source layout
+//!
+//! Each kind of pending work is a *part*: a type in its own file that implements the trait in `part`. `state` lists the
+//! parts, and `context` holds what they share, including `links` and `replies`. A part may read other parts, but
+//! changes only itself and the context. `route` connects the parts: every output of an inner protocol and every message
+//! from a peer passes through it.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `requests` | Permissions, pending proposals and reads, forwarding, reply scheduling and metadata watches |
+//! | `snapshots` | Building and saving snapshots, and transferring them to followers in chunks |
+//! | `membership` | Joining a cluster, promoting learners, and choosing the peers to connect to |
+//! | `gossip` | Running SWIM, once the first write is durable |
+//! | `partitions` | Controller heartbeats, the controller, the local replicas, and rebuilding a damaged node |
+//! | `background` | Jobs that the driver runs on another thread |
+//! | `features` | Feature levels for rolling upgrades |
+//! | `lease_timer` | Expiring sessions in an idle cluster |
+//! | `leaving` | Graceful shutdown |
+//! | `other_cluster` | Detecting split brain between two clusters of the same name |
+//! | `readiness` | Deciding whether the cluster can rely on this node while another one is stopped |
+//! | `recovery` | Forced recovery from one node after the permanent loss of a quorum |
+//! | `rules` | Negotiating the version of the state machine |
+//! | `comparison` | Detecting state machines that have diverged |
+//! | `about` | Reporting health and the status of the state machine |
 
 mod about;
 mod api;
@@ -120,7 +125,74 @@ pub type Transfer = SnapshotMessage;
 #[deprecated(note = "renamed to `ForcedRecovery`")]
 pub type Survivor = ForcedRecovery;
 
-/// One node of a cluster, with the state machine `S`.
+/// A cluster node that replicates the state machine `S`, without performing any IO.
+///
+/// A node never touches a socket, a disk, a clock or a source of entropy. It is deterministic: the same configuration,
+/// seed, durable state and timed inputs produce the same outputs. A *driver* performs the IO for it. Most applications
+/// use `RaftNode`, which includes a driver for tokio and QUIC.
+///
+/// # Driving a node
+///
+/// Create the node with [`Node::start`], dial the configured [`peers`](Config::peers), and repeat these steps:
+///
+/// 1. Pass each [`Input`] that has arrived to [`handle`](Machine::handle).
+/// 2. If the [`deadline`](Machine::deadline) has passed, call [`handle_timeout`](Machine::handle_timeout). Inputs come
+///    first, so that a process that was paused sees its queued heartbeats before it suspects the leader.
+/// 3. Call [`poll`](Machine::poll) until it returns `None`, and perform each [`Output`].
+/// 4. Call [`poll_job`](Node::poll_job) until it returns `None`. Run each job on another thread, and pass its result
+///    back as an input.
+/// 5. Read the deadline again, and wait for it or for the next input.
+///
+/// The driver must also guarantee the following:
+///
+/// - Time never decreases. Otherwise the node panics.
+/// - A [`WriteBatch`] is written atomically, and [`Input::Written`] is passed only after the batch is durable.
+/// - The sender of each message and the caller of each request are authenticated. The node trusts both.
+///
+/// The network may lose, duplicate and reorder messages. [The guide](crate::guide::driving) describes every input and
+/// output, and `examples/own_loop.rs` drives three nodes and a client.
+///
+/// # Examples
+///
+/// A single node bootstraps a cluster and elects itself, with simulated time and a value as its disk:
+///
+/// ```
+/// use std::collections::{BTreeSet, VecDeque};
+///
+/// use rivven_cluster::KeyValue;
+/// use rivven_cluster::id::NodeId;
+/// use rivven_cluster::proto::machine::Machine;
+/// use rivven_cluster::proto::node::{Config, Durable, Input, Node, Output};
+/// use rivven_cluster::proto::rng::Seed;
+/// use rivven_cluster::proto::time::Instant;
+///
+/// let config = Config::new(NodeId::new(1).unwrap(), "node1.example:9093".parse()?, BTreeSet::new());
+/// let mut disk = Durable::default();
+/// let mut now = Instant::ORIGIN;
+/// let mut node = Node::start(config, Seed::new(1), disk.clone(), KeyValue::default(), now)?;
+///
+/// let mut inputs = VecDeque::new();
+/// while !node.has_committed_in_its_term() {
+///     while let Some(output) = node.poll() {
+///         match output {
+///             Output::Write(batch) => {
+///                 disk.apply(&batch);
+///                 inputs.push_back(Input::Written(batch.id));
+///             }
+///             // A real driver must perform every output.
+///             other => println!("{other:?}"),
+///         }
+///     }
+///     if let Some(input) = inputs.pop_front() {
+///         node.handle(now, input);
+///     } else if let Some(deadline) = node.deadline() {
+///         now = now.max(deadline);
+///         node.handle_timeout(now);
+///     }
+/// }
+/// assert_eq!(node.standing().unwrap().leader, NodeId::new(1));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Node<S> {
     cx: Context,
     state: State,
@@ -132,12 +204,19 @@ pub struct Node<S> {
 impl<S: StateMachine> Node<S> {
     /// Starts a node from its durable state, at time `now`.
     ///
-    /// Its first output is a write of the new boot number. The node sends nothing before that write is durable.
-    /// `seed` must differ between starts, or elections repeat the same random timeouts.
+    /// Pass `Durable::default()` for a new node. Pass `state_machine` in its initial state: the node restores the
+    /// latest snapshot into it and replays the log. The node first writes its new boot number, and sends no message
+    /// until that write is durable.
+    ///
+    /// `seed` must differ between nodes, and between starts of the same node. The node does not mix its ID into the
+    /// seed, so nodes with the same seed draw the same election timeouts, which causes split votes. The seed also
+    /// determines the token by which the cluster tells a joining node's disk from an earlier one. In production, draw
+    /// the seed from the operating system's random source.
     ///
     /// # Errors
     ///
-    /// [`StartError`]; nothing was changed.
+    /// Fails if the configuration is invalid, if the durable state is inconsistent or belongs to a removed node, or if
+    /// this binary cannot apply it. The durable state is unchanged.
     pub fn start(
         config: Config,
         seed: Seed,
@@ -180,11 +259,11 @@ impl<S: StateMachine> Node<S> {
         Ok(node)
     }
 
-    /// Checks the invariants that hold after every step.
+    /// Asserts the invariants that hold after every step. Simulations and fuzz targets call this.
     ///
     /// # Panics
     ///
-    /// If an invariant is broken: that is a bug of this crate.
+    /// Panics if an invariant is violated, which is a bug in this crate.
     pub fn assert_invariants(&self) {
         self.cx.formation.assert_invariants();
         if let Some(raft) = &self.cx.raft {
@@ -207,7 +286,7 @@ impl<S: StateMachine> Node<S> {
         Ok(())
     }
 
-    /// Stops the node for good. Clients whose commands are in progress learn that the outcome is unknown.
+    /// Halts the node. Commands in flight receive the reply that their outcome is unknown.
     fn halt(&mut self, reason: Halt) {
         self.state.each(|part| part.handle_not_leading(&mut self.cx));
         self.state.each(|part| part.handle_leader_lost(&mut self.cx));

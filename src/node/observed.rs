@@ -1,4 +1,4 @@
-//! Records the answers of the state machine, for the flight recorder: see [`crate::flight`].
+//! Captures the state machine's return values for the [flight recorder](crate::flight).
 
 use std::cell::{Cell, RefCell};
 
@@ -9,14 +9,15 @@ use super::extension::encode;
 use crate::payload;
 use crate::state_machine::{Hashes, RestoreError};
 
-/// An answer of the state machine to its node.
+/// A value that the state machine returned to its node, as captured by the flight recorder.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[doc(hidden)]
 pub enum Said {
     /// The answer to a command or a query.
     Answer(#[serde(serialize_with = "payload::plain")] Bytes),
-    /// The state with which the cluster was formed. States of later snapshots are recorded as inputs.
+    /// The initial state at bootstrap. The states of later snapshots are recorded as inputs.
     State(#[serde(serialize_with = "payload::plain")] Bytes),
-    /// Whether the state machine could decode a state, or the error. An error in place of an answer is the panic of a query.
+    /// The result of restoring a snapshot. An error where an answer is expected means that a query panicked.
     Restored(#[serde(serialize_with = "payload::result")] Result<(), String>),
 }
 

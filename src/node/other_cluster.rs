@@ -1,33 +1,33 @@
-//! Detects another cluster of the same name and authority, and decides which of the two accepts writes.
+//! Detects split brain between two clusters of the same name and CA, and decides which one accepts writes.
 //!
 //! # The problem
 //!
-//! Nodes trust every certificate of their authority, and believe what a peer sends about the log. That is right
-//! within one cluster only: in another one, the same index and term can hold another entry. Yet a second cluster can
-//! arise: a node was started without peers by mistake, or it lost its disk and founded a new cluster while it could
-//! not reach any member. Each cluster then acknowledges writes that the other does not have.
+//! Nodes trust every certificate from their CA, and trust what a peer says about the log. That is safe only within one
+//! cluster, because another cluster can have a different entry at the same index and term. A second cluster arises when
+//! a node is started without peers by mistake, or when it loses its disk and bootstraps a new cluster while no member
+//! is reachable. Each cluster then acknowledges writes that the other does not have.
 //!
-//! # How a node detects it
+//! # Detection
 //!
-//! 1. *Other founders.* A member greets each node that it connects to, and both name the founders of their clusters.
-//!    The founders never change in the life of a cluster.
-//! 2. *The same founders, and an unknown leader.* A leader that has committed an entry in its term knows every member
-//!    that the cluster has ever had. If a node that is none of them keeps sending messages as a leader, it leads
-//!    another cluster. A deposed leader looks the same for a moment, so this leader waits for a few election
-//!    timeouts: by then the other one would have noticed that it has lost its majority.
+//! 1. *Different founding nodes.* A member greets each node that it connects to, and both name the founding nodes of
+//!    their clusters, which never change.
+//! 2. *The same founding nodes, but an unknown leader.* A leader that has committed an entry in its term knows every
+//!    member that the cluster has ever had. Any other node that keeps acting as a leader leads another cluster. A
+//!    deposed leader briefly looks the same, so this leader waits for a few election timeouts, by which time a deposed
+//!    leader would have noticed the loss of its quorum.
 //!
-//! # What follows
+//! # Resolution
 //!
-//! Both sides report it in their status and their logs, and ignore each other's log entries, records and votes. The
-//! younger cluster accepts no writes until its leader is restarted, or the nodes of the other one are reset or join it.
-//! If both have the same founders, it is enough that the other leader sends nothing for [`MEMORY`].
+//! Both sides report the conflict in their status and their logs, and ignore each other's entries, records and votes.
+//! The younger cluster accepts no writes until its leader is restarted, or the nodes of the other cluster are reset or
+//! join it. If both have the same founding nodes, it also resumes once the other leader has been silent for [`MEMORY`].
 //!
-//! In the first case, the younger cluster is the one that has had a leader for less time, by the clocks of its
-//! leaders (see [`crate::session`]). If these times are equal, the founders decide. In the second case, it is the one
-//! whose leader does not know the other leader, because the other cluster remembers a member of this one from before.
+//! In the first case, the younger cluster is the one with the lower cluster time (see [`crate::session`]), and the
+//! founding nodes break a tie. In the second case, it is the one whose leader does not know the other leader, because
+//! the other cluster remembers a member of this one from before.
 //!
-//! Leaders send each other these times as the answer to a request that was never made: it holds an entry with the
-//! time in it. Earlier versions drop such an answer, but would close the connection on a message of an unknown type.
+//! Leaders exchange their cluster times in an unsolicited response that holds a timestamped entry. Earlier releases
+//! drop such a response, whereas they would close the connection on a message of an unknown type.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

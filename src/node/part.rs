@@ -1,4 +1,4 @@
-//! What every part of a node implements: its timer, and the events that all parts get.
+//! The trait that every part of a node implements: a timer, and handlers for the events that all parts receive.
 
 use super::context::Context;
 use crate::id::NodeId;

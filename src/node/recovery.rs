@@ -1,32 +1,32 @@
-//! Forced recovery: when a majority is lost for good, an operator lets the cluster continue with one node.
+//! Forced recovery: after the permanent loss of a quorum, an operator restarts the cluster from one surviving node.
 //!
-//! No protocol can do that safely. An acknowledged write is on a majority, and the node that is left may not have
-//! been part of it. Nor can the node know that the others are gone: if they are not, there are two clusters. So a
-//! node never does this by itself, and the operator is shown beforehand which data may be lost.
+//! No protocol can do this safely. An acknowledged write is stored on a quorum, which may not have included the
+//! survivor. The survivor also cannot know that the other nodes are gone, and if they are not, the result is split
+//! brain. A node therefore never does this automatically, and the operator first sees which data may be lost.
 //!
-//! The node keeps its whole log, including entries that it does not know to be committed: a client may have received
-//! an acknowledgement for them. It becomes the only voter. All other members in its log are removed for good. Their
-//! machines can join again only under new ids and with empty disks.
+//! The survivor keeps its whole log, including entries that it does not know to be committed, because a client may have
+//! received an acknowledgment for them. It becomes the only voter. All other members in its log are permanently
+//! removed, and their hosts can rejoin only with new IDs and empty data directories.
 //!
-//! # What must not repeat
+//! # Indexes and terms must not be reused
 //!
-//! The log of the others may have been longer. Then clients hold numbers that this log has not reached yet: sessions
-//! and topics are named by an index, fencing tokens by a term. If the cluster assigned them again, one client would
-//! get the answers of another. A backup can even be restored twice, and the log grow past the same index each time.
-//! So index and term *leap* to values that no log can have reached by the time on the wall clock: since the cluster
-//! began, an index has grown by less than [`INDEXES_PER_SECOND`] a second, and a term by less than
-//! [`TERMS_PER_SECOND`]. If the clock is behind the log, they leap by a fixed distance instead.
+//! The lost nodes may have had longer logs, so clients may hold numbers that the survivor's log has not reached:
+//! sessions and topics are identified by an index, and fencing tokens by a term. If the cluster assigned those numbers
+//! again, one client would receive another's answers. The same holds when a backup is restored twice. The index and the
+//! term therefore *leap* to values that no log can have reached by the current wall-clock time, assuming that an index
+//! grows by less than [`INDEXES_PER_SECOND`] and a term by less than [`TERMS_PER_SECOND`]. If the clock is behind the
+//! log, they leap by a fixed distance instead.
 //!
-//! A log has no gaps, and the entries at its end must keep their indexes, which the state machine has seen. So the
-//! leap needs a snapshot of the whole log, and only the program that has the state machine can make one:
+//! A log has no gaps, and its entries must keep the indexes that the state machine has seen. The leap therefore needs a
+//! snapshot of the whole log, which only the binary that contains the state machine can build:
 //!
 //! ```text
 //!   survive   (without the state machine)   snapshot │ entries │ mark: "goes on at 7340032"
 //!   start     (with it)                     applies all of them ─► snapshot at 7340032 │
 //! ```
 //!
-//! The first write of the process replaces the first form by the second. If the process ends before that, the next
-//! one does the same. Nothing is sent before that write is durable, so no other node ever sees the mark.
+//! The first write after startup replaces the first form with the second. If the process crashes before that, the next
+//! start repeats the work. The node sends nothing until that write is durable, so no other node ever sees the mark.
 
 use std::iter;
 
@@ -58,26 +58,29 @@ const SECONDS_LEAPT: u64 = 1 << 20;
 /// that do not know this mark ignore the entry.
 const MARK: &[u8] = b"goes on at";
 
-/// Everything that was durable when the node last stopped. The default is an empty disk.
+/// The durable state from which a node starts. The default value represents an empty disk.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Durable {
     /// Boot number of the last start.
     pub boot: BootId,
-    /// State of cluster formation.
+    /// The node's progress in bootstrapping or joining its cluster.
     pub standing: formation::FormationState,
-    /// The last snapshot, if the cluster has formed.
+    /// The latest snapshot, or `None` until the node belongs to a cluster.
     pub snapshot: Option<Snapshot>,
     /// The entries after the snapshot.
     pub entries: Vec<Entry>,
     /// Term, vote and commit index.
     pub hard_state: HardState,
-    /// Logs of partitions, without their records, which are read later.
+    /// The structure of the partition logs, without their records. The node reads records on demand.
     pub logs: Logs<()>,
 }
 
 impl Durable {
-    /// Applies a batch that is durable, as a store has to. So a loop of one's own can start a node again from the batches that it
-    /// has written.
+    /// Applies a write batch to this state, as a store must.
+    ///
+    /// A custom driver can recover the state for [`Node::start`](super::Node::start) by applying all durable batches in
+    /// order. The records of partitions are not retained: the driver must store them itself to serve
+    /// [`Output::Read`](super::Output::Read).
     pub fn apply(&mut self, batch: &WriteBatch) {
         self.boot = batch.boot.unwrap_or(self.boot);
         if let Some(standing) = &batch.standing {
@@ -100,21 +103,21 @@ impl Durable {
         batch.logs.iter().for_each(|change| self.logs.note(change));
     }
 
-    /// Returns the topics and partitions after all entries, committed or not.
+    /// Returns the cluster metadata that results from applying all entries, committed or not.
     ///
     /// # Errors
     ///
-    /// [`StartError`] if the snapshot is missing or cannot be read.
+    /// Fails if the snapshot is missing or cannot be decoded.
     pub fn metadata(&self) -> Result<Metadata, StartError> {
         let snapshot = self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?;
         Ok(replay(snapshot, &self.entries)?.metadata().clone())
     }
 
-    /// Checks that a correct node can have left this state behind.
+    /// Checks that the state is consistent, that is, that a correct node with this ID could have written it.
     ///
     /// # Errors
     ///
-    /// [`StartError`] names the contradiction: the disk has lost or changed data that was synced to it.
+    /// Returns the first inconsistency, which means that the disk has lost or changed synced data.
     pub fn check(&self, node: NodeId) -> Result<(), StartError> {
         if self.standing.cluster().is_none() {
             return Ok(());
@@ -125,55 +128,63 @@ impl Durable {
     }
 }
 
-/// Plan to continue a cluster with the only node that is left.
+/// A plan to restart a cluster from one surviving node, after the permanent loss of a quorum.
+///
+/// [`Durable::survive_at`] creates the plan. Carrying it out can lose acknowledged writes, and causes split brain if
+/// the other nodes are still running.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(alias = "DisasterRecovery")]
 pub struct ForcedRecovery {
-    /// Writes that carry out the plan.
+    /// The batch that carries out the plan when it is written to the node's store.
     pub batch: WriteBatch,
     /// Members before the recovery, as far as the node knows.
     pub members: Membership,
     /// Last index of the node's log. Acknowledged entries after it are lost.
     pub last: LogIndex,
-    /// Term of the last entry. Of several nodes, the one with the latest term has the most complete log, and among
-    /// those of one term the one with the highest index (Raft §5.4.1).
+    /// Term of the last entry.
+    ///
+    /// If several nodes survive, recover from the one with the highest `last_term`, and among those from the one with
+    /// the highest `last` (Raft §5.4.1).
     pub last_term: Term,
     /// Highest index that the node knows to be committed.
     pub commit: LogIndex,
 }
 
-/// Data that the remaining node has of the partitions. Each partition is named by its topic and its number.
+/// The partition data that the survivor of a forced recovery holds.
+///
+/// A partition is identified by its topic name and its number.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Holdings {
-    /// Number of partitions of which it has all acknowledged records, as far as its log shows.
+    /// Number of partitions for which the node has all acknowledged records, according to its Raft log.
     pub complete: usize,
-    /// Partitions of which it has a replica that may be incomplete. The node will lead them, and records that it does
-    /// not have are lost.
+    /// Partitions whose replica on the node may be incomplete. The node will lead them, and missing records are lost.
     pub partial: Vec<(String, u32)>,
-    /// Partitions of which it has no replica. They have no leader until an operator orders an unclean election.
+    /// Partitions without a replica on the node. They have no leader until an operator forces an unclean election.
     pub missing: Vec<(String, u32)>,
 }
 
 impl Durable {
-    /// Plans a recovery like [`survive_at`](Durable::survive_at), but without a clock: index and term leap by a fixed
-    /// distance.
+    /// Plans a forced recovery like [`survive_at`](Durable::survive_at), but without a wall clock.
     ///
-    /// A backup that was restored before needs the clock. Without it, the cluster assigns numbers again that it has
-    /// assigned since the last restore.
+    /// The index and the term advance by a fixed distance. Do not use this for a backup that has been restored before,
+    /// because the cluster would reuse the indexes and terms that it has assigned since that restore.
     ///
     /// # Errors
     ///
-    /// As [`survive_at`](Durable::survive_at).
+    /// Fails like [`survive_at`](Durable::survive_at).
     pub fn survive(&self, node: NodeId) -> Result<ForcedRecovery, StartError> {
         self.survive_at(node, WallSeconds::default())
     }
 
-    /// Plans how this node continues alone, at this time of the wall clock.
+    /// Plans a forced recovery that makes `node` the only voter and removes all other members.
     ///
-    /// Nothing changes until [`ForcedRecovery::batch`] is written.
+    /// `wall` is the current wall-clock time. The plan uses it to skip every index and term that the lost nodes may
+    /// have assigned. Nothing changes until you write [`ForcedRecovery::batch`].
     ///
     /// # Errors
     ///
-    /// [`StartError`] if this is not the intact disk of a member.
+    /// Fails if the state is inconsistent or does not belong to a cluster member.
+    #[doc(alias("force_recovery", "force_new_cluster"))]
     pub fn survive_at(&self, node: NodeId, wall: WallSeconds) -> Result<ForcedRecovery, StartError> {
         if self.standing.cluster().is_none() {
             return Err(StartError::NoMember);
@@ -237,11 +248,11 @@ impl Durable {
 }
 
 impl ForcedRecovery {
-    /// Returns which partitions `node`, the one that is left, has completely, partly or not at all.
+    /// Returns the partitions that the surviving `node` holds completely, partially or not at all.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] if its snapshot cannot be read.
+    /// Fails if the node's snapshot cannot be decoded.
     pub fn holdings(&self, node: NodeId) -> Result<Holdings, RestoreError> {
         let mut holdings = Holdings::default();
         let Some(snapshot) = &self.batch.snapshot else { return Ok(holdings) };

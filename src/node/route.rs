@@ -1,7 +1,7 @@
-//! Passes messages and outputs between the machines and parts of a node, one function for each edge.
+//! Routes messages and outputs between the protocols and parts of a node, with one function for each edge.
 //!
-//! Every output of a machine and every message of a peer goes through this module. It is the only one that changes more than
-//! one part: a part returns what another one has to do, and the function for that edge passes it on.
+//! Every output of an inner protocol and every message from a peer passes through this module. It is the only module
+//! that changes more than one part: a part returns the work for another part, and the edge's function passes it on.
 
 mod answers;
 mod apply;

@@ -1,18 +1,18 @@
-//! Which rules the programs of the nodes support, and when the next version comes into force.
+//! Negotiates the version of the state machine: which versions each binary supports, and when the next one activates.
 //!
 //! ```text
 //!   node ──(introduction: name, versions)──► leader ──(all members support the next version)──► log
 //! ```
 //!
-//! Nodes introduce their programs when a connection comes up, and when a leader asks them. The leader raises the version by
-//! one as soon as all members support the next one, learners included, since they execute commands, too. The node of a
-//! program that lacks the version halts before its state machine sees a command. It has lost nothing, and the right program
-//! continues with its data folder.
+//! A node sends an introduction when a connection comes up, and when the leader requests one. The leader raises the
+//! version by one as soon as all members support the next version. That includes learners, because they also apply
+//! commands. A node whose binary lacks the active version halts before its state machine sees a command. Its data
+//! directory stays intact, and a binary that supports the version can start from it.
 //!
-//! A node ignores the votes and the log of a node with another state machine, and takes none in. State machines without a name
-//! are not compared.
+//! A node ignores votes and log entries from a node with a different state machine, and does not admit such a node.
+//! State machines without a name are not compared.
 //!
-//! An introduction is an [`extension`], which earlier versions drop.
+//! An introduction is an [`extension`], which earlier releases drop.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

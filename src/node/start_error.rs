@@ -11,50 +11,53 @@ use crate::swim;
 /// Shortest allowed interval of repeated work.
 pub(super) const TIME_MIN: Duration = Duration::from_millis(1);
 
-/// Reason why a node cannot start. Nothing was changed.
+/// The reason why a node cannot start. Its durable state is unchanged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The Raft timing is invalid. Correct it.
+    /// The election timeout or the heartbeat interval is invalid.
     #[error(transparent)]
     Timing(#[from] TimingError),
-    /// The limits on what a leader sends at a time are invalid. Correct them.
+    /// The flow control limits for replication are invalid.
     #[error(transparent)]
     Flow(#[from] FlowError),
-    /// A limit is invalid. Correct it.
+    /// A limit or an interval is invalid.
     #[error(transparent)]
     Limit(#[from] LimitError),
-    /// The settings of SWIM are invalid. Correct them.
+    /// The SWIM settings are invalid.
     #[error(transparent)]
     Gossip(#[from] swim::ConfigError),
-    /// The settings of partitioning are invalid. Correct them.
+    /// The partitioning settings are invalid.
     #[error(transparent)]
     Partitioning(#[from] SettingsError),
-    /// The durable state contradicts itself: the disk has lost or changed data that was synced. A start could lose
-    /// acknowledged writes.
+    /// The durable state is inconsistent, because the disk has lost or changed synced data.
     ///
-    /// Check the disk. Do not replace the folder by an older copy while the cluster runs: the copy lacks votes and
-    /// acknowledgements. Set the files aside, as `driver::set_aside` does, and the cluster adds the node again.
-    #[error("the data folder is inconsistent: {0}; the disk has lost or changed synced data: check it")]
+    /// Starting from it could lose acknowledged writes. Check the disk. Do not restore an older copy of the data
+    /// directory while the cluster runs, because the copy lacks votes and acknowledgments that the node has sent since.
+    /// Quarantine the files instead, as `driver::quarantine_store` does, and the cluster rebuilds the node.
+    #[error("the data directory is inconsistent: {0}; the disk has lost or changed synced data: check it")]
     Recovery(#[from] RecoveryError),
-    /// The node was removed from its cluster. Its data folder cannot be used again.
+    /// The node was removed from its cluster. Its data directory cannot be reused.
     #[error(
-        "this node was removed from its cluster: give it a new id, with a certificate for it, and an empty data folder"
+        "this node was removed from its cluster: give it a new id, with a certificate for it, and an empty data directory"
     )]
     Removed,
-    /// The cluster uses features that this version does not understand. Use a later version.
+    /// The cluster's feature level is higher than this release supports. Use a later release.
     #[error(transparent)]
     Outdated(#[from] Outdated),
-    /// The data folder does not belong to a member of a cluster.
-    #[error("the data folder does not belong to a member of a cluster")]
+    /// A forced recovery was requested for a data directory that does not belong to a cluster member.
+    #[error("the data directory does not belong to a member of a cluster")]
     NoMember,
-    /// The data folder belongs to a formed cluster, but has no snapshot, so a part of the folder is missing. Proceed as
-    /// for [`StartError::Recovery`].
-    #[error("the data folder belongs to a formed cluster, but its snapshot is missing: check the disk")]
+    /// The data directory belongs to a cluster member, but its snapshot is missing.
+    ///
+    /// Proceed as for [`StartError::Recovery`].
+    #[error("the data directory belongs to a cluster member, but its snapshot is missing; check the disk")]
     SnapshotMissing,
-    /// The data folder belongs to a cluster with another state machine, or with rules that this program does not know. Start
-    /// the right program.
+    /// The data directory needs another state machine, or a version that this binary does not support.
+    ///
+    /// Start a binary that supports it.
     #[error(transparent)]
+    #[doc(alias = "IncompatibleStateMachine")]
     OtherRules(#[from] OtherRules),
     /// The state machine cannot restore the durable snapshot.
     #[error("the durable snapshot cannot be restored: {0}")]
@@ -62,8 +65,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Returns whether starting again fails in the same way until something is corrected: a setting, a file, or the version of
-    /// the program.
+    /// Returns whether a restart would fail the same way until an operator changes a setting, a file or the binary.
     #[must_use]
     pub fn needs_correction(&self) -> bool {
         match self {
@@ -82,15 +84,15 @@ impl StartError {
     }
 }
 
-/// A limit with which no node could work. Nothing was started.
+/// A limit or an interval in the configuration is invalid. The node was not started.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum LimitError {
-    /// The limit is zero. Use 1 or more.
-    #[error("{0} is 0, so every request would wait for ever: use 1 or more")]
+    /// The named limit is zero. Use 1 or more.
+    #[error("{0} is 0, so no request could be served: use 1 or more")]
     Zero(&'static str),
-    /// The interval is too short. Use a longer one.
-    #[error("{name} is {found:?}, so the node would do nothing else: use {TIME_MIN:?} or more")]
+    /// The interval is shorter than 1 ms.
+    #[error("{name} is {found:?}, which would keep the node in a busy loop: use {TIME_MIN:?} or more")]
     TooShort {
         /// Name of the setting.
         name: &'static str,

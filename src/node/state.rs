@@ -1,4 +1,4 @@
-//! The parts of a node, and the one list by which all of them get events and timeouts.
+//! The parts of a node, and the single list through which they all receive events and timeouts.
 
 use serde::{Deserialize, Serialize};
 

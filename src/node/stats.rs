@@ -13,16 +13,16 @@ pub struct Stats {
     pub appended: u64,
     /// Commands that the state machine applied.
     pub applied: u64,
-    /// Commands that a client repeated in its session, and that got the first answer again.
+    /// Retried session commands that were deduplicated and received their original answer.
     pub repeated: u64,
-    /// Linearizable reads that were answered.
+    /// Linearizable reads that this node served.
     pub reads: u64,
-    /// Rounds that determined a read index for waiting reads. A leader asks a majority, a follower asks the leader.
+    /// Read index rounds. In a round, a leader contacts a quorum, and a follower contacts the leader.
     pub read_rounds: u64,
-    /// Reads of callers and of other nodes that this leader confirmed by its lease, without asking a majority.
+    /// Reads from callers and from other nodes that this leader confirmed with its lease, without contacting a quorum.
     ///
-    /// Only the node itself has this counter. Earlier versions could not decode a [`Status`](crate::node::Status) with
-    /// it.
+    /// This counter is not serialized, because earlier releases could not decode it. It is zero in a
+    /// [`Status`](crate::node::Status) that was received over the network.
     #[serde(skip)]
     pub reads_by_lease: u64,
     /// Snapshots that this node built of its own state to compact its log.
@@ -35,28 +35,28 @@ pub struct Stats {
     pub forwarded: u64,
     /// Requests that this node rejected.
     pub rejected: u64,
-    /// Commands for which the client got the reply that the outcome is unknown.
+    /// Commands that received the reply [`Unknown`](crate::node::Reply::Unknown).
     pub unknown: u64,
     /// Batches written to the disk.
     pub writes: u64,
-    /// Messages that were held back until a write was durable.
+    /// Messages that the durability gate held back until a write was durable.
     pub held: u64,
     /// Messages sent.
     pub sent: u64,
-    /// Raft messages that arrived before the cluster had formed on this node.
+    /// Raft messages that arrived before this node had bootstrapped or joined its cluster.
     pub early: u64,
     /// Messages that the transport dropped before sending them.
     pub unreachable: u64,
     /// Elections that this node won.
     pub elections_won: u64,
-    /// Messages of Raft and of partition replicas that were dropped because the disk did not respond.
+    /// Raft and partition replication messages that the node dropped because its disk had stalled.
     pub stalled: u64,
     /// Messages that Raft rejected before processing them, by reason.
     #[serde(serialize_with = "known_to_all_versions")]
     pub refused: BTreeMap<Refusal, u64>,
 }
 
-/// Leaves out the reason that earlier versions cannot decode. It is no sign of a fault.
+/// Omits `VotePromised`, which earlier releases cannot decode and which does not indicate a fault.
 fn known_to_all_versions<S: Serializer>(
     refused: &BTreeMap<Refusal, u64>,
     serializer: S,

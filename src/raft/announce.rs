@@ -1,7 +1,8 @@
-//! Announcing a commit to the followers, if no append carries it.
+//! Broadcasts the commit index when no append message carries it.
 //!
-//! Under load, each append has the commit index, and nothing else is sent. When the whole log is committed, no append may follow.
-//! So the leader sends heartbeats: at once if it was idle before these entries, and otherwise if none follow within [`LINGER`].
+//! Under load, each append carries the commit index, so no extra message is needed. Once the whole log is committed,
+//! there may be no further append, so the leader sends heartbeats. It sends them immediately if it was idle before
+//! these entries, and otherwise if no new entry arrives within [`LINGER`].
 
 use core::time::Duration;
 use std::collections::BTreeSet;

@@ -1,15 +1,15 @@
-//! Changes of the membership: when a leader may append one, and what happens when it is applied.
+//! Membership changes: when a leader may append one, and what happens when it is applied.
 //!
-//! Four traps:
+//! There are four pitfalls:
 //!
-//! * raft-rs silently replaces a change that it does not accept by an empty entry. So this module checks every
-//!   change before raft-rs sees it, and rejects with a reason what raft-rs would not accept.
-//! * A leader that has not committed an entry of its own term does not know which changes of its predecessors
-//!   are committed. So it starts no change (the erratum of Raft thesis §4.1, raft-dev, July 2015).
-//! * A leader that is no longer a voter is missing from raft-rs's own progress table, and raft-rs soon panics.
-//!   So the leader steps down at the moment when it applies its removal or demotion (Raft thesis §4.2.2).
-//! * A leader may crash between entering a joint membership and leaving it. So *any* leader that finds a joint
-//!   membership ends it as soon as possible. The automatic leave of raft-rs is not used.
+//! * raft-rs silently replaces a change that it does not accept with an empty entry. This module therefore validates
+//!   every change first, and rejects an invalid one with a reason.
+//! * A leader that has not committed an entry in its own term does not know which earlier changes are committed, so it
+//!   starts no change (the erratum of Raft thesis §4.1, raft-dev, July 2015).
+//! * A leader that has ceased to be a voter is missing from the progress table of raft-rs, which soon panics. The
+//!   leader therefore steps down as soon as it applies its own removal or demotion (Raft thesis §4.2.2).
+//! * A leader may crash during joint consensus, so *any* leader that finds a joint configuration leaves it as soon as
+//!   possible. The automatic leave of raft-rs is not used.
 
 use raft::{ProgressState, StateRole};
 
@@ -22,9 +22,9 @@ use crate::id::{LogIndex, NodeId, RequestId, Term};
 pub struct Progress {
     /// ID of the member.
     pub node: NodeId,
-    /// Last entry that the member is known to hold durably.
+    /// The match index: the last entry that the member is known to have stored durably.
     pub matched: LogIndex,
-    /// Whether the leader has received a message from the member since the last check for a majority.
+    /// Whether the leader has heard from the member since its last quorum check (Raft thesis §6.2).
     pub is_active: bool,
 }
 
@@ -35,7 +35,7 @@ impl Raft {
         self.raw.store().membership()
     }
 
-    /// Returns the progress of each member. Empty unless this node leads.
+    /// Returns the replication progress of each member. Empty unless this node is the leader.
     #[must_use]
     pub fn progress(&self) -> Vec<Progress> {
         if self.raw.raft.state != StateRole::Leader {
@@ -73,11 +73,12 @@ impl Raft {
         !self.raw.raft.has_pending_conf() && self.raw.raft.commit_to_current_term()
     }
 
-    /// Returns the membership that `change` would lead to, if this node could append it now.
+    /// Validates a change without appending it, and returns the membership that it would produce.
     ///
     /// # Errors
     ///
-    /// [`ChangeError`] with the reason why it could not. Nothing is changed.
+    /// Fails if the change is invalid, if another change is in progress, or if no entry of the current term is
+    /// committed yet.
     pub fn check_change(&self, change: &Change) -> Result<Membership, ChangeError> {
         if !self.may_change() {
             return Err(ChangeError::UnderWay);
@@ -144,8 +145,9 @@ impl Raft {
         self.outputs.push_back(Output::Membership(membership));
     }
 
-    /// Returns whether this node leads and is transferring leadership.
+    /// Returns whether this node is the leader and is transferring leadership.
     #[must_use]
+    #[doc(alias = "is_transferring_leadership")]
     pub fn is_handing_over(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }

@@ -31,7 +31,7 @@ use super::log::Log;
 use crate::rng::{Seed, Stream};
 use crate::time::Instant;
 
-/// Length of a tick.
+/// The duration of one Raft tick. The election timeout and the heartbeat interval are rounded up to whole ticks.
 pub const TICK: Duration = Duration::from_millis(10);
 
 /// State of an [`ElectionClock`], without the state in raft-rs.

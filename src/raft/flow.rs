@@ -1,4 +1,4 @@
-//! Limits on the data that a leader has in flight, and their checks.
+//! Flow control for log replication, and its validation.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,16 +8,19 @@ const APPENDS_IN_FLIGHT_MAX: usize = 1 << 20;
 /// entries.
 const APPEND_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
-/// Limits on the data that a leader has in flight and uncommitted.
+/// Flow control for log replication: limits on the data that a leader has in flight or uncommitted.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[doc(alias = "FlowControl")]
 pub struct Flow {
-    /// Maximum size of the entries in one append, in bytes. Values above 4 MiB count as 4 MiB. A larger entry
-    /// is sent alone.
+    /// Maximum size of the entries in one append message, in bytes.
+    ///
+    /// Values above 4 MiB count as 4 MiB. An entry that exceeds the limit is sent alone.
     pub append_bytes_max: u64,
     /// Maximum number of appends in flight to one follower, up to 2^20. 0 counts as 1.
     pub appends_in_flight_max: usize,
-    /// Maximum size of the uncommitted commands of a leader, in bytes. Beyond it, the leader rejects proposals.
-    /// Must not be less than `append_bytes_max`.
+    /// Maximum size of a leader's uncommitted commands, in bytes. The leader rejects further proposals as busy.
+    ///
+    /// Must be at least `append_bytes_max`.
     pub uncommitted_bytes_max: u64,
 }
 
@@ -31,11 +34,11 @@ impl Default for Flow {
     }
 }
 
-/// Reason why a [`Flow`] is invalid: no leader could work with it. Nothing was started.
+/// The reason why a [`Flow`] is invalid.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FlowError {
-    /// Raise `uncommitted_bytes_max`, or lower `append_bytes_max`.
+    /// `uncommitted_bytes_max` is less than `append_bytes_max`.
     #[error(
         "a leader may have {uncommitted} bytes uncommitted, which is less than one append of {append} bytes: raise uncommitted_bytes_max or lower append_bytes_max"
     )]
@@ -45,17 +48,17 @@ pub enum FlowError {
         /// Configured `append_bytes_max`.
         append: u64,
     },
-    /// Lower `appends_in_flight_max`.
+    /// `appends_in_flight_max` exceeds 2^20.
     #[error("appends_in_flight_max is {0}: use at most {APPENDS_IN_FLIGHT_MAX} appends per follower")]
     TooManyAppends(usize),
 }
 
 impl Flow {
-    /// Checks that a leader can send and commit entries.
+    /// Validates the limits.
     ///
     /// # Errors
     ///
-    /// The first invalid value.
+    /// Returns the error for the first invalid value.
     pub fn validate(&self) -> Result<(), FlowError> {
         let Flow { append_bytes_max: append, uncommitted_bytes_max: uncommitted, .. } = *self;
         if uncommitted < append {

@@ -1,12 +1,12 @@
-//! Checks each message from a peer before raft-rs receives it.
+//! Validates each message from a peer before raft-rs receives it.
 //!
-//! raft-rs trusts its caller. A message from a buggy, outdated or hostile peer can make it panic or, worse,
-//! corrupt its state. An append with term 0 passes for a local message and resets the term. An acknowledgement
-//! of entries that were never sent commits them. A heartbeat with a commit index beyond the end of the log is
-//! fatal. So this module compares each message with the state of this node. A message that no correct peer can
-//! send is dropped, and counted by its reason. No message from a peer can stop this node.
+//! raft-rs trusts its caller, so a message from a buggy, outdated or hostile peer can make it panic or corrupt its
+//! state. For example, an append with term 0 is mistaken for a local message and resets the term, an acknowledgment of
+//! entries that were never sent commits them, and a heartbeat with a commit index beyond the end of the log causes a
+//! panic. This module compares each message with the node's state. It drops a message that no correct peer can send,
+//! and counts it by reason.
 //!
-//! Messages that peers must never send, such as forwarded proposals, need no check here: [`Body`] has no
+//! Message types that peers must never send, such as forwarded proposals, need no check, because [`Body`] has no
 //! variant for them.
 
 use raft::{RawNode, StateRole};
@@ -15,7 +15,7 @@ use super::log::{BIRTH, Log};
 use super::message::{Body, CONTEXT_BYTES, Entry, Message, Position, Verdict};
 use crate::id::{LogIndex, NodeId, Term};
 
-/// Reason why a message was rejected. Unless noted otherwise, the state of the machine is unchanged.
+/// The reason why Raft rejected a message from a peer. Unless noted otherwise, the message had no effect.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -23,17 +23,18 @@ pub enum Refusal {
     Misaddressed,
     /// The sender uses the ID of this node, or is not a member and sends a message that only members may send.
     ///
-    /// A node that is behind does not know all members. So it accepts the messages of leaders and candidates
-    /// that it does not know (Raft §6).
+    /// A lagging node may not know all members, so it accepts the messages of unknown leaders and candidates (Raft §6).
+    #[doc(alias = "UnknownSender")]
     Stranger,
     /// The sender was removed from the group.
+    #[doc(alias = "RemovedSender")]
     Departed,
     /// The term is 0, which raft-rs uses for its local messages.
     TermZero,
-    /// The term is more than 2^20 ahead, which no sequence of elections reaches at once.
+    /// The term is more than 2^20 ahead of this node's term, which is implausible.
     ///
-    /// If the sender is a member, this node raises its own term by 2^20. So it catches up with a member whose
-    /// term was pushed far ahead, and that member is not cut off for ever.
+    /// If the sender is a member, this node raises its own term by 2^20. It thereby catches up eventually with a member
+    /// whose term was pushed far ahead, instead of excluding that member permanently.
     TermTooFarAhead,
     /// The entries have gaps, decreasing terms, terms above that of the message, or indexes that are too large.
     MalformedAppend,
@@ -43,16 +44,15 @@ pub enum Refusal {
     CommitBeyondLog,
     /// The message acknowledges, or refers to, entries that this node does not have.
     AckBeyondLog,
-    /// A vote that this node cannot have requested yet, because its own log is not durable.
+    /// A vote response arrived before this node's log was durable, so the node cannot have requested it.
     PrematureVote,
-    /// A request to campaign while the log of this node is not durable. A leader that transfers leadership
-    /// waits for that.
+    /// A `TimeoutNow` arrived before this node's log was durable. A correct leader waits for the acknowledgment first.
     PrematureHandOver,
-    /// A vote request or its answer has an index without a term, or a term without an index.
+    /// A vote request or response has an index without a term, or a term without an index.
     MalformedBallot,
     /// The context of a heartbeat does not have the length of a read ID.
     MalformedContext,
-    /// A request to campaign, or a snapshot, that does not come from the current leader.
+    /// A `TimeoutNow` or a snapshot did not come from the current leader.
     NotFromLeader,
     /// A snapshot has an invalid position or membership, or this node is not one of its members.
     MalformedSnapshot,
@@ -60,10 +60,10 @@ pub enum Refusal {
     SnapshotBehind,
     /// Another node claims to lead the term in which this node leads. Election safety (Raft §5.2) is broken.
     SecondLeader,
-    /// A candidate asks for a vote while this node has promised its leader to elect no other one.
+    /// A vote request arrived while this node has promised its leader not to vote for another candidate.
     ///
-    /// The leader may have a lease, and answer reads without asking a majority (Raft thesis §6.4.1). The candidate
-    /// is correct, and asks again after its next election timeout.
+    /// The promise protects the leader lease (Raft thesis §6.4.1). This is not a fault: the candidate retries after its
+    /// next election timeout.
     VotePromised,
 }
 
@@ -92,7 +92,7 @@ impl Refusal {
 }
 
 impl Refusal {
-    /// Returns whether the rejected message shows that a safety property of the cluster is already broken.
+    /// Returns whether the rejected message shows that a safety property of the cluster has already been violated.
     #[must_use]
     pub fn is_alarming(self) -> bool {
         matches!(self, Refusal::ContradictsCommitted | Refusal::CommitBeyondLog | Refusal::SecondLeader)

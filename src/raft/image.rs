@@ -1,11 +1,10 @@
-//! Image of the Raft machine: everything that it needs to continue elsewhere as if nothing had happened.
+//! Images: checkpoints of the complete in-memory state of Raft, from which a replay continues exactly.
 //!
 //! # The problem
 //!
-//! To debug a run that began hours ago, it is replayed from a point in between. raft-rs offers no copy of
-//! itself, and half the state of a `RawNode` is private. Its durable part alone (term, vote, log) describes a
-//! node that has just started: it lacks the progress of the followers, the appends in flight to each, and the
-//! votes that it has received.
+//! Debugging a run that began hours ago requires a replay from an intermediate point. A `RawNode` cannot be cloned, and
+//! half of its state is private. Its durable state (term, vote and log) describes only a freshly started node, without
+//! the progress of the followers, the appends in flight and the votes received.
 //!
 //! # The idea
 //!
@@ -48,8 +47,9 @@ use crate::time::Instant;
 /// Maximum of the uncommitted bytes in an image. No leader reaches it, so a larger value is invalid.
 const UNCOMMITTED_MAX: usize = 1 << 32;
 
-/// State of a [`Raft`] whose outputs were all polled.
+/// A checkpoint of the in-memory state of a [`Raft`] whose outputs have been drained.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[doc(hidden)]
 pub struct Image {
     id: NodeId,
     log: Log,
@@ -115,6 +115,7 @@ enum SendingState {
 impl Raft {
     /// Takes an image. Returns `None` if some outputs of the machine were not polled yet.
     #[must_use]
+    #[doc(hidden)]
     pub fn image(&self) -> Option<Image> {
         let has_output = !self.outputs.is_empty() || !self.committed.is_empty();
         if has_output || self.installing.is_some() || self.raw.has_ready() {

@@ -11,8 +11,9 @@ use super::membership::{Change, ChangeError, Membership};
 use super::message::{Entry, HardState, Message, Position, Snapshot};
 use crate::id::{LogIndex, NodeId, RequestId, Term};
 
-/// Number of the raft-rs `Ready` that an output belongs to. `Ready`s become durable in the order of their
-/// numbers.
+/// The sequence number of a `Ready`, which is raft-rs's batch of writes and messages.
+///
+/// `Ready`s become durable in the order of their numbers.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct ReadyNumber(pub(super) u64);
 
@@ -77,19 +78,21 @@ pub struct Proposal {
     pub command: Bytes,
 }
 
-/// An event or a request for the Raft machine.
+/// An input to [`Raft`](super::Raft).
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Input {
     /// A peer has sent a message.
     Message {
-        /// Sender, as named by its certificate.
+        /// The sender, which the caller must authenticate.
         from: NodeId,
         /// Message from the peer.
         message: Message,
     },
-    /// Appends these commands of clients, in this order.
+    /// Appends these client commands, in order.
     Propose(Vec<Proposal>),
-    /// Appends an entry of the leader's own, for which no client waits. Ignored unless this node leads.
+    /// Appends an internal entry, for which no client waits.
+    ///
+    /// The entry is silently dropped if this node is not the leader or is [busy](Decline::Busy).
     Note(Bytes),
     /// Changes the membership.
     Change {
@@ -98,14 +101,15 @@ pub enum Input {
         /// Requested change.
         change: Change,
     },
-    /// Transfers leadership to this voter. Ignored unless this node leads.
+    /// Transfers leadership to this voter. Ignored unless this node is the leader.
+    #[doc(alias = "TransferLeadership")]
     HandOver(NodeId),
-    /// Steps down as leader of this term. Ignored unless this node leads.
+    /// Steps down to follower. Ignored unless this node is the leader.
     StepDown,
-    /// Asks for the index from which on all reads received until now may be served.
+    /// Begins a read index round for all reads received so far (Raft thesis §6.4).
     ///
-    /// Only one such round is in progress at a time. The caller chooses its number, which must be unique until
-    /// the node restarts.
+    /// The caller chooses the number of the round, which must be unique until the node restarts. A new round aborts the
+    /// one in progress. Each round ends with [`Output::ReadAt`] or [`Output::ReadLost`].
     ReadIndex(u64),
     /// Every `Ready` up to and including this one is durable.
     Persisted(ReadyNumber),
@@ -142,7 +146,7 @@ pub enum Input {
     Unreachable(NodeId),
 }
 
-/// An action that the machine requests, or a result.
+/// An output of [`Raft`](super::Raft): an action for the caller to perform, or the result of an input.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Output {
     /// Write this to the disk, after all earlier writes.
@@ -183,14 +187,15 @@ pub enum Output {
         /// Commit index of the leader when the round began.
         index: LogIndex,
     },
-    /// This round will not be confirmed, because this node is not the leader or has lost leadership.
+    /// This round will not be confirmed, because this node is not the leader, or a new round has replaced it.
     ReadLost {
         /// Number of the round.
         round: u64,
     },
     /// The role, the term or the known leader changed.
+    #[doc(alias("RoleChanged", "LeaderChanged"))]
     Standing(SoftState),
-    /// A change of the membership was applied. These are the members after it.
+    /// A membership change was applied. The value is the new membership.
     Membership(Membership),
     /// A message from a peer was rejected.
     Refused {
@@ -208,12 +213,12 @@ pub struct Persist {
     pub number: ReadyNumber,
     /// Snapshot that replaces the whole log.
     pub snapshot: Option<Snapshot>,
-    /// Entries that replace the log from the index of the first one on.
+    /// Entries to append. They replace all stored entries at or after the index of the first one.
     pub entries: Vec<Entry>,
     /// Term, vote and commit index, if they changed.
     pub hard_state: Option<HardState>,
-    /// Whether the write must be synced to the disk. False if only the commit index changed, on which nothing
-    /// depends.
+    /// Whether the write must be synced. This is `false` if only the commit index changed, because Raft can recover a
+    /// lost commit index.
     pub must_sync: bool,
 }
 
@@ -228,7 +233,7 @@ pub enum Decline {
     Change(ChangeError),
 }
 
-/// Role, term and leader of a node, as the node knows them.
+/// The role, term and leader that a node currently knows.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct SoftState {
     /// Role of the node.

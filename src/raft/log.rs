@@ -330,14 +330,15 @@ impl Storage for Log {
 ///
 /// A cluster starts at index 1 and term 1, not 0, because raft-rs reads two zeros as "nothing". It could not
 /// distinguish a member of a new cluster from a node that has not joined yet.
+#[doc(hidden)]
 pub const BIRTH: Position = Position { index: LogIndex::new(1), term: Term::new(1) };
 
 impl Recovered {
-    /// Checks that a correct node with this ID can have written this state.
+    /// Checks that the state is consistent, that is, that a correct node with this ID could have written it.
     ///
     /// # Errors
     ///
-    /// The first contradiction.
+    /// Returns the first inconsistency.
     pub fn check(self, id: NodeId) -> Result<(), RecoveryError> {
         self.into_log(id).map(drop)
     }

@@ -1,40 +1,38 @@
-//! Members of the group, which of them vote, and how that changes without two disjoint majorities.
+//! The members of a group, and how to change them without creating two disjoint quorums.
 //!
 //! # The problem
 //!
-//! A majority of the old members and a majority of the new ones need not share a node. If some nodes count
-//! votes by the old list while others use the new one, two leaders can be elected in one term. Entries that one
-//! majority has committed are then lost on the other.
+//! A quorum of the old voters need not intersect a quorum of the new ones. If some nodes count votes by the old
+//! configuration while others use the new one, two leaders can be elected in one term, and committed entries are lost.
 //!
 //! # The idea (Raft §6; Raft thesis §4)
 //!
-//! The membership is part of the log. A [`Change`] of **one** voter needs nothing else: a majority of n nodes
-//! and a majority of n ± 1 always share a node. A change of several voters goes through a *joint* membership,
-//! in which every decision needs both majorities, the old one and the new one. Once the joint membership is
-//! committed, the leader ends it.
+//! The membership is part of the log. A [`Change`] of **one** voter is always safe, because a majority of n nodes and a
+//! majority of n ± 1 intersect. A change of several members uses *joint consensus*, in which every decision needs a
+//! majority of both the old and the new voters. Once the joint configuration is committed, the leader leaves it.
 //!
 //! ```text
 //!   {1 2 3} ──promote 4──────────────────────────────────► {1 2 3 4}
 //!   {1 2 3} ──promote 4, remove 1──► {2 3 4} and {1 2 3} ──leave──► {2 3 4}
 //! ```
 //!
-//! A *learner* receives the log but does not vote. So a new node that is far behind does not reduce
-//! availability (thesis §4.2.1).
+//! A *learner* receives the log but does not vote, so a joining node that lags far behind does not reduce availability
+//! (thesis §4.2.1).
 //!
 //! # When a change takes effect
 //!
-//! Differs from Raft §6, as raft-rs does: a change takes effect when it is *applied*, not when it is appended.
-//! This is safe because a leader appends no change before it has applied the previous one. So a node that has a
-//! change on disk also has, from the same batch, the information that the previous change is committed. And no
-//! node campaigns while a committed change is not applied.
+//! Differs from Raft §6, as raft-rs does: a change takes effect when it is *applied*, not when it is appended. This is
+//! safe for two reasons. A leader appends no change until it has applied the previous one, so the batch that stores a
+//! change on a node also records that the previous change is committed. And no node campaigns while it has a committed
+//! change that it has not applied.
 //!
 //! # Removed and suspended members
 //!
-//! The ID of a *removed* member is never used again, because other nodes may still rely on what it
-//! acknowledged. A member whose disk was damaged is *suspended* instead. It can come back as a learner, but
-//! only in a later term: messages that it sent before carry an earlier term and are ignored.
+//! The ID of a *removed* member is never reused, because other nodes may still rely on its acknowledgments. A member
+//! whose disk was damaged is *suspended* instead. It can rejoin as a learner, but only in a later term, so that the
+//! messages that it sent before the damage carry an earlier term and are ignored.
 //!
-//! This file does not decide *which* change to make. See `node/membership/changes.rs`.
+//! `node/membership/changes.rs` decides *which* changes to make.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,8 +48,9 @@ pub const STEPS_MAX: usize = 16;
 /// Length of an encoded step, in bytes: its kind and the ID of the node.
 const STEP_BYTES: usize = 9;
 
-/// The members of a group at one point of its log.
+/// The members of a Raft group at one position in its log. The Raft paper calls this a configuration.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[doc(alias("Configuration", "ConfState"))]
 pub struct Membership(Box<Parts>);
 
 /// Fields of a [`Membership`], in a box because other types that are moved often contain a membership.
@@ -71,44 +70,46 @@ struct Parts {
     suspended: BTreeMap<NodeId, Term>,
 }
 
-/// The part of a change that concerns one node.
+/// The part of a membership [`Change`] that concerns one node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub enum Step {
     /// Adds a node as a learner, which receives the log but does not vote.
     AddLearner(NodeId),
-    /// Turns a learner into a voter.
+    /// Promotes a learner to voter.
     Promote(NodeId),
-    /// Turns a voter into a learner.
+    /// Demotes a voter to learner.
     Demote(NodeId),
-    /// Removes a member for ever.
+    /// Removes a member permanently. Its ID cannot be reused.
     Remove(NodeId),
-    /// Removes a member with a damaged disk, which can come back as a learner.
+    /// Removes a member with a damaged disk. It can rejoin as a learner in a later term.
     Suspend(NodeId),
 }
 
-/// A change of the membership, as an entry of the log.
+/// A membership change, as stored in a log entry.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[doc(alias = "ConfChange")]
 pub enum Change {
-    /// Applies all these steps at once. Several steps lead to a joint membership.
+    /// Applies these steps atomically. More than one step enters joint consensus.
     Steps(Vec<Step>),
-    /// Ends the joint membership.
+    /// Leaves joint consensus.
     Leave,
 }
 
-/// Reason why a change is invalid. The membership is unchanged.
+/// The reason why a membership change was rejected. The membership is unchanged.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
-    /// Wait until the other change is complete, then retry.
-    #[error("another change of the membership is in progress: retry when it is complete")]
+    /// Another change is in progress, or the leader has not committed an entry in its term yet. Retry later.
+    #[error("another membership change is in progress: retry when it is complete")]
+    #[doc(alias = "InProgress")]
     UnderWay,
-    /// Only a joint membership can be left.
-    #[error("no change of several voters is in progress")]
+    /// [`Change::Leave`] was requested outside joint consensus.
+    #[error("cannot leave joint consensus: no joint membership change is in progress")]
     NotJoint,
-    /// Name 1 to 16 nodes, each once.
+    /// The change has no steps, has more than 16, or names a node twice.
     #[error("a change must name 1 to {STEPS_MAX} nodes, each only once")]
     Steps,
-    /// Give the new node an ID that was never used.
+    /// The ID belongs to a removed member. Give the new node an unused ID.
     #[error("node {0} was removed, and its id is never used again: give the node a new id")]
     Removed(NodeId),
     /// The node is already a member.
@@ -123,13 +124,13 @@ pub enum ChangeError {
     /// Only a voter can be demoted.
     #[error("node {0} is not a voter")]
     NotAVoter(NodeId),
-    /// Add the node again in a later term.
+    /// The node was suspended in the current term. Add it again in a later term.
     #[error("node {0} was suspended in this term: add it again in a later term")]
     TooSoon(NodeId),
-    /// A group needs at least one voter.
+    /// The change would leave the group without voters.
     #[error("the cluster must keep at least one voter")]
     NoVoters,
-    /// Remove a member first.
+    /// The change would exceed [`MEMBERS_MAX`]. Remove a member first.
     #[error("a cluster has at most {MEMBERS_MAX} members: remove one first")]
     TooMany,
 }
@@ -148,14 +149,15 @@ impl Step {
 }
 
 impl Membership {
-    /// Makes a membership of these voters, without learners.
+    /// Creates a membership with these voters and no learners.
     #[must_use]
     pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Membership {
         Membership(Box::new(Parts { voters: voters.into_iter().collect(), ..Parts::default() }))
     }
 
-    /// Returns the membership after a forced recovery: `survivor` is the only voter, and all other members are
-    /// removed.
+    /// Returns the membership after a forced recovery.
+    ///
+    /// `survivor` is the only voter, and all other members are removed.
     #[must_use]
     pub fn of_survivor(&self, survivor: NodeId) -> Membership {
         let mut removed = self.0.removed.clone();
@@ -167,20 +169,20 @@ impl Membership {
         Membership(Box::new(Parts { voters, removed, ..Parts::default() }))
     }
 
-    /// Returns the same membership, with the removed members of `other` removed as well.
+    /// Adds the removed members of `other` to this membership's removed members.
     #[must_use]
     pub fn with_removed(mut self, other: &Membership) -> Membership {
         self.0.removed.extend(other.0.removed.iter().copied());
         self
     }
 
-    /// Returns the voters. During a joint membership, these are the new ones.
+    /// Returns the voters. During joint consensus, these are the voters of the new configuration.
     #[must_use]
     pub fn voters(&self) -> &BTreeSet<NodeId> {
         &self.0.voters
     }
 
-    /// Returns the old voters during a joint membership, whose majority is needed as well. Otherwise empty.
+    /// Returns the voters of the old configuration during joint consensus. Otherwise the set is empty.
     #[must_use]
     pub fn outgoing(&self) -> &BTreeSet<NodeId> {
         &self.0.outgoing
@@ -198,7 +200,7 @@ impl Membership {
         &self.0.removed
     }
 
-    /// Returns the members that can come back as learners, each with the term of its suspension.
+    /// Returns the suspended members, which can rejoin as learners, each with the term of its suspension.
     #[must_use]
     pub fn suspended(&self) -> &BTreeMap<NodeId, Term> {
         &self.0.suspended
@@ -225,13 +227,13 @@ impl Membership {
         self.contains(node) || self.0.removed.contains(&node) || self.0.suspended.contains_key(&node)
     }
 
-    /// Returns whether `node` votes, in the old or the new majority.
+    /// Returns whether `node` is a voter in the old or the new configuration.
     #[must_use]
     pub fn is_voter(&self, node: NodeId) -> bool {
         self.0.voters.contains(&node) || self.0.outgoing.contains(&node)
     }
 
-    /// Returns whether every decision needs two majorities at present.
+    /// Returns whether the group is in joint consensus.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.0.outgoing.is_empty()
@@ -244,7 +246,7 @@ impl Membership {
         holds(&self.0.voters) && (self.0.outgoing.is_empty() || holds(&self.0.outgoing))
     }
 
-    /// Checks that the sets of members do not contradict each other.
+    /// Returns whether the sets of voters, learners and former members are consistent with each other.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let decides = |node: &NodeId| self.0.voters.contains(node) || self.0.outgoing.contains(node);
@@ -258,11 +260,11 @@ impl Membership {
             && self.members().count() <= MEMBERS_MAX
     }
 
-    /// Returns the membership after `change`, which is in a log entry of `term`.
+    /// Returns the membership that results from applying `change` from a log entry of `term`.
     ///
     /// # Errors
     ///
-    /// [`ChangeError`] if the change is invalid. It is then invalid on all nodes, and changes nothing.
+    /// Fails if the change is invalid. Validation is deterministic, so every node ignores such a change.
     pub fn after(&self, change: &Change, term: Term) -> Result<Membership, ChangeError> {
         let mut next = self.clone();
         let steps = match change {
@@ -360,7 +362,7 @@ impl Membership {
 }
 
 impl Change {
-    /// Makes a change of one step.
+    /// Creates a change that consists of one step.
     #[must_use]
     pub fn one(step: Step) -> Change {
         Change::Steps(vec![step])
@@ -374,7 +376,7 @@ impl Change {
         })
     }
 
-    /// Returns the learners that the change turns into voters.
+    /// Returns the learners that the change promotes.
     pub fn promoted(&self) -> impl Iterator<Item = NodeId> {
         self.steps().iter().filter_map(|step| match step {
             Step::Promote(node) => Some(*node),
@@ -382,7 +384,7 @@ impl Change {
         })
     }
 
-    /// Returns the voters that the change turns into learners.
+    /// Returns the voters that the change demotes.
     pub fn demoted(&self) -> impl Iterator<Item = NodeId> {
         self.steps().iter().filter_map(|step| match step {
             Step::Demote(node) => Some(*node),

@@ -17,7 +17,7 @@ use super::membership::{Change, Membership};
 use crate::id::{LogIndex, NodeId, Term};
 use crate::payload;
 
-/// One message of the consensus protocol.
+/// A Raft message.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Message {
     /// Receiver of the message.
@@ -30,9 +30,10 @@ pub struct Message {
 
 /// Index and term of a log entry.
 ///
-/// If two logs have an entry with the same index and term, all entries before it are the same, too (Raft §5.3,
-/// the log matching property). Index 0 and term 0 go together and mean "no entry".
+/// If two logs have an entry with the same index and term, they are identical up to that entry (Raft §5.3, the Log
+/// Matching Property). Index 0 with term 0 means "no entry".
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+#[doc(alias = "LogId")]
 pub struct Position {
     /// Index of the entry.
     pub index: LogIndex,
@@ -45,20 +46,20 @@ pub struct Position {
 pub struct Entry {
     /// Position of the entry in the log.
     pub at: Position,
-    /// Command or change of the membership.
+    /// A command or a membership change.
     pub content: Content,
 }
 
 /// Content of an [`Entry`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Content {
-    /// A command. Empty for the entry that a new leader appends first in its term (Raft §8).
+    /// A command. It is empty in the no-op entry that a new leader appends at the start of its term (Raft §8).
     Command(#[serde(serialize_with = "payload::entry")] Bytes),
-    /// A change of the membership (Raft §6).
+    /// A membership change (Raft §6).
     Change(Change),
 }
 
-/// State of the replicated state machine at one log position. It replaces the log up to there.
+/// The replicated state at one log position. A snapshot replaces the log up to that position.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Snapshot {
     /// Last entry that the snapshot contains.
@@ -86,6 +87,7 @@ pub struct HardState {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Body {
     /// The leader replicates entries (Raft Fig. 2, AppendEntries).
+    #[doc(alias = "AppendEntries")]
     Append {
         /// Position of the entry before the first of `entries`.
         previous: Position,
@@ -95,7 +97,7 @@ pub enum Body {
         #[serde(deserialize_with = "decode_together")]
         entries: Vec<Entry>,
     },
-    /// The follower's log matches the leader's up to `index`, and is durable up to there.
+    /// The follower's log is durable and matches the leader's up to `index`.
     AppendAccepted {
         /// Last index that is known to match the leader's log.
         index: LogIndex,
@@ -112,18 +114,19 @@ pub enum Body {
         commit: LogIndex,
     },
     /// A candidate asks for a vote (Raft §5.2).
+    #[doc(alias = "RequestVote")]
     Vote(Ballot),
     /// A voter answers a vote request.
     VoteResponse(Verdict),
-    /// A node asks whether it would win an election, before it disturbs the current leader (Raft thesis §9.6).
+    /// A node asks whether it would win an election, without disrupting the current leader (Raft thesis §9.6).
     PreVote(Ballot),
     /// A voter answers a pre-vote request.
     PreVoteResponse(Verdict),
-    /// The leader shows that it is alive.
+    /// The leader asserts its leadership, and optionally asks the follower to confirm a read.
     Heartbeat {
         /// Last entry that is committed, and that the follower is known to have.
         commit: LogIndex,
-        /// ID of the read that the answer confirms (Raft thesis §6.4). Empty if there is none.
+        /// ID of the read index round that the response confirms (Raft thesis §6.4). Empty if there is none.
         context: Bytes,
     },
     /// The follower answers a heartbeat.
@@ -133,23 +136,25 @@ pub enum Body {
         /// Copy of the context in the heartbeat.
         context: Bytes,
     },
-    /// The leader transfers leadership: the receiver must campaign at once (Raft thesis §3.10).
+    /// The leader transfers leadership: the receiver must start an election immediately (Raft thesis §3.10).
     TimeoutNow,
 }
 
 /// Content of a vote request or pre-vote request.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[doc(alias = "VoteRequest")]
 pub struct Ballot {
     /// Last entry of the candidate's log. Voters reject a candidate that is behind (Raft §5.4.1).
     pub last: Position,
     /// Last entry that the candidate knows to be committed.
     pub commit: Position,
-    /// Whether the leader requested this campaign. Voters then ignore that leader's lease.
+    /// Whether the election is part of a leadership transfer. Voters then disregard the current leader's lease.
     pub transfer: bool,
 }
 
 /// Answer of a voter to a vote request or pre-vote request.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[doc(alias = "VoteResponse")]
 pub struct Verdict {
     /// Whether the voter grants its vote.
     pub granted: bool,
@@ -305,7 +310,7 @@ fn commit_position(message: &eraftpb::Message) -> Position {
 }
 
 impl Entry {
-    /// Makes an entry that holds a command.
+    /// Creates an entry that holds a command.
     #[must_use]
     pub fn of_command(at: Position, command: impl Into<Bytes>) -> Entry {
         Entry { at, content: Content::Command(command.into()) }

@@ -1,20 +1,20 @@
-//! Consensus: a log that a majority of the nodes agrees on, although nodes crash.
+//! Raft consensus as a sans-IO machine: a replicated log that tolerates the crash of a minority of its voters.
 //!
 //! # The problem
 //!
-//! Several nodes must execute the same commands in the same order. Meanwhile messages are lost, delayed and
-//! duplicated, and a node can crash at any moment and restart with what was on its disk.
+//! Several nodes must apply the same commands in the same order, although the network loses, delays and duplicates
+//! messages, and although any node can crash at any moment and restart from its disk.
 //!
 //! # The idea (Ongaro and Ousterhout 2014; Ongaro's thesis)
 //!
-//! One node is the leader. A *term* is a period with at most one leader, because a candidate needs the votes of
-//! a majority and a node votes once in a term. The leader appends commands to its log and replicates them to
-//! its followers. An entry that a majority holds durably is *committed* and never changes. Any two majorities
-//! share a node, and a voter rejects a candidate whose log ends before its own. So every later leader has every
-//! committed entry.
+//! One node is the leader. A *term* has at most one leader, because a candidate needs the votes of a *quorum*, which is
+//! a majority of the voters, and each voter votes once per term. The leader appends commands to its log and replicates
+//! them to its followers. An entry of the leader's term is *committed* once a quorum has stored it durably, and so are
+//! all entries before it. A committed entry never changes: any two quorums intersect, and a voter rejects a candidate
+//! whose log is less up to date than its own, so every later leader has every committed entry.
 //!
-//! The algorithm itself is TiKV's `raft` crate. This module wraps it in a [`Machine`]: deterministic,
-//! asynchronous towards the disk, and protected against invalid or hostile messages.
+//! The algorithm itself comes from raft-rs, TiKV's `raft` crate. [`Raft`] wraps it in a [`Machine`] that is
+//! deterministic, writes to disk asynchronously, and validates every message before raft-rs sees it.
 //!
 //! ```text
 //!  Message ─► guard ─► raft-rs ─► ready ─┬─► Persist(n)            (write to disk)
@@ -23,26 +23,27 @@
 //!  Persisted(n) ─► next Ready            └─► Commit(entries) ─► applied ─► Applied(i)
 //! ```
 //!
-//! # The rules, and where they are enforced
+//! # Invariants
 //!
-//! | rule | enforced by |
+//! | Invariant | Enforced by |
 //! |---|---|
-//! | a node votes once in a term, across restarts (Raft §5.2) | `Persist` before `Send`, ordered by the gate |
-//! | a follower acknowledges only durable entries (Raft §5.3) | `Persist` before `Send`, ordered by the gate |
-//! | a leader that elects itself sends nothing before its term is durable | `ready` |
-//! | a message that no correct peer sends never reaches raft-rs | `guard` |
-//! | the same seed and inputs give the same run | `election` |
-//! | a read sees every write that was acknowledged before it (Raft thesis §6.4) | `read` |
-//! | a voter that has confirmed a read elects no other leader for a while (Raft thesis §6.4.1) | `promise` |
-//! | a snapshot is restored before raft-rs receives it (Raft §7) | `snapshot` |
-//! | a leader sends entries again only if they were lost | `resend` |
-//! | any two majorities share a node, also while members change (Raft §6) | `membership`, `change` |
+//! | A node votes once per term, even across restarts (Raft §5.2) | `Persist` before `Send`, ordered by the gate |
+//! | A follower acknowledges only durable entries (Raft §5.3) | `Persist` before `Send`, ordered by the gate |
+//! | A sole voter that elects itself sends nothing until its term is durable | `ready` |
+//! | A message that no correct peer can send never reaches raft-rs | `guard` |
+//! | The same seed and inputs produce the same outputs | `election` |
+//! | A read sees every write that was acknowledged before it (Raft thesis §6.4) | `read` |
+//! | A voter that confirms a read elects no other leader for an election timeout (Raft thesis §6.4.1) | `promise` |
+//! | A snapshot is restored before raft-rs receives it (Raft §7) | `snapshot` |
+//! | A leader retransmits entries only if they were lost | `resend` |
+//! | Any two quorums intersect, even during a membership change (Raft §6) | `membership`, `change` |
 //!
-//! # What it does not do
+//! # What the caller does
 //!
-//! It neither writes to the disk nor sends messages. See [`crate::node`] for the gate, which holds each message
-//! back until the writes that it depends on are durable. It serves no reads; it only reports the index from
-//! which on they may be served. It does not choose the changes of the membership; its caller does.
+//! The caller writes to disk, sends messages, transfers snapshots, and holds each message back until the writes that it
+//! depends on are durable. It also serves reads, for which this module reports the read index, and decides which
+//! membership changes to make. [`Node`](crate::node::Node) is such a caller, and is the better starting point for most
+//! embedders.
 
 mod announce;
 mod change;
@@ -101,7 +102,9 @@ pub use self::timing::{Timing, TimingError};
 #[deprecated(note = "renamed to `SoftState`")]
 pub type Standing = SoftState;
 
-/// The consensus machine of one node in one group.
+/// One member of a Raft group, as a sans-IO [`Machine`].
+///
+/// The [module documentation](self) lists its invariants and the duties of its caller.
 pub struct Raft {
     raw: RawNode<Log>,
     clock: ElectionClock,
@@ -140,18 +143,19 @@ pub struct Raft {
 }
 
 impl Raft {
-    /// Starts the machine from its durable state.
+    /// Starts a member from its durable state, at time `now`.
     ///
-    /// `boot` must be unique among all starts of a node: an answer to a read of an earlier start must not
-    /// confirm a read of this one.
+    /// `boot` must be unique among all starts of the node, so that a delayed response from an earlier start cannot
+    /// confirm a read. `seed` must differ between nodes and between starts, because it alone determines the random
+    /// election timeouts.
     ///
     /// # Errors
     ///
-    /// [`RecoveryError`] if the durable state contradicts itself. The machine is not started.
+    /// Fails if the durable state is inconsistent.
     ///
     /// # Panics
     ///
-    /// If `timing` or `flow` is not valid: see [`Timing::validate`] and [`Flow::validate`].
+    /// Panics if `timing` or `flow` is invalid: see [`Timing::validate`] and [`Flow::validate`].
     pub fn start(
         id: NodeId,
         boot: BootId,
@@ -198,17 +202,18 @@ impl Raft {
 
     /// Returns the role, the term and the leader.
     #[must_use]
+    #[doc(alias("role", "leader", "soft_state"))]
     pub fn standing(&self) -> SoftState {
         self.standing
     }
 
-    /// Returns whether this node leads and has committed an entry of its own term.
+    /// Returns whether this node is the leader and has committed an entry in its term.
     #[must_use]
     pub fn has_committed_in_its_term(&self) -> bool {
         self.raw.raft.state == StateRole::Leader && self.raw.raft.commit_to_current_term()
     }
 
-    /// Returns how far the log is written, committed and applied.
+    /// Returns the last, persisted, commit and applied indexes.
     #[must_use]
     pub fn indexes(&self) -> Indexes {
         let log = &self.raw.raft.raft_log;
@@ -220,19 +225,19 @@ impl Raft {
         }
     }
 
-    /// Returns the index at which the log in memory starts, even if it has no entries.
+    /// Returns the first index of the in-memory log, even if the log is empty.
     #[must_use]
     pub fn first_entry(&self) -> LogIndex {
         self.raw.store().start().index.next()
     }
 
-    /// Copies at most `limit` committed entries from index `from` on.
+    /// Returns up to `limit` committed entries from the in-memory log, starting at index `from`.
     #[must_use]
     pub fn committed_entries(&self, from: LogIndex, limit: usize) -> Vec<Entry> {
         self.committed_entries_within(from, limit, usize::MAX)
     }
 
-    /// Like [`Raft::committed_entries`], but limited to `bytes`. The first entry is returned whatever its size.
+    /// Like [`Raft::committed_entries`], but returns at most `bytes` bytes, unless the first entry alone is larger.
     #[must_use]
     pub fn committed_entries_within(&self, from: LogIndex, limit: usize, bytes: usize) -> Vec<Entry> {
         self.raw.store().read(from, self.indexes().commit, limit, bytes)
@@ -243,7 +248,7 @@ impl Raft {
         self.raw.store().last_command()
     }
 
-    /// Returns the memory that the entries of the log take, in bytes.
+    /// Returns the memory used by log entries, in bytes.
     #[must_use]
     pub fn log_bytes(&self) -> u64 {
         self.raw.store().bytes()
@@ -261,11 +266,11 @@ impl Raft {
         &self.refusals
     }
 
-    /// Checks what must hold after every step (Raft Fig. 3 and raft-rs's own bounds).
+    /// Asserts the invariants that hold after every step (Raft Fig. 3, and the index bounds of raft-rs).
     ///
     /// # Panics
     ///
-    /// If an invariant is broken, which is a bug of this crate.
+    /// Panics if an invariant is violated, which is a bug in this crate.
     pub fn assert_invariants(&self) {
         let Indexes { last, commit, applied, .. } = self.indexes();
         let log = &self.raw.raft.raft_log;
@@ -310,7 +315,7 @@ impl Raft {
         is_written && is_collected && log.persisted == log.last_index()
     }
 
-    /// Counts and reports a message that the caller has rejected.
+    /// Counts a message that the caller has rejected, and reports it as [`Output::Refused`].
     pub fn count_refusal(&mut self, from: NodeId, refusal: Refusal) {
         *self.refusals.entry(refusal).or_default() += 1;
         self.outputs.push_back(Output::Refused { from, refusal });

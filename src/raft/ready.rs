@@ -2,7 +2,7 @@
 //!
 //! raft-rs returns its work in numbered `Ready`s. Each contains data to make durable, messages that may be sent
 //! at once, messages that may be sent only when this `Ready` *and all before it* are durable, and entries to
-//! apply. Four traps:
+//! apply. There are four pitfalls:
 //!
 //! * A `Ready` that writes nothing can still contain messages that wait for an earlier one. For example, a
 //!   follower acknowledges a repeated append without entries while the entries are still being written to the

@@ -1,14 +1,14 @@
-//! Durable state that a node starts from, and the errors that keep it from starting.
+//! The durable state from which Raft starts, and the errors that prevent a start.
 
 use serde::{Deserialize, Serialize};
 
 use super::message::{Entry, HardState, Position, Snapshot};
 use crate::id::{LogIndex, NodeId, Term};
 
-/// State that was durable when the node last stopped.
+/// The durable state from which [`Raft`](super::Raft) starts.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Recovered {
-    /// Latest snapshot. For a new cluster, the one at [`BIRTH`](super::BIRTH).
+    /// The latest snapshot. A new cluster starts from a snapshot at index 1 and term 1, because raft-rs reserves 0.
     pub snapshot: Snapshot,
     /// Term, vote and commit index.
     pub hard_state: HardState,
@@ -16,9 +16,9 @@ pub struct Recovered {
     pub entries: Vec<Entry>,
 }
 
-/// Reason why the durable state is invalid. No correct node can have written it.
+/// An inconsistency in the durable state, which no correct node can have written.
 ///
-/// The node must not start, because it could break a promise that it made before it stopped.
+/// The node must not start, because it could contradict a vote or an acknowledgment that it sent before it stopped.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecoveryError {
@@ -38,16 +38,16 @@ pub enum RecoveryError {
         /// The commit index.
         commit: LogIndex,
     },
-    /// The recorded term is lower than that of an entry. A vote in a later term may be lost.
-    #[error("the recorded term is {term}, but the log holds an entry of term {last}")]
+    /// The stored term is lower than the term of an entry, so a vote in a later term may have been lost.
+    #[error("the stored term is {term}, but the log holds an entry of term {last}")]
     TermBelowLog {
-        /// The recorded term.
+        /// The stored term.
         term: Term,
         /// The term of the last entry.
         last: Term,
     },
-    /// The membership in the snapshot contradicts itself.
-    #[error("the membership in the snapshot contradicts itself")]
+    /// The membership in the snapshot is inconsistent.
+    #[error("the membership in the snapshot is inconsistent")]
     Members,
     /// The snapshot does not list this node as a current or former member.
     #[error("the snapshot of node {0} does not list it as a current or former member")]

@@ -27,13 +27,14 @@ use super::{BIRTH, Output, Raft};
 use crate::id::{LogIndex, NodeId, Term};
 
 impl Raft {
-    /// Checks that this node would install a snapshot at `at`, which `from` sends in `term`.
+    /// Checks whether this node would install a snapshot at position `at` that `from` sends in `term`.
     ///
-    /// The caller checks this before it stores the first byte, and again before it restores the state machine.
+    /// Call this before storing the first chunk, and again before restoring the state machine.
     ///
     /// # Errors
     ///
-    /// The reason for the rejection. [`Refusal::SnapshotBehind`] only means that this node no longer needs it.
+    /// Returns the reason for the rejection. [`Refusal::SnapshotBehind`] is not a fault: the node has already caught
+    /// up.
     pub fn admit_snapshot(
         &self,
         from: NodeId,
@@ -108,13 +109,13 @@ impl Raft {
     }
 }
 
-/// Checks that a node which is not a member yet can start with this snapshot.
+/// Checks whether a joining node can start from this snapshot.
 ///
 /// The snapshot must list the node as a learner.
 ///
 /// # Errors
 ///
-/// The reason for the rejection.
+/// Returns the reason for the rejection.
 pub fn admit_first_snapshot(
     own: NodeId,
     term: Term,

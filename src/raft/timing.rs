@@ -1,4 +1,4 @@
-//! Election timeout and heartbeat interval, and the checks of both.
+//! The election timeout and the heartbeat interval, and their validation.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -7,17 +7,19 @@ use serde::{Deserialize, Serialize};
 
 use super::election::{TICK, in_ticks};
 
-/// Timing of one Raft group. All voters should use the same values.
+/// The election timeout and heartbeat interval of a Raft group. All voters should use the same values.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Timing {
-    /// Range of the time without a leader after which a follower campaigns (Raft §5.2). The end is excluded.
+    /// The half-open range from which a follower draws its random election timeout (Raft §5.2).
     pub election_timeout: Range<Duration>,
     /// Time between two heartbeats of a leader.
     pub heartbeat_interval: Duration,
 }
 
-/// The timeouts are longer than a fast network needs, because heartbeats can be late by hundreds of
-/// milliseconds while all processors of a machine are busy.
+/// An election timeout of 500 to 1000 ms, and a heartbeat interval of 50 ms.
+///
+/// These timeouts are longer than a fast network needs, because a host whose CPUs are saturated can delay heartbeats by
+/// hundreds of milliseconds.
 impl Default for Timing {
     fn default() -> Timing {
         let milliseconds = Duration::from_millis;
@@ -28,19 +30,19 @@ impl Default for Timing {
     }
 }
 
-/// Reason why a [`Timing`] is invalid: no cluster could work with it. Nothing was started.
+/// The reason why a [`Timing`] is invalid.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TimingError {
-    /// Set a heartbeat interval of at least one tick.
+    /// The heartbeat interval is shorter than one [`TICK`].
     #[error("the heartbeat interval of {0:?} is shorter than 10ms")]
     HeartbeatTooShort(Duration),
-    /// Widen the range of election timeouts.
+    /// The range of election timeouts is empty after rounding to ticks. Widen it.
     #[error(
         "the range of election timeouts from {:?} to {:?} is too narrow: the maximum must be at least 10ms above the minimum", .0.start, .0.end
     )]
     EmptyRange(Range<Duration>),
-    /// Shorten the heartbeat interval or lengthen the election timeout, which must cover two heartbeats.
+    /// The shortest election timeout is less than two heartbeat intervals. Lengthen it, or shorten the interval.
     #[error("the shortest election timeout {election:?} is shorter than two heartbeats of {heartbeat:?}")]
     TooFewHeartbeats {
         /// The shortest election timeout.
@@ -48,17 +50,17 @@ pub enum TimingError {
         /// The heartbeat interval.
         heartbeat: Duration,
     },
-    /// Choose a timeout below one hour.
+    /// The longest election timeout exceeds one hour.
     #[error("the election timeout {0:?} is longer than an hour")]
     TooLong(Duration),
 }
 
 impl Timing {
-    /// Checks that a leader can keep its role, and that candidates do not always collide.
+    /// Validates the timing.
     ///
     /// # Errors
     ///
-    /// The first invalid value.
+    /// Returns the error for the first invalid value.
     pub fn validate(&self) -> Result<(), TimingError> {
         let heartbeat = self.heartbeat_interval;
         let Range { start: shortest, end: longest } = self.election_timeout.clone();

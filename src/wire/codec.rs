@@ -1,8 +1,11 @@
-//! Encodes and decodes values. No other module depends on the byte format.
+//! The binary encoding of values, for messages and for stored state.
 //!
-//! serde describes the values and bincode 2 writes them: integers as varints, without field names or type information.
-//! Decoding never panics, never allocates more than the input can contain (bincode enforces the limit), and rejects
-//! bytes after the value.
+//! Values are serialized with serde and bincode 2: integers are varints, and there are no field names or type tags.
+//! Decoding does not panic on malformed input.
+//!
+//! A length prefix in the input can make the decoder allocate a buffer before it notices that the input is too short.
+//! [`VALUE_BYTES_MAX`] bounds that allocation for [`decode`] and [`decode_borrowed`]. [`decode_state`] and
+//! [`decode_prefix`] have the much higher bound [`STATE_BYTES_MAX`], so use them only on trusted input.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::enc::write::SizeWriter;
@@ -11,10 +14,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Maximum size of a value in bytes, in memory and encoded.
+/// Maximum size in bytes of a value that [`decode`] and [`decode_borrowed`] accept.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Maximum size of a value that [`decode_state`] reads, in bytes.
+/// Maximum size in bytes of a value that [`decode_state`] and [`decode_prefix`] accept.
 pub const STATE_BYTES_MAX: usize = 64 * 1024 * 1024 * 1024;
 
 const STATE_FORMAT: Configuration<LittleEndian, Varint, Limit<STATE_BYTES_MAX>> =
@@ -30,7 +33,7 @@ pub enum CodecError {
     /// The bytes cannot be decoded.
     #[error("{0}")]
     Malformed(String),
-    /// Bytes follow the value, as many as the number.
+    /// This many trailing bytes follow the value.
     #[error("{0} bytes follow the value")]
     Trailing(usize),
 }
@@ -39,7 +42,7 @@ pub enum CodecError {
 ///
 /// # Panics
 ///
-/// If the type cannot be encoded at all because serde skips it. The first test of the type shows that.
+/// Panics if bincode cannot serialize the value, for example because its type uses `#[serde(flatten)]`.
 #[must_use]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -51,7 +54,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 ///
 /// # Panics
 ///
-/// As [`encode`].
+/// Panics like [`encode`].
 pub fn encode_into<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
     write(value, bytes);
 }
@@ -128,29 +131,28 @@ impl<B: BufMut> bincode::enc::write::Writer for Appender<'_, B> {
 ///
 /// # Errors
 ///
-/// [`CodecError`] if the bytes are not exactly one such value.
+/// Fails unless the bytes are exactly one value of this type.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     let (value, used) = bincode::serde::decode_from_slice(bytes, FORMAT)
         .map_err(|error| CodecError::Malformed(error.to_string()))?;
     if used == bytes.len() { Ok(value) } else { Err(CodecError::Trailing(bytes.len() - used)) }
 }
 
-/// Decodes a value that this node has written itself, at the start of `bytes`. Also returns its encoded length.
+/// Decodes a trusted value from the start of `bytes`, and returns it with its encoded length.
 ///
 /// # Errors
 ///
-/// [`CodecError`] if the bytes do not begin with such a value.
+/// Fails unless the bytes begin with a value of this type.
 pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
     bincode::serde::decode_from_slice(bytes, STATE_FORMAT)
         .map_err(|error| CodecError::Malformed(error.to_string()))
 }
 
-/// Decodes a value that this node has written itself, or the state of a state machine. It may be larger than any
-/// message. Allocations are still limited by the length of the input.
+/// Decodes a trusted value that may be larger than any message, such as the state of a state machine.
 ///
 /// # Errors
 ///
-/// [`CodecError`] if the bytes are not exactly one such value.
+/// Fails unless the bytes are exactly one value of this type.
 pub fn decode_state<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
     let (value, used) = decode_borrowed_prefix(bytes)?;
     if used == bytes.len() { Ok(value) } else { Err(CodecError::Trailing(bytes.len() - used)) }
@@ -168,7 +170,7 @@ pub(crate) fn decode_borrowed_prefix<'a, T: Deserialize<'a>>(
 ///
 /// # Errors
 ///
-/// [`CodecError`] if the bytes are not exactly one such value.
+/// Fails unless the bytes are exactly one value of this type.
 pub fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
     let (value, used) = bincode::serde::borrow_decode_from_slice(bytes, FORMAT)
         .map_err(|error| CodecError::Malformed(error.to_string()))?;

@@ -1,4 +1,6 @@
-//! Frames: the format of messages in an ordered stream of bytes.
+//! The wire format: length-prefixed frames that carry messages, requests and replies over a byte stream.
+//!
+//! A custom transport can use [`Frame::encode`] and [`decode`] on any ordered stream, such as TCP.
 //!
 //! ```text
 //!   0        1        2                4                8                12
@@ -7,12 +9,12 @@
 //!   └────────┴────────┴────────────────┴────────────────┴────────────────┴──────────┘
 //! ```
 //!
-//! All numbers are little-endian. The checksum is the low half of the XXH3-64 of the body. TLS already protects the
-//! connection; the checksum detects bugs of this library on either side. The version determines the format of the rest,
-//! and a frame of another version is rejected. A frame whose *kind* is unknown is skipped by its length, so newer nodes
-//! can send additional kinds.
+//! All numbers are little-endian. The checksum is the low 32 bits of the XXH3-64 hash of the body. It detects bugs on
+//! either side of the connection, and does not replace TLS. The decoder rejects a frame of another version, and skips a
+//! frame of an unknown *kind*, so later releases can add kinds.
 //!
-//! Decoding never panics, whatever the bytes, and never allocates more than [`FRAME_BYTES_MAX`].
+//! Decoding does not panic on any input. A body is limited to [`FRAME_BYTES_MAX`], and [`codec`] limits what decoding
+//! it can allocate.
 
 pub mod codec;
 
@@ -35,25 +37,25 @@ pub(crate) const REQUEST_BYTES_MAX: usize = FRAME_BYTES_MAX / 4 + 64 * 1024;
 /// Content of one frame.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Frame {
-    /// A message from a node to a node.
+    /// A message from one node to another.
     Message(Message),
     /// A request.
     Request {
-        /// Number of the request. The caller assigns it; it is unique on this stream.
+        /// ID of the request. The caller chooses it, and it must be unique on this stream.
         id: u64,
         /// The request.
         request: Request,
     },
     /// The reply to a request.
     Reply {
-        /// The number of the request.
+        /// ID of the request.
         id: u64,
-        /// The answer.
+        /// The reply.
         reply: Reply,
     },
 }
 
-/// A frame cannot be decoded. Close its stream: the following bytes cannot be decoded either.
+/// An error in encoding or decoding a frame. After a decoding error, close the stream.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WireError {
@@ -65,7 +67,7 @@ pub enum WireError {
         /// The version in the frame.
         found: u8,
     },
-    /// The peer sent a frame that is too long, or the bytes are not the start of a frame.
+    /// The body exceeds [`FRAME_BYTES_MAX`], or the bytes are not the start of a frame.
     #[error("the frame claims {length} bytes; at most {FRAME_BYTES_MAX} are allowed")]
     TooLong {
         /// The length in the frame.
@@ -97,7 +99,7 @@ pub enum WireError {
     },
 }
 
-/// Result of decoding the bytes received so far.
+/// The result of [`decode`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Decoded {
     /// A complete frame.
@@ -109,7 +111,7 @@ pub enum Decoded {
     },
     /// The frame is not complete yet.
     Incomplete {
-        /// Minimum number of missing bytes: of the header, or once that is complete, of the whole frame.
+        /// The number of bytes missing from the header or, once the header is complete, from the whole frame.
         missing: usize,
     },
 }
@@ -126,8 +128,8 @@ impl Frame {
     ///
     /// # Errors
     ///
-    /// [`WireError::TooLong`] if the body is longer than [`FRAME_BYTES_MAX`]. The limits on commands and appends keep
-    /// messages below it; only the answer of a state machine can be that long.
+    /// Returns [`WireError::TooLong`] if the body exceeds [`FRAME_BYTES_MAX`]. The limits on commands and appends keep
+    /// messages between nodes below that size, but the answer of a state machine can exceed it.
     pub fn encode(&self) -> Result<Bytes, WireError> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + self.body_bytes());
         bytes.resize(HEADER_BYTES, 0);
@@ -182,11 +184,11 @@ impl Frame {
     }
 }
 
-/// Removes the first frame from `buffer`. Does not change `buffer` while the frame is incomplete.
+/// Decodes the first frame in `buffer` and removes it. An incomplete frame stays in the buffer.
 ///
 /// # Errors
 ///
-/// [`WireError`] if the bytes are not a valid frame.
+/// Fails if the bytes are not a valid frame.
 pub fn decode(buffer: &mut BytesMut) -> Result<Decoded, WireError> {
     let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else {
         return Ok(Decoded::Incomplete { missing: HEADER_BYTES - buffer.len() });

@@ -1,4 +1,4 @@
-//! Health of a node: whether it is ready, and the problems that [`Status`](super::Status) has no field for.
+//! The health of a node: its readiness, and the problems that [`Status`](super::Status) has no field for.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,17 +6,20 @@ use super::status::NotReady;
 use crate::id::LogIndex;
 use crate::node::extension::Fields;
 
-/// Health of a node, from [`Node::health`](crate::node::Node::health).
+/// The health of a node, as returned by [`Node::health`](crate::node::Node::health).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct Health {
-    /// Whether the node is ready, or why it is not. An operator may stop one node while all nodes are ready.
+    /// Whether the node is ready, or why it is not. While all nodes are ready, an operator may stop one of them.
     ///
-    /// A ready node has caught up with the leader, and has its intended role. No member that it replaces still votes, and it
-    /// is in sync for each of its partitions that has a leader. It stays ready during an election.
+    /// A ready node has caught up with the leader and has its intended role, voter or learner. No member that it
+    /// replaces is still a voter, and it is in the ISR of each of its partitions that has a leader. A node stays
+    /// ready during a leader election.
     pub ready: Result<(), NotReady>,
-    /// Index of the last state that the node checked, if its state machine could not decode it again. The node does not
-    /// compact its log with such a state. [`Event::StateUnreadable`](super::Event::StateUnreadable) has the reason.
+    /// The log index of the last state that the node checked, if the state machine could not decode that state.
+    ///
+    /// The node does not compact its log with such a state.
+    /// [`Event::StateUnreadable`](super::Event::StateUnreadable) reports the error.
     pub unreadable_state: Option<LogIndex>,
 }
 

@@ -1,7 +1,7 @@
-//! Inputs and outputs of a node: its only contact with the outside.
+//! The inputs and outputs of a node, which are its only contact with the outside world.
 //!
-//! The output enums are exhaustive on purpose. A new variant must break the build of every driver, because a driver
-//! that ignores an output is wrong. Events only inform, and a driver may ignore them.
+//! [`Output`] is exhaustive on purpose: a driver that ignores an output is incorrect. Events are informational, and a
+//! driver may ignore them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -21,56 +21,59 @@ use crate::raft::{self, Entry, HardState, Refusal, Snapshot};
 use crate::swim;
 use crate::time::WallSeconds;
 
-/// Something that the driver passes to the node.
+/// An input that the driver passes to [`Machine::handle`](crate::machine::Machine::handle) of a node.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub enum Input {
     /// The connection to an address came up or went down.
     Link {
-        /// Address of the peer.
+        /// The address that the driver dialed.
         name: PeerName,
         /// New state of the connection.
         state: LinkState,
     },
     /// A message from a peer arrived.
     Message {
-        /// Sender, authenticated by its certificate.
+        /// The sender. The node trusts this ID, so the driver must authenticate it, for example by certificate.
         from: NodeId,
         /// Content of the message.
         message: Message,
     },
     /// The transport dropped a message to this peer.
     Unreachable(NodeId),
-    /// Time of the wall clock, passed at the start and every few seconds. It may step.
+    /// The current wall-clock time, which may jump in either direction. Pass it at startup and every few seconds.
     WallClock(WallSeconds),
     /// Input for SWIM, such as a datagram.
     Gossip(swim::Input),
-    /// The node is about to be stopped. It leaves gossip and its partitions;
-    /// [`Node::has_left`](crate::node::Node::has_left) reports when that is done.
+    /// Begins a graceful shutdown: the node transfers its leaderships and leaves the gossip group.
+    ///
+    /// Keep driving the node until [`Node::has_left`](crate::node::Node::has_left) returns `true`, or until a timeout
+    /// of your choice. The node remains a member of the cluster.
+    #[doc(alias = "GracefulShutdown")]
     Leave,
-    /// The batch with this number is durable.
+    /// The batch of the [`Output::Write`] with this ID is durable.
     Written(WriteId),
-    /// A batch failed. It may or may not be durable, and there is no way to find out.
+    /// Writing or syncing a batch failed, so it may or may not be durable. The node halts.
     WriteFailed {
-        /// Number of the batch.
+        /// ID of the batch.
         id: WriteId,
         /// Error that the disk reported.
         reason: String,
     },
-    /// Result of [`Output::Read`].
+    /// The result of an [`Output::Read`].
     Read {
-        /// Number of the read.
+        /// ID of the read.
         id: ReadId,
-        /// Batches of records that were found.
+        /// The record batches that the read found.
         batches: Vec<Batch>,
     },
-    /// A read that [`Output::Read`] requested has failed.
+    /// An [`Output::Read`] failed.
     ReadFailed {
-        /// Number of the read.
+        /// ID of the read.
         id: ReadId,
         /// Error that the disk reported.
         reason: String,
     },
-    /// Result of [`Output::BuildSnapshot`].
+    /// The result of the job that [`Output::BuildSnapshot`] announced. [`Job::run`](crate::node::Job::run) returns it.
     SnapshotBuilt(#[serde(serialize_with = "payload::snapshot")] Bytes),
     /// The snapshot of the last [`Output::SaveSnapshot`] is durable.
     SnapshotSaved,
@@ -79,38 +82,45 @@ pub enum Input {
         /// Error that the disk reported.
         reason: String,
     },
-    /// A request of a client, an operator or a node.
+    /// A request from a client, an operator or another node arrived.
     Request {
-        /// ID of the request, chosen by the driver. The reply carries the same ID.
+        /// ID of the request, which the driver chooses below 2⁶³. The reply carries the same ID.
         id: RequestId,
-        /// Caller, authenticated by its certificate.
+        /// The caller. The node derives permissions from it, so the driver must authenticate it.
         from: Caller,
         /// Content of the request.
         request: Request,
     },
 }
 
-/// Something that the node asks its driver to do.
+/// An action that the driver must perform for a node, returned by [`Machine::poll`](crate::machine::Machine::poll).
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
 pub enum Output {
-    /// Make this batch durable in one atomic step, then pass [`Input::Written`]. The node sends the next batch only
-    /// after that.
+    /// Write this batch atomically and durably, then pass [`Input::Written`] or [`Input::WriteFailed`].
+    ///
+    /// At most one batch is in flight.
     Write(WriteBatch),
-    /// Read batches of a partition's log, then pass [`Input::Read`]. The result includes all batches that were
-    /// written before.
+    /// Read record batches from the log of a partition, then pass [`Input::Read`] or [`Input::ReadFailed`].
+    ///
+    /// The read must see all earlier writes.
     Read {
-        /// Number of the read.
+        /// ID of the read.
         id: ReadId,
         /// Partition and range to read.
         read: Read,
     },
-    /// A job waits that encodes, decodes or frees a state. [`Node::poll_job`](crate::node::Node::poll_job) returns it, and its
-    /// result is [`Input::SnapshotBuilt`].
+    /// Announces a job that encodes, decodes or frees a snapshot.
+    ///
+    /// [`Node::poll_job`](crate::node::Node::poll_job) returns the job. Its result is [`Input::SnapshotBuilt`].
     BuildSnapshot,
-    /// Make this snapshot durable beside the batches, then pass [`Input::SnapshotSaved`]. The snapshot takes effect
-    /// only when a later batch refers to it. Until then, keep the snapshot that the last durable batch referred to.
+    /// Store this snapshot durably, then pass [`Input::SnapshotSaved`] or [`Input::SnapshotFailed`].
+    ///
+    /// The snapshot takes effect only when a later [`WriteBatch`] refers to it. Until then, also keep the snapshot that
+    /// the last durable batch referred to.
     SaveSnapshot(Snapshot),
-    /// Send a message. It may be lost, duplicated or reordered. If it is certain that it was lost, pass
+    /// Send a message to a peer.
+    ///
+    /// The transport may lose, duplicate or reorder it. If the transport knows that it dropped the message, pass
     /// [`Input::Unreachable`].
     Send {
         /// Recipient of the message.
@@ -118,10 +128,13 @@ pub enum Output {
         /// Content of the message.
         message: Message,
     },
-    /// Keep a connection to this address, and pass [`Input::Link`] whenever it comes up or goes down. The driver
-    /// dials the configured [`peers`](crate::node::Config::peers) from the start, without this output.
+    /// Maintain a connection to this address, and pass [`Input::Link`] whenever it comes up or goes down.
+    ///
+    /// The node does not emit this output for the configured [`peers`](crate::node::Config::peers). The driver dials
+    /// those at startup.
     Dial(PeerName),
-    /// Close the connection to this address and stop dialling it.
+    /// Close the connection to this address and stop dialing it.
+    #[doc(alias = "Disconnect")]
     HangUp(PeerName),
     /// Send the reply to a request.
     Reply {
@@ -130,102 +143,117 @@ pub enum Output {
         /// Content of the reply.
         reply: Reply,
     },
-    /// Carry out an output of SWIM. It is never a SWIM event; those come as [`Event::Gossip`].
+    /// Perform an output of SWIM. SWIM events never appear here: the node reports them as [`Event::Gossip`].
     Gossip(swim::Output),
-    /// An event that an operator or the embedding program may want to know.
+    /// An event for the operator or the application. The driver may ignore it.
     Event(Event),
 }
 
-/// Recipient of a message.
+/// The recipient of a message.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub enum Peer {
-    /// The node with this ID.
+    /// The node with this ID, over any connection that leads to it.
     Node(NodeId),
-    /// The node that answers at this address.
+    /// The node at this address, over the connection that the driver dialed there.
     Address(PeerName),
 }
 
-/// Changes that must become durable together, in one atomic step.
+/// A set of changes that the driver must write atomically and durably.
+///
+/// A field that is `None` or empty leaves the stored value unchanged.
+/// [`Durable::apply`](crate::node::Durable::apply) defines the effect of a batch.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct WriteBatch {
-    /// Number of the batch: one more than that of the previous batch.
+    /// ID of the batch, which is one more than that of the previous batch since the node started.
     pub id: WriteId,
-    /// Number of this start of the node.
+    /// The boot number, which identifies this start of the node.
     pub boot: Option<BootId>,
-    /// Progress of the node in forming or joining its cluster.
+    /// The node's progress in bootstrapping or joining its cluster.
     pub standing: Option<formation::FormationState>,
-    /// Snapshot that replaces the whole log. Applied before `entries`.
+    /// A snapshot that replaces the whole Raft log. Apply it before `entries`.
     pub snapshot: Option<Snapshot>,
-    /// Snapshot that replaces the log up to its position. Applied after `snapshot` and before `entries`. Both
-    /// snapshots were saved before, except the one that a new cluster starts with.
+    /// A snapshot that replaces the Raft log up to its position. Apply it after `snapshot` and before `entries`.
+    ///
+    /// A snapshot in either field has usually been stored by an earlier [`Output::SaveSnapshot`]. The exceptions are
+    /// the initial snapshot of a new cluster and the snapshots of a forced recovery.
     pub compact: Option<Snapshot>,
-    /// Entries that replace the log from the index of the first one on.
+    /// Entries to append. They replace all stored entries at or after the index of the first one.
     pub entries: Vec<Entry>,
     /// Term, vote and commit index.
     pub hard_state: Option<HardState>,
-    /// Changes to the logs of partitions, in this order.
+    /// Changes to the logs of partitions, to be applied in order.
     pub logs: Vec<log::Change>,
 }
 
-/// An event that the node reports.
+/// An event that a node reports to the operator or the application.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Event {
-    /// The cluster has formed.
+    /// The cluster has been bootstrapped, with this node as one of its founding nodes.
+    #[doc(alias = "Bootstrapped")]
     Formed {
-        /// IDs of its voters, ascending.
+        /// IDs of the initial voters, in ascending order.
         voters: Vec<NodeId>,
     },
-    /// The cluster cannot form until an operator corrects a configuration file.
+    /// The node cannot bootstrap or join a cluster, or has found a conflicting peer. An operator must intervene.
+    #[doc(alias("BootstrapRejected", "JoinRejected"))]
     FormationRefused(formation::Refusal),
-    /// The role, term or leader changed, as this node sees them.
+    /// The node's role, its term or the leader that it knows has changed.
+    #[doc(alias("RoleChanged", "LeaderChanged"))]
     Standing(raft::SoftState),
     /// The membership changed.
     Membership(raft::Membership),
-    /// An existing cluster has accepted this node as a member.
+    /// The node has joined an existing cluster.
+    #[doc(alias = "Joined")]
     TakenIn,
-    /// An event of SWIM. It is only a hint: nothing is decided by it alone.
+    /// A SWIM event. The node treats it as a hint and bases no decision on it alone.
     Gossip(swim::Event),
-    /// A peer sent a message that no correct peer can send, so a safety guarantee is broken somewhere.
+    /// A peer sent a message that no correct peer can send, which shows that a safety property has been violated.
     Alarm {
         /// Sender of the message.
         from: NodeId,
         /// Reason why the message was rejected.
         refusal: Refusal,
     },
-    /// The leader's snapshot cannot be read by this state machine. Check that all nodes run the same program.
+    /// The state machine cannot restore the leader's snapshot. Check that all nodes run compatible binaries.
     SnapshotUnreadable {
         /// Error of the state machine.
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
-    /// The node has stopped for good. Start it again after the cause is repaired.
+    /// The node has halted and rejects all requests. Fix the cause, then restart it.
     Halted {
         /// Reason for the halt.
         reason: Halt,
     },
-    /// The metadata changed.
+    /// The cluster metadata changed.
     Metadata {
-        /// Index of the command that changed it.
+        /// Log index of the command that changed it.
         at: LogIndex,
-        /// Parts of the metadata that changed. Empty if a snapshot up to that index replaced all of it.
+        /// The changes. Empty if a snapshot at that index replaced the whole metadata.
         deltas: Vec<Delta>,
     },
-    /// Many nodes seem to have failed at once. It may be this leader that is cut off, so it fences them one at a
-    /// time.
+    /// Many nodes appear to have failed at once, so the controller fences them one at a time.
+    ///
+    /// The cause may be a network partition that has isolated this leader.
+    #[doc(alias = "MassFailure")]
     ManySeemGone,
-    /// There is no room for a snapshot. The disk was full when the node started, so it goes on, and refuses commands that make
-    /// the state larger. Delete something, or free some space.
+    /// The node could not save a snapshot because its disk is full, and will retry.
+    ///
+    /// The disk was already full at startup, so the node does not halt. It rejects commands that grow the state. Delete
+    /// data, or free disk space.
     SnapshotPostponed {
         /// Error of the disk.
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
-    /// The state machine of this node has become different from that of a leader. Reads depend on the node that answers.
+    /// This node's state machine has diverged from the leader's, so reads depend on which node serves them.
     Diverged(Difference),
-    /// This leader has found two members whose addresses do not fit together. Correct a configuration file.
+    /// This leader has found two members with conflicting addresses. Correct the configuration of one of them.
     AddressConflict(AddressConflict),
-    /// The disk cannot read some records. The node continues until its cluster can rebuild it. Check the disk.
+    /// Some stored records are unreadable. Check the disk.
+    ///
+    /// The node keeps running until the cluster can safely rebuild it from the other nodes.
     RecordsUnreadable {
         /// Error of the disk, with the partition and the offsets.
         #[serde(serialize_with = "payload::text")]
@@ -237,10 +265,11 @@ pub enum Event {
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
-    /// The state machine cannot decode the state that it has encoded. The node keeps its log, which grows until the encoding is
-    /// corrected.
+    /// The state machine cannot decode a state that it encoded itself.
+    ///
+    /// The node does not compact its log, which grows until you deploy a corrected encoding.
     StateUnreadable {
-        /// Index of the state.
+        /// Log index of the state.
         at: LogIndex,
         /// Error of the state machine.
         #[serde(serialize_with = "payload::text")]

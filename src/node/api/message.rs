@@ -19,143 +19,159 @@ use crate::session::Proposal;
 /// A message from one node to another.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Message {
-    /// Message of the formation protocol, which nodes use before they belong to a cluster.
+    /// A message of the bootstrap protocol: see [`formation`].
     Formation(formation::Message),
-    /// Raft message.
+    /// A Raft message.
     Raft(raft::Message),
-    /// A follower forwards a caller's proposal to the leader. May arrive more than once.
+    /// A follower forwards a caller's proposal to the leader. The leader ignores duplicates.
     Forward {
-        /// ID of the call, repeated in the answer.
+        /// ID of the call, which the response repeats.
         call: CallId,
-        /// Term of the leader that it is for.
+        /// Term of the leader that the proposal is addressed to.
         term: Term,
         /// The caller's proposal.
         proposal: Proposal,
     },
-    /// The answer to a `Forward`, or to one item of a `Forwards`.
+    /// The response to a `Forward`, or to one proposal of a `Forwards`.
     Forwarded {
-        /// ID of the call that is answered.
+        /// ID of the call that this message responds to.
         call: CallId,
         /// Reply for the caller.
         reply: Box<Reply>,
     },
-    /// A part of a snapshot from the leader, or the follower's acknowledgement.
+    /// A snapshot chunk from the leader, or the follower's acknowledgment.
+    #[doc(alias = "InstallSnapshot")]
     Transfer(SnapshotMessage),
-    /// A follower asks the leader for the index from which it may serve the reads that it has received until now.
+    /// A follower requests a read index from the leader, for all reads that it has received so far (Raft thesis §6.4).
     ReadIndex(CallId),
-    /// The answer to a `ReadIndex`.
+    /// The response to a `ReadIndex`.
     ReadIndexAt {
-        /// ID of the call that is answered.
+        /// ID of the call that this message responds to.
         call: CallId,
-        /// The read index; `None` if the node that was asked cannot determine it.
+        /// The read index, or `None` if the responding node cannot determine it.
         index: Option<LogIndex>,
     },
-    /// A node announces its address and its state, and asks for its place in the cluster.
+    /// A node asks to join the cluster, or a member announces its current address.
+    #[doc(alias = "JoinRequest")]
     Announce {
-        /// Address of the node, and the token of its disk.
+        /// The node's address, and the token that identifies its disk.
         listing: Listing,
         /// State of the node's log.
         life: Life,
-        /// ID from the last [`Notice::Prove`] that this announcement answers.
+        /// The challenge from the last [`Notice::Prove`], if this announcement responds to one.
         proves: Option<CallId>,
     },
-    /// The answer to an `Announce`.
+    /// The response to an `Announce`.
+    #[doc(alias = "JoinResponse")]
     Notice {
         /// Node that sent the announcement. Any other node ignores the notice.
         to: NodeId,
-        /// Token of the disk in the announcement.
+        /// The disk token from the announcement.
         token: Token,
         /// Result of the announcement.
         notice: Notice,
     },
-    /// The sender's gossip address, sent over a link to a node that SWIM does not consider alive.
+    /// The sender's gossip address. A node sends it to a connected peer that SWIM does not consider alive.
+    #[doc(alias = "GossipAddress")]
     Meet {
         /// Gossip address of the sender.
         address: SocketAddr,
     },
     /// The recipient was removed from the cluster.
+    #[doc(alias = "Removed")]
     Dismissed {
         /// ID of the removed node.
         node: NodeId,
     },
-    /// Heartbeat of a node, sent to the controller on the leader.
+    /// A node's heartbeat to the controller, which runs on the Raft leader.
+    #[doc(alias = "ControllerHeartbeat")]
     Beat(Box<Heartbeat>),
-    /// A partition leader reports changes of its in-sync replicas to the controller on the leader.
+    /// A partition leader asks the controller to change the ISRs of its partitions.
+    #[doc(alias("AlterPartition", "AlterIsr"))]
     Alterations(Vec<Alteration>),
     /// Replication traffic of partitions: fetch requests and records.
     Records(replicas::io::Message),
-    /// A follower forwards several proposals at once. Each is handled like a `Forward` and answered on its own. From
-    /// feature level 2.
+    /// A follower forwards a batch of proposals. Requires feature level 2.
+    ///
+    /// The leader handles each proposal like a `Forward` and responds to it separately.
     Forwards {
-        /// Term of the leader that they are for.
+        /// Term of the leader that the proposals are addressed to.
         term: Term,
-        /// ID of each call, repeated in its answer, and the caller's proposal.
+        /// The proposals, each with the call ID that its response repeats.
         wanted: Vec<(CallId, Proposal)>,
     },
 }
 
-/// State of the log of a node that announces itself.
+/// The state of a node's Raft log, as the node reports it in [`Message::Announce`].
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[doc(alias = "LogState")]
 pub enum Life {
-    /// The node is a member and has its part of the log.
+    /// The node is a member and its log is intact.
     Member,
     /// The node is new and has no log yet.
     New,
-    /// The node was a member, but has lost its log: its disk was damaged.
+    /// The node was a member, but has lost its log to disk damage.
     Damaged,
 }
 
-/// Result of an announcement.
+/// The response to a [`Message::Announce`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Notice {
-    /// Contact the leader at this address. Without a leader, members also send the address of a member that has
-    /// moved.
+    /// Redirects the node to the leader at this address.
+    ///
+    /// A member that knows no leader also uses this notice to pass on the new address of a member that has moved.
+    #[doc(alias = "Redirect")]
     Ask {
         /// ID of the leader, or of the member that has moved.
         leader: NodeId,
         /// Address of that node.
         address: PeerName,
     },
-    /// The leader has accepted the announcement and takes the next step.
+    /// The leader has accepted the announcement and performs the next step of the join.
+    #[doc(alias = "Accepted")]
     Noted {
-        /// Lowest index of a snapshot that the node may start with; `None` before the node is a member.
+        /// The lowest snapshot index from which the node may start, or `None` if it is not a member yet.
         begins: Option<LogIndex>,
     },
-    /// The leader is about to suspend a member because of this announcement. Announce again with this ID, which
-    /// proves that the announcement is not an old one.
+    /// A challenge that the leader sends before it suspends a damaged member.
+    ///
+    /// The node must announce itself again with this ID, which proves that the announcement is not a delayed duplicate.
+    #[doc(alias = "Challenge")]
     Prove(CallId),
     /// The leader rejects the announcement, for this reason.
     Refused(formation::Refusal),
 }
 
-/// ID of a call from one node to another. It is never used again.
+/// Identifies a call from one node to another. A node never reuses an ID, even across restarts.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct CallId {
-    /// Node that sent the call. Any other node ignores the answer.
+    /// The node that made the call. Any other node ignores the response.
     pub node: NodeId,
     /// Boot number of that node.
     pub boot: BootId,
-    /// Number of the call within that start.
+    /// Number of the call within that boot.
     pub number: u64,
 }
 
-/// Stream that a message is sent in.
+/// The traffic class of a message.
 ///
-/// Messages in one lane keep their order. A large message in one lane never delays another lane.
+/// The QUIC transport sends each lane on its own stream. Messages within a lane stay in order, and a large message in
+/// one lane causes no head-of-line blocking in another.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+#[doc(alias = "TrafficClass")]
 pub enum Lane {
-    /// Small and urgent messages: votes, heartbeats, greetings.
+    /// Small, latency-sensitive messages, such as votes, heartbeats and bootstrap messages.
     Control,
-    /// Log entries and their acknowledgements.
+    /// Raft log entries and their acknowledgments, forwarded proposals, and ISR changes.
     Log,
     /// Replication traffic of partitions.
     Records,
-    /// Snapshots, whose parts may take long to send.
+    /// Snapshot transfers.
     Snapshot,
 }
 
 impl Message {
-    /// Returns the lane that the message is sent in.
+    /// Returns the lane in which the transport should send this message.
     #[must_use]
     pub fn lane(&self) -> Lane {
         let message = match self {
@@ -192,7 +208,7 @@ impl Message {
     }
 }
 
-/// Identity and properties of a snapshot, sent with each of its parts.
+/// Describes a snapshot that is being transferred. Every chunk carries a copy.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct SnapshotMeta {
     /// Term of the leader that sends it.
@@ -208,16 +224,17 @@ pub struct SnapshotMeta {
     pub checksum: u64,
 }
 
-/// Message of a snapshot transfer between leader and follower.
+/// A message of a snapshot transfer from the leader to a follower (Raft §7, InstallSnapshot).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum SnapshotMessage {
-    /// The leader sends a part of a snapshot.
+    /// The leader sends a chunk of a snapshot.
+    #[doc(alias = "Chunk")]
     Part {
-        /// The snapshot that the part belongs to.
+        /// The snapshot that the chunk belongs to.
         parcel: SnapshotMeta,
-        /// Offset of the part within the state, in bytes.
+        /// Offset of the chunk within the state, in bytes.
         offset: u64,
-        /// Content of the part.
+        /// Content of the chunk.
         #[serde(serialize_with = "payload::part")]
         bytes: Bytes,
     },
@@ -229,7 +246,7 @@ pub enum SnapshotMessage {
         at: Position,
         /// Number of bytes received, from the beginning of the state.
         until: u64,
-        /// Whether the leader can stop: the follower has restored the snapshot, or does not need it.
+        /// Whether the transfer is complete, because the follower has restored the snapshot or does not need it.
         is_done: bool,
     },
 }

@@ -1,4 +1,4 @@
-//! The types that go into a node and come out of it.
+//! The inputs, outputs, messages, requests and status types of a node.
 
 mod health;
 mod io;

@@ -12,98 +12,114 @@ use crate::payload;
 use crate::raft::{ChangeError, Entry, Position, Step};
 use crate::session::Proposal;
 
-/// Origin of a request, taken from the caller's certificate.
+/// The authenticated identity behind a request, which determines its permissions.
+///
+/// The QUIC transport takes it from the caller's certificate.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub enum Caller {
-    /// A node of the cluster.
+    /// A node of the cluster. A removed node has only the permissions of a client.
     Node(NodeId),
     /// An application.
     Client,
-    /// An administrator, who has more rights than an application.
+    /// An administrator, who may also change the membership and the placement of replicas.
     Operator,
 }
 
-/// A request to a node.
+/// A request to a node. The node responds with one [`Reply`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Request {
-    /// Append this proposal to the log, and reply after it has been applied.
+    /// Appends a proposal to the Raft log, and replies once it has been applied.
     ///
-    /// A follower forwards it to the leader if it is safe to send again: if it belongs to a session, opens one, or is
-    /// a command to the metadata. Otherwise the follower replies with the address of the leader. Of the metadata,
-    /// clients may change only topics; operators may also change nodes and plans.
+    /// A follower forwards an idempotent proposal to the leader: a command in a session, the opening of a session, or a
+    /// metadata command. It rejects a command outside a session with [`Rejection::NotLeader`].
+    ///
+    /// Clients may use metadata commands to manage topics and to raise the feature level up to 3. Operators may also
+    /// manage nodes, partition leaders and reassignments.
     Propose(Proposal),
-    /// Query the state machine with a linearizable read (Herlihy and Wing 1990): the answer reflects every write that
-    /// was acknowledged before. Any node answers.
+    /// Queries the state machine with a linearizable read. Any node can serve it.
+    ///
+    /// The answer reflects every write that was acknowledged before the query was sent (Herlihy and Wing 1990).
     Query {
         /// The query.
         #[serde(serialize_with = "payload::plain")]
         query: Bytes,
     },
-    /// Query the state machine of this node, even if it is far behind.
+    /// Queries the local state machine without contacting the leader. The answer may be arbitrarily stale.
     QueryStale {
         /// The query.
         #[serde(serialize_with = "payload::plain")]
         query: Bytes,
     },
-    /// Return the [`Status`] of this node.
+    /// Returns the [`Status`] of this node.
     Status,
-    /// Return committed log entries that this node has. Not for clients.
+    /// Returns committed entries from this node's Raft log. Only operators and nodes may send it.
     Entries {
         /// Index of the first entry.
         from: LogIndex,
         /// Maximum number of entries.
         limit: u32,
     },
-    /// Return the members of the cluster.
+    /// Returns the members of the cluster.
     Members,
-    /// Add a node as a learner. Its data folder must be empty before it can join. For operators.
+    /// Adds a node as a learner. Only operators may send it.
+    ///
+    /// The node can join only with an empty data directory.
     AddMember {
         /// ID of the node. It must never have been used before.
         node: NodeId,
         /// Address at which other nodes reach it.
         address: PeerName,
-        /// Whether it becomes a voter as soon as it has caught up.
+        /// Whether the leader promotes the node to voter once it has caught up.
         votes: bool,
     },
-    /// Promote, demote or remove members in one change; the reply is sent when the change is committed. For
-    /// operators; a node may remove itself.
+    /// Promotes, demotes or removes members in one membership change, and replies once the change is committed.
+    ///
+    /// Only operators may send it, except that a node may remove itself.
     ChangeMembers(Vec<Step>),
-    /// Transfer leadership to another voter. For operators.
+    /// Transfers leadership to another voter. Only operators may send it.
+    #[doc(alias = "TransferLeadership")]
     HandOver {
-        /// The next leader; `None` selects the voter that has most of the log.
+        /// The new leader. `None` selects the active voter with the most complete log.
         to: Option<NodeId>,
     },
-    /// Return the whole metadata with a linearizable read. Any node answers.
+    /// Returns a full copy of the cluster metadata, with a linearizable read. Any node can serve it.
     Metadata,
-    /// Return the commands to the metadata after this index. The reply is sent as soon as there is a command; after
-    /// five seconds without one it is empty. Any node answers.
+    /// Long-polls for the metadata commands after a log index. Any node can serve it.
+    ///
+    /// The node replies as soon as there is such a command. After five seconds without one, it replies with an empty
+    /// list, or with [`Rejection::Unconfirmed`] if it knows no leader.
+    #[doc(alias = "WatchMetadata")]
     FollowMetadata {
-        /// Index up to which the caller has the metadata.
+        /// The log index up to which the caller's copy of the metadata is current.
         after: LogIndex,
     },
-    /// Send a producer's or consumer's request to a partition. The partition's leader answers.
+    /// A request from a producer or consumer to the leader of a partition. The reply is [`Reply::Told`].
+    #[doc(alias("PartitionRequest", "Produce", "Fetch"))]
     Ask {
         /// ID of the partition.
         partition: PartitionId,
-        /// Leader epoch of the node that receives the request, as far as the caller knows; `None` skips the check.
+        /// The leader epoch that the caller expects the partition to have. `None` skips the check.
         epoch: Option<LeaderEpoch>,
         /// Content of the request.
         ask: PartitionRequest,
     },
-    /// Explain the controller's decisions about a node. The leader answers.
+    /// Explains the controller's decisions about a node. Only the Raft leader can serve it.
     Explain {
         /// ID of the node.
         node: NodeId,
     },
-    /// Write the node's last inputs to a file (see [`crate::flight`]). Not for clients. The node's driver answers if
-    /// it records the node.
+    /// Writes a [flight recording](crate::flight) to a file on the node's host. Only operators and nodes may send it.
+    ///
+    /// A driver with a flight recorder serves this request itself. The node rejects it with
+    /// [`Rejection::NotRecorded`].
+    #[doc(alias = "WriteFlight")]
     Record,
 }
 
 /// The reply to a [`Request`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Reply {
-    /// The command was committed, and applied exactly once.
+    /// The command was committed and applied.
     Done {
         /// Position of the command in the log.
         at: Position,
@@ -111,19 +127,22 @@ pub enum Reply {
         #[serde(serialize_with = "payload::plain")]
         answer: Bytes,
     },
-    /// The command was not appended and never will be. It is safe to retry.
+    /// The request had no effect and never will have, so it is safe to retry.
     Rejected(#[serde(with = "crate::node::extension::rejection")] Rejection),
-    /// The command may or may not take effect. A retry may apply it twice, unless the command belongs to a session.
+    /// The outcome is unknown: the command may or may not take effect.
+    ///
+    /// A retry may apply it twice, unless the command belongs to a session.
     Unknown,
     /// A session was opened.
     Opened {
         /// ID of the session.
         session: LogIndex,
     },
-    /// The command's session has expired, or its client has already acknowledged the answer. This attempt was not
-    /// applied; an earlier one may have been.
+    /// The command's session has expired, or the client has already acknowledged the command's answer.
+    ///
+    /// This attempt was not applied, but an earlier one may have been.
     Expired,
-    /// Answer of the state machine to a query.
+    /// The state machine's answer to a query.
     Answer {
         /// Index up to which this node had applied the log.
         applied: LogIndex,
@@ -133,17 +152,21 @@ pub enum Reply {
     },
     /// Status of this node.
     Status(Box<Status>),
-    /// Committed entries without gaps. Fewer than requested if the node has no more, or if they exceed
+    /// Consecutive committed entries.
+    ///
+    /// There are fewer than requested if the node has no more, or if they would exceed
     /// [`Limits::entries_bytes_max`](crate::node::Limits::entries_bytes_max).
     Entries(Vec<Entry>),
     /// Members of the cluster.
     Members(Box<Members>),
     /// The leadership transfer is complete.
+    #[doc(alias = "LeadershipTransferred")]
     HandedOver {
-        /// The current leader, if known already.
+        /// The new leader, if this node already knows it.
         leader: Option<NodeId>,
     },
-    /// The command to the metadata was committed, and then applied or refused.
+    /// The metadata command was committed, and then either applied or rejected.
+    #[doc(alias = "MetadataApplied")]
     Ordered {
         /// Position of the command in the log.
         at: Position,
@@ -152,12 +175,13 @@ pub enum Reply {
     },
     /// A copy of the metadata.
     Metadata {
-        /// Index up to which the copy includes the log.
+        /// The log index up to which the copy is current.
         applied: LogIndex,
-        /// Encoded state, from which [`Metadata`](crate::partition::metadata::Metadata) is decoded.
+        /// The encoded [`Metadata`](crate::partition::metadata::Metadata).
         state: Bytes,
     },
-    /// Commands to the metadata, in order, without those that were refused.
+    /// The reply to [`Request::FollowMetadata`]: the metadata commands in log order, without the rejected ones.
+    #[doc(alias = "MetadataChanges")]
     Followed {
         /// Index up to which the list is complete.
         applied: LogIndex,
@@ -166,11 +190,13 @@ pub enum Reply {
     },
     /// The controller's explanation of its decisions about a node.
     Explained(Box<Explanation>),
-    /// Answer to a producer or consumer, or the reason why the request failed.
+    /// The reply to [`Request::Ask`]: the result of a producer's or consumer's request.
+    #[doc(alias("PartitionReply", "PartitionResponse"))]
     Told(Result<Answer, PartitionRequestError>),
-    /// The node's last inputs were written to a file.
+    /// The flight recording was written to a file.
+    #[doc(alias = "FlightWritten")]
     Recorded {
-        /// Path of the file on the node.
+        /// Path of the file on the node's host.
         path: String,
         /// Number of recorded steps.
         steps: u64,
@@ -180,8 +206,9 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// Returns the approximate number of bytes of user data in the reply. The rest is short and not counted.
+    /// Estimates the size of the reply's payload in bytes. Small fields are not counted.
     #[must_use]
+    #[doc(alias = "payload_size")]
     pub fn bulk(&self) -> usize {
         match self {
             Reply::Done { answer, .. } | Reply::Answer { answer, .. } => answer.len(),
@@ -212,7 +239,7 @@ impl Reply {
 /// Approximate number of bytes that describe one member in a status.
 const MEMBER_BYTES: usize = 64;
 
-/// Reason why a request was rejected. Nothing was changed.
+/// The reason why a node rejected a request. A rejected request has no effect.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Rejection {
@@ -224,11 +251,11 @@ pub enum Rejection {
         /// Address of the leader, if known.
         address: Option<PeerName>,
     },
-    /// A limit on the work in progress is reached. Retry in a moment.
+    /// The node applies backpressure because it has too many requests in flight. Retry after a short delay.
     #[error("too many requests are in progress on this node; retry in a moment")]
     Busy,
-    /// The command is too large. Send a smaller one.
-    #[error("a command of {length} bytes is larger than the limit of {limit}")]
+    /// The command exceeds [`Limits::command_bytes_max`](crate::node::Limits::command_bytes_max). Send a smaller one.
+    #[error("the command has {length} bytes, which is larger than the limit of {limit} bytes")]
     TooLarge {
         /// Length of the command in bytes.
         length: u64,
@@ -238,73 +265,83 @@ pub enum Rejection {
     /// The command is empty.
     #[error("the command is empty; send at least one byte")]
     Empty,
-    /// The cluster has not formed yet. Wait until it has.
+    /// The node has not bootstrapped or joined a cluster yet. Retry later.
     #[error("the cluster has not formed yet")]
     NotFormed,
     /// This node has halted and needs an operator. Send the request to another node.
     #[error("this node has halted; send the request to another node")]
     Halted,
-    /// No majority confirmed the read index in time, so nothing was read. Retry.
-    #[error("no majority of the voters confirmed the read in time; retry the read")]
+    /// The node could not confirm in time that its state is current, because it cannot reach a quorum. Retry.
+    #[error("the read was not confirmed by a quorum in time; retry the read")]
     Unconfirmed,
     /// The caller's certificate does not allow this request. Use an operator's certificate.
     #[error("this certificate does not allow the request; use an operator's certificate")]
     Forbidden,
-    /// The membership cannot be changed in this way.
+    /// The membership change is invalid, or another one is in progress.
     #[error("{0}")]
     Change(#[from] ChangeError),
-    /// The members that are up are no majority of the old or the new membership, so the cluster could not continue.
-    /// Repair or start members first.
+    /// The live voters are not a quorum of the old or of the new membership, so the change would stall the cluster.
+    ///
+    /// Start or repair members first.
     #[error(
-        "the members that are up are not a majority of the voters before or after the change; start or repair members first"
+        "the live voters would not form a quorum before or after the change; start or repair members first"
     )]
+    #[doc(alias = "NoQuorum")]
     NoMajority,
-    /// The learner is down or lacks a part of the log, so as a voter it would reduce availability. Start it, or wait
-    /// until it has caught up.
+    /// The learner is down or lagging, so promoting it would reduce availability. Start it, or let it catch up.
     #[error("node {0} is down or has not caught up with the log yet; start it, or wait")]
     NotCaughtUp(NodeId),
-    /// The change would take the vote from the leader, which transfers leadership to another voter first. Retry in a
-    /// moment.
-    #[error("the change takes the vote from the leader, which transfers leadership first; retry in a moment")]
+    /// The leader is transferring leadership. Retry after a short delay.
+    ///
+    /// A leader does that when it shuts down gracefully, and before a change that demotes or removes it.
+    #[error("the leader is transferring leadership; retry in a moment")]
+    #[doc(alias = "TransferringLeadership")]
     HandingOver,
-    /// No other voter is up that could become the leader.
-    #[error("no other voter that could become the leader is up")]
+    /// Leadership cannot be transferred, because no suitable voter is up.
+    #[error("cannot transfer leadership: no other voter that could become the leader is up")]
     NoSuccessor,
-    /// The other voter did not take over in time. This node is still the leader.
-    #[error("the other voter did not take over in time; this node is still the leader")]
+    /// The leadership transfer timed out, and this node is still the leader.
+    #[error("the leadership transfer timed out; this node is still the leader")]
+    #[doc(alias = "LeadershipTransferTimeout")]
     StillLeads,
-    /// The node does not keep commands that are so old. Fetch the whole metadata again.
+    /// The node has discarded the metadata commands after the requested index. Fetch a full copy of the metadata.
     #[error("the metadata index is too old; fetch a full copy")]
+    #[doc(alias = "Compacted")]
     Forgotten,
-    /// This node takes no part in partitioning. Configure it first.
+    /// Partitioning is disabled on this node. Enable it in the node's configuration.
     #[error(
         "partitioning is off on this node; add a `cluster.partitioning` section to its configuration file"
     )]
     NoPartitions,
-    /// A member has not registered yet, and may not understand the new feature level. Wait until it has registered,
-    /// or remove it.
+    /// The feature level cannot be raised, because this member has not registered its support for the new level.
+    ///
+    /// Wait until the member registers, or remove it.
     #[error(
         "member {0} has not registered, so its supported features are unknown; wait until it registers, or remove it"
     )]
     Unregistered(NodeId),
-    /// The node's inputs were not written to a file. Enable the recorder, or free space where it writes.
-    #[error("the node's inputs were not saved: {0}")]
+    /// The flight recording was not written. Enable the flight recorder, or free space in its directory.
+    #[error("the flight recording was not written: {0}")]
     NotRecorded(String),
-    /// An older cluster of the same name exists, so this one accepts no writes. Stop one of the two;
-    /// [`Request::Status`] returns the details.
+    /// Split brain: an older cluster of the same name exists, so this cluster accepts no writes.
+    ///
+    /// Stop one of the two clusters. [`Request::Status`] returns the details.
     #[error(
         "node {member} belongs to an older cluster of the same name, so this cluster accepts no writes; stop one of the two"
     )]
+    #[doc(alias = "SplitBrain")]
     YoungerCluster {
         /// A member of the older cluster.
         member: NodeId,
     },
-    /// The disk of this node is full, and the command would make the state larger. Delete something, or free some space.
+    /// The leader's disk is full, and the command would grow the state. Delete data, or free disk space.
     #[error(
-        "the disk of the leader is full, so it only accepts deletions; delete keys or topics, or free some space"
+        "the leader's disk is full, so it only accepts deletions; delete keys or topics, or free some space"
     )]
     DiskFull,
-    /// The state machine panicked on this query, with this message. The node continues. Do not retry: every node would panic.
+    /// The state machine panicked on this query, with this message.
+    ///
+    /// The node keeps running. Do not retry, because the query would panic on every node.
     #[error("the state machine panicked on this query: {0}; correct the query or the state machine")]
     QueryPanicked(String),
 }

@@ -12,24 +12,26 @@ use crate::raft::{self, Indexes};
 use crate::state_machine::OtherRules;
 use crate::swim;
 
-/// Status of a node.
+/// The status of a node, as returned by [`Node::status`](crate::node::Node::status).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Status {
     /// ID of the node.
     pub node: NodeId,
     /// Address at which other nodes reach it.
     pub address: PeerName,
-    /// Number of this start on the node's data folder.
+    /// The boot number, which increases with each start from the same data directory.
     pub boot: BootId,
-    /// Progress of the node in forming or joining its cluster.
+    /// The node's progress in bootstrapping or joining its cluster.
     pub formation: formation::FormationState,
-    /// Problem that an operator must solve before the node can belong to a cluster, or two clusters of the same name.
+    /// A problem that needs an operator: the node cannot bootstrap or join a cluster, or has found a conflicting peer.
+    ///
+    /// A peer conflicts if it belongs to another cluster of the same name, or runs another state machine.
     pub refusal: Option<formation::Refusal>,
-    /// Raft status, once the cluster has formed.
+    /// The Raft status, or `None` until the node belongs to a cluster.
     pub raft: Option<RaftStatus>,
     /// Connections to other nodes.
     pub peers: Vec<PeerStatus>,
-    /// SWIM status, once gossip has started.
+    /// The SWIM status, or `None` until gossip has started.
     pub gossip: Option<GossipStatus>,
     /// Counters since the node was started.
     pub stats: Stats,
@@ -37,26 +39,26 @@ pub struct Status {
     pub halted: Option<Halt>,
 }
 
-/// Reason why a node is not [ready](super::Health::ready).
+/// The reason why a node is not [ready](super::Health::ready).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotReady {
     /// The node has halted.
     #[error("the node has halted: {0}")]
     Halted(Halt),
-    /// The node belongs to no cluster yet.
+    /// The node has not bootstrapped or joined a cluster yet.
     #[error("the node belongs to no cluster yet")]
     NoCluster,
     /// The node knows no leader.
-    #[error("the cluster has no leader, or this node has lost it")]
+    #[error("the cluster has no leader, or this node cannot reach it")]
     NoLeader,
     /// The node has not yet applied this many committed entries.
-    #[error("the node still has to execute {0} entries of the log")]
+    #[error("the node is {0} log entries behind the leader")]
     Behind(u64),
     /// The leader has not reported its commit index recently, so the node does not know whether it is behind.
     #[error("the leader has not confirmed that this node has caught up")]
     Unconfirmed,
-    /// The node is to be a voter, but is still a learner.
+    /// The node is meant to be a voter, but is still a learner.
     #[error("the node is a learner, and waits for the leader to promote it")]
     AwaitsPromotion,
     /// The member that this node replaces is still a voter.
@@ -64,7 +66,7 @@ pub enum NotReady {
         "node {0}, which this node replaces, is still a voter; the leader replaces it after 30 s of silence"
     )]
     PredecessorVotes(NodeId),
-    /// The member that this node replaces, or one that was removed, still has replicas that this node can take over.
+    /// This replaced or removed member still has replicas that this node can take over.
     #[error("the replicas of the former node {0} have not all moved yet")]
     TakingOver(NodeId),
     /// The node has replicas, and has not registered with the controller since it started.
@@ -73,35 +75,33 @@ pub enum NotReady {
     /// The node is not in the ISR of this many of its partitions that have a leader.
     #[error("the node is not in sync for {0} of its partitions")]
     OutOfSync(u64),
-    /// The replicas of the node cannot catch up, because its disk is full.
-    #[error(
-        "the replicas of the node cannot catch up, because its disk is full; delete data, or free some space"
-    )]
+    /// The node's replicas cannot catch up because its disk is full.
+    #[error("the node's replicas cannot catch up because its disk is full; delete data, or free some space")]
     DiskFull,
-    /// The replicas of the node cannot catch up, because an operator or a failure of its disk has fenced it.
+    /// The node's replicas cannot catch up because an operator or a disk failure has fenced it. Restart the node.
     #[error(
-        "the replicas of the node cannot catch up, because it is fenced until it is restarted; see `explain node`"
+        "the node's replicas cannot catch up because it is fenced until it is restarted; see `explain node`"
     )]
     Fenced,
-    /// The node has damaged records, and will halt for its rebuild as soon as the leader permits it.
+    /// The node has damaged records, and will halt to be rebuilt as soon as the leader permits it.
     #[error("the node has damaged records, and is about to be rebuilt from the other nodes")]
     AwaitsRebuild,
-    /// A node of a later version has reported a reason that this version does not know.
+    /// A node of a later release reported a reason that this release does not know. The value is its message.
     #[error("{0}")]
     Other(String),
 }
 
-/// Number of committed entries that [`Status::check_ready`] tolerates. A busy node always has some to execute.
+/// Number of unapplied committed entries that [`Status::check_ready`] tolerates. A busy node always has some.
 const BEHIND_MAX: u64 = 10_000;
 
 impl Status {
-    /// Checks that the node knows a leader, and has executed the entries that it knows to be committed.
+    /// Checks that the node knows a leader, and has at most 10,000 committed entries left to apply.
     ///
-    /// A status does not show how far the leader is, so a node that is far behind can pass this check.
+    /// A status does not contain the leader's commit index, so a node that lags far behind can pass this check.
     ///
     /// # Errors
     ///
-    /// [`NotReady`] with the reason.
+    /// Returns the reason why the node is not ready.
     #[deprecated(note = "use `Health::ready`, which compares the node with the leader")]
     pub fn check_ready(&self) -> Result<(), NotReady> {
         if let Some(halt) = &self.halted {
@@ -122,13 +122,13 @@ impl Status {
 pub struct Members {
     /// ID of the leader, if known.
     pub leader: Option<NodeId>,
-    /// Whether a joint configuration is in effect: a change of several voters is in progress.
+    /// Whether the cluster is in joint consensus, that is, in the middle of a change of several members.
     pub is_joint: bool,
-    /// The members, ascending.
+    /// The members, in ascending order of ID.
     pub members: Vec<MemberStatus>,
-    /// Members with damaged disks that are about to be added again.
+    /// Members that were suspended because of a damaged disk. They can rejoin under the same ID.
     pub suspended: Vec<NodeId>,
-    /// IDs of removed members, which are never used again.
+    /// IDs of removed members, which cannot be reused.
     pub removed: Vec<NodeId>,
 }
 
@@ -141,20 +141,21 @@ pub struct MemberStatus {
     pub part: Part,
     /// Address of the member, if known.
     pub address: Option<PeerName>,
-    /// Last log index that the member is known to have. Only the leader knows it.
+    /// The member's match index: the last entry that it is known to have. Only the leader reports it.
     pub matched: Option<LogIndex>,
-    /// Time since the last message from the member. Only the leader knows it.
+    /// Time since the last message from the member. Only the leader reports it.
     pub silent: Option<Duration>,
 }
 
 /// Role of a member in the Raft membership.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[doc(alias("MemberRole", "Suffrage"))]
 pub enum Part {
     /// A member that votes.
     Voter,
     /// A member that receives the log, but does not vote.
     Learner,
-    /// A voter of the old configuration that votes until the joint change is complete.
+    /// A voter that belongs only to the old configuration of a joint consensus. It votes until the change is complete.
     Outgoing,
 }
 
@@ -169,9 +170,9 @@ pub struct RaftStatus {
     pub leader: Option<NodeId>,
     /// Last, persisted, committed and applied index.
     pub indexes: Indexes,
-    /// IDs of the voters, ascending. Includes outgoing voters during a joint change.
+    /// IDs of the voters, in ascending order. During joint consensus, this includes the outgoing voters.
     pub voters: Vec<NodeId>,
-    /// IDs of the learners, ascending.
+    /// IDs of the learners, in ascending order.
     pub learners: Vec<NodeId>,
 }
 
@@ -180,7 +181,7 @@ pub struct RaftStatus {
 pub struct PeerStatus {
     /// Address that this node dials.
     pub name: PeerName,
-    /// ID of the node that answered there last.
+    /// ID of the node that was last reached at this address.
     pub node: Option<NodeId>,
     /// Whether the connection is up, or why it is down.
     pub state: LinkState,
@@ -191,11 +192,11 @@ pub struct PeerStatus {
 pub struct GossipStatus {
     /// State of the node's own SWIM membership.
     pub lifecycle: swim::Lifecycle,
-    /// Local health score: how slow the node considers itself, from 0 (healthy) to 7 (Lifeguard §4.1).
+    /// The local health multiplier, from 0 (healthy) to 7. It rises when the node itself is slow (Lifeguard §4.1).
     pub health: u32,
     /// Number of members that the node remembers, including dead members and itself.
     pub total: usize,
-    /// Members by ascending ID; at most 1024.
+    /// Up to 1,024 members, in ascending order of ID.
     pub members: Vec<GossipMember>,
 }
 
@@ -204,9 +205,9 @@ pub struct GossipStatus {
 pub struct GossipMember {
     /// ID of the member.
     pub node: NodeId,
-    /// Address of the member for gossip.
+    /// The member's gossip address.
     pub address: SocketAddr,
-    /// Whether SWIM considers it alive, suspect, dead or gone.
+    /// Whether SWIM considers the member alive, suspect or dead, or knows that it has left.
     pub state: swim::State,
     /// Epoch of the member that the state refers to.
     pub epoch: swim::Epoch,
@@ -219,7 +220,7 @@ pub struct GossipMember {
 pub enum LinkState {
     /// The connection is up.
     Up {
-        /// ID of the node that answers, from its certificate.
+        /// The authenticated ID of the node at that address.
         node: NodeId,
     },
     /// The connection is down.
@@ -229,45 +230,46 @@ pub enum LinkState {
     },
 }
 
-/// Reason why a node has halted. Everything durable is untouched.
+/// The reason why a node has halted.
+///
+/// A halted node rejects all requests and ignores all other inputs. Halting does not change its durable state.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Halt {
-    /// The node was removed from its cluster for good. Its ID is never used again.
+    /// The node was permanently removed from its cluster. Its ID cannot be reused.
     #[error("this node was removed from its cluster; its id must not be used again")]
     Removed,
-    /// The cluster uses features that this version does not understand.
+    /// The cluster's feature level is higher than this release supports.
     #[error(transparent)]
     Outdated(#[from] Outdated),
-    /// A snapshot could not be saved. Repair the disk, then start the node again.
+    /// A snapshot could not be saved. Repair the disk or free space, then restart the node.
     #[error("a snapshot could not be saved: {reason}")]
     SnapshotFailed {
         /// Error that the disk reported.
         reason: String,
     },
-    /// Records that were written before cannot be read, and the cluster can rebuild this node. Check the disk, then start the
-    /// node again.
+    /// Stored records are unreadable, and the leader has permitted a rebuild. Check the disk, then restart the node.
     #[error("stored records cannot be read: {reason}")]
     ReadFailed {
         /// Error that the disk reported.
         reason: String,
     },
-    /// A write failed. Repair the disk, then start the node again; it reads what is durable.
+    /// A write or sync failed. Repair the disk, then restart the node, which recovers from its durable state.
     #[error("disk write {id} failed, and the node never retries a failed sync: {reason}")]
     WriteFailed {
-        /// Number of the batch.
+        /// ID of the batch.
         id: WriteId,
         /// Error that the disk reported.
         reason: String,
     },
-    /// The cluster has another state machine, or a version of its rules that this program does not know.
+    /// The cluster runs another state machine, or a version of it that this binary does not support.
     #[error(transparent)]
+    #[doc(alias = "IncompatibleStateMachine")]
     OtherRules(#[from] OtherRules),
 }
 
 impl Halt {
-    /// Returns whether starting again fails in the same way until something is corrected: a setting, a file, or the version of
-    /// the program.
+    /// Returns whether a restart would fail the same way until an operator changes a setting, a file or the binary.
     #[must_use]
     pub fn needs_correction(&self) -> bool {
         match self {
@@ -277,15 +279,17 @@ impl Halt {
     }
 }
 
-/// The cluster uses features that this version does not understand. Start the node again with a later version: its
-/// data folder has lost nothing.
+/// The cluster's feature level is higher than this release supports.
+///
+/// Restart the node with a later release. Its data directory is intact.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[error(
     "the cluster uses feature level {level}, but this version supports only levels up to {understood}: use the version of the other nodes; a downgrade to this version is not possible"
 )]
+#[doc(alias = "UnsupportedFeatureLevel")]
 pub struct Outdated {
     /// Feature level of the cluster.
     pub level: u16,
-    /// Highest feature level that this node understands.
+    /// The highest feature level that this node supports.
     pub understood: u16,
 }

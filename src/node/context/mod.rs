@@ -1,6 +1,6 @@
-//! What all parts of a node share: its configuration, the time, the protocols, the replicated state, and the ways out.
+//! The context that all parts of a node share: configuration, time, protocols, replicated state and output queues.
 //!
-//! The context knows no part. A part borrows it for one call.
+//! The context does not depend on any part. A part borrows it for the duration of one call.
 
 mod outputs;
 mod peers;

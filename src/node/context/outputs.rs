@@ -1,4 +1,4 @@
-//! The ways out of a node: messages through the gate, replies, events, and values that another thread frees.
+//! Emits a node's outputs: messages through the durability gate, replies, events, and values to free on another thread.
 
 use super::{Context, UNCLAIMED};
 use crate::id::{NodeId, PeerName, RequestId, Token};

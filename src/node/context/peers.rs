@@ -1,4 +1,4 @@
-//! The addresses of this node and of the others, by the directory, by gossip and by the links.
+//! Looks up the addresses of nodes in the directory, in gossip and in the links.
 
 use super::Context;
 use crate::description::Description;

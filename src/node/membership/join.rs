@@ -7,22 +7,20 @@
 //!   leader: promote it when it has caught up (changes.rs)
 //! ```
 //!
-//! A node that has not finished joining repeats its announcement, and each time the leader takes the one step that is
-//! missing. So a lost message, a new leader or a restart costs only a repetition: the progress is in the log, and no
-//! node has to remember it.
+//! A joining node repeats its announcement, and each time the leader performs the next missing step. The progress is
+//! in the log, so a lost message, a failover or a restart costs only a retry.
 //!
-//! A member announces itself, too, in two cases. The first is that the directory has another address for it. The
-//! second is that it has known no leader for a long time, because it may have been removed without receiving the
-//! notice. A member that receives such an announcement and knows no leader either passes on the new addresses that it
-//! knows. So all members can move to new addresses at the same time.
+//! A member also announces itself in two cases: when the directory lists another address for it, and when it has known
+//! no leader for a long time, because it may have missed the notice of its removal. A member that receives such an
+//! announcement and knows no leader either passes on the new addresses that it knows, so all members can change their
+//! addresses at the same time.
 //!
 //! # A damaged member
 //!
-//! A member that has lost its disk does not know what it has promised. A node with the same ID is therefore
-//! *suspended* first, which a majority without it has to commit, and is added again in a later term (see
-//! `raft/membership.rs`). Until it has a snapshot again, it neither votes nor acknowledges anything. A node that
-//! announces the ID of a member with an *empty* disk is rejected: the old disk may still be in use in another
-//! machine.
+//! A member that has lost its disk has forgotten its votes and acknowledgments. The leader therefore *suspends* it
+//! first, which a quorum of the other voters must commit, and adds it again in a later term (see `raft/membership.rs`).
+//! Until the node has a snapshot again, it neither votes nor acknowledges entries. The leader rejects a node that
+//! announces a member's ID with an *empty* disk, because the old disk may still be in use on another host.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -325,7 +323,7 @@ pub(in crate::node) fn next_join_step(
         }
         if life == Life::Member {
             // The node may belong to this cluster as it was before a forced recovery. Its log is a different one.
-            let reason = "this node has the log of another cluster: empty its data folder".to_owned();
+            let reason = "this node has the log of another cluster: empty its data directory".to_owned();
             return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason });
         }
         match objection {
@@ -366,7 +364,7 @@ fn join_step_for_other_disk(cx: &Context, tracker: &MemberTracker, from: NodeId,
     let mut active = tracker.active_members(cx);
     active.remove(&from);
     if !raft.membership().is_quorum(&active) {
-        let reason = "without this node, no majority of the voters is up".to_owned();
+        let reason = "without this node, the live voters do not form a quorum".to_owned();
         return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason });
     }
     match raft.check_change(&suspend) {

@@ -1,16 +1,16 @@
-//! Repair of a node with damaged records: it is rebuilt from the other nodes, but only when the cluster can spare it.
+//! Rebuilds a node with damaged records from the other nodes, but only when the cluster can spare it.
 //!
 //! # The problem
 //!
-//! A rebuild discards the whole store: votes, the Raft log, and the sound copies of all other records. Damage accumulates
-//! unnoticed, so one consumer can reveal it on several nodes in the same instant. If each of them decided from its own view
-//! that the others are up, they would destroy the quorum together.
+//! A rebuild discards the whole store: votes, the Raft log, and the intact copies of all other records. Damage
+//! accumulates unnoticed, so one consumer can reveal it on several nodes at once. If each of them concluded on its own
+//! that the others are up, together they would destroy the quorum.
 //!
 //! # The idea
 //!
-//! The node continues with the damage, and asks the Raft leader for permission. The permission is an entry in the log, which
-//! fences the node with [`FenceReason::Disk`] until it is restarted. No other node gets one before this node votes and is in
-//! sync again, whichever node leads by then.
+//! The node keeps running with the damage, and asks the Raft leader for permission. The permission is a log entry that
+//! fences the node with [`FenceReason::Disk`] until it is restarted. No other node receives permission until this node
+//! is a voter and in sync again, even after a failover.
 //!
 //! ```text
 //!   read fails ─► node ── request, repeated ──► leader: can the cluster spare it? ── FenceNode ──► log

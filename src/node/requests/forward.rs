@@ -1,14 +1,12 @@
-//! Followers forward proposals of their callers to the leader, and return its answers.
+//! Followers forward their callers' proposals to the leader, and relay its replies.
 //!
-//! A follower forwards only proposals that can be repeated safely: a command in a session, the opening of a session,
-//! and a change of the metadata. A client that sends a command without a session gets the leader's address, and
-//! connects there itself.
+//! A follower forwards only proposals that are safe to retry: a command in a session, the opening of a session, and a
+//! metadata command. A client that sends a command without a session is redirected to the leader.
 //!
-//! A message between nodes may arrive twice or late, but *rejected* must mean that the command was not appended and
-//! never will be. So a forwarded proposal names the term of the leader that it is for, and that leader accepts each
-//! proposal of that term once: it drops a second copy. Only that leader answers *rejected*, and only to the first
-//! copy. Any other node that the proposal reaches cannot know what became of another copy, and answers that the
-//! outcome is unknown.
+//! A message between nodes may be duplicated or delayed, but *rejected* must mean that the command was not appended and
+//! never will be. A forwarded proposal therefore names the leader's term, and that leader drops duplicates within its
+//! term. Only that leader replies *rejected*, and only to the first copy. Any other node that the proposal reaches
+//! cannot know the fate of another copy, and replies that the outcome is unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
 

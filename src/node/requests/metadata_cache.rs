@@ -1,4 +1,4 @@
-//! The encoded metadata, which all clients share until it changes. Much of it is encoded in a background job.
+//! Caches the encoded metadata for all clients until it changes. A background job encodes large metadata.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Requests of callers: who may send which, and the parts in which they wait.
+//! Requests from callers: their permissions, and the parts that hold them while they are pending.
 
 pub(super) mod forward;
 pub(super) mod metadata_cache;

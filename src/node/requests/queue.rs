@@ -1,8 +1,8 @@
 //! Proposals that wait to be appended to the log.
 //!
-//! An append costs the processors of all nodes more than a short command in it does. So while some commands are in
-//! flight, new ones wait until there are as many, and are appended together. Nagle's algorithm (RFC 896) does the same
-//! with small packets. The wait also ends when few commands are left in flight, and in any case after [`WAIT_MAX`].
+//! An append costs more CPU time on every node than a short command does. While commands are in flight, new ones
+//! therefore wait until there are equally many, and are appended as one batch, much like Nagle's algorithm (RFC 896)
+//! batches small packets. The wait also ends when few commands remain in flight, and after [`WAIT_MAX`] at the latest.
 
 use core::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Long answers: encoded when the driver takes them, with a limit on the bytes per turn.
+//! Produces large replies lazily, when the driver polls for them, with a limit on the bytes per turn.
 //!
 //! ```text
 //!  reads ──(confirmed, applied)────┐
@@ -7,17 +7,16 @@
 //!  replicas ──(consumed)───────────┘
 //! ```
 //!
-//! A request has a few bytes, but its answer may have millions. If the node made each answer as soon as it could, a
-//! thousand requests would cost gigabytes of memory, and seconds in which the node does nothing else: a leader would
-//! be deposed. So an answer is made when the driver has taken all outputs before it
-//! ([`Machine::poll`](crate::machine::Machine::poll)). After
-//! [`Limits::answer_bytes_per_turn`](crate::node::Limits::answer_bytes_per_turn) the turn is over. The rest is due at
-//! once, but the driver handles disks, peers and other callers first. Status requests come before all others:
-//! operators send them to a node that is overloaded.
+//! A request of a few bytes can have a reply of megabytes. If the node produced each reply as early as possible, a
+//! thousand requests would cost gigabytes of memory and block the node for seconds, which would depose a leader. The
+//! node therefore produces a reply only when the driver has [polled](crate::machine::Machine::poll) all earlier
+//! outputs, and ends the turn after [`Limits::answer_bytes_per_turn`](crate::node::Limits::answer_bytes_per_turn). The
+//! remaining replies are due immediately, but the driver first serves the disk, peers and other callers. Status
+//! requests have priority, because operators send them to overloaded nodes.
 //!
-//! Answers to commands are made when the commands are applied, so they cannot wait for a turn. They have a limit
-//! instead: after [`APPLIED_BYTES_MAX`] in one turn, callers get the answer that the outcome is unknown. A client
-//! with a session retries.
+//! The answers to commands are produced when the commands are applied, so they cannot wait for a turn. Instead, after
+//! [`APPLIED_BYTES_MAX`] in one turn, callers receive the reply that the outcome is unknown. A client with a session
+//! then retries.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Admits questions, and makes their answers from the state machine and the parts when it is their turn.
+//! Admits read-only requests, and produces their replies from the state machine and the parts in turn.
 
 use crate::id::{LogIndex, RequestId};
 use crate::node::requests::replies::Question;

@@ -1,4 +1,4 @@
-//! Hands the work of the parts to the driver, for another thread.
+//! Passes jobs to the driver, and their results back to the parts that wait for them.
 
 use crate::id::RequestId;
 use crate::node::extension::NodeRequest;
@@ -7,31 +7,35 @@ use crate::node::{BackgroundJob, Caller, Input, Job, Node, Request};
 use crate::state_machine::{Frozen, StateMachine};
 
 impl<S: StateMachine> Node<S> {
-    /// Takes the next work for another thread, if there is any.
+    /// Returns the next job that the driver must run, if there is one.
     ///
-    /// A driver calls this after each drain until there is none, runs each job on another thread, and passes the resulting
-    /// inputs back.
+    /// After draining the outputs, call this until it returns `None`. Run each job on another thread, and pass the
+    /// input that [`Job::run`] returns to the node. A job can take seconds, and a leader that is blocked for that long
+    /// loses its leadership.
     pub fn poll_job(&mut self) -> Option<Job> {
         self.take_job().map(Job::Snapshot).or_else(|| self.take_background_job().map(Job::Background))
     }
 
-    /// Works as [`poll_job`](Node::poll_job), but only for the job that
-    /// [`BuildSnapshot`](crate::node::Output::BuildSnapshot) announces.
+    /// Like [`poll_job`](Node::poll_job), but returns only snapshot jobs.
+    #[doc(hidden)]
     pub fn take_job(&mut self) -> Option<Frozen> {
         self.cx.jobs.waiting.take()
     }
 
-    /// Works as [`poll_job`](Node::poll_job), but only for background jobs.
+    /// Like [`poll_job`](Node::poll_job), but returns only background jobs.
     ///
-    /// If a driver calls neither, the node does this work itself, which blocks it for seconds when there are many thousands of
-    /// partitions.
+    /// If a driver calls neither method, the node does this work itself, which blocks it for seconds when there are
+    /// many thousands of partitions.
+    #[doc(hidden)]
     pub fn take_background_job(&mut self) -> Option<BackgroundJob> {
         self.state.control.has_helper = true;
         let job = self.state.metadata_cache.take_job(&self.cx, &self.state.watchers);
         job.or_else(|| self.state.control.take_search(&self.cx))
     }
 
-    /// Returns the input that a driver passes when the disk, which was [full](Node::accepts_only_deletions), has room again.
+    /// Returns the input that tells the node that its [full disk](Node::accepts_only_deletions) has free space again.
+    ///
+    /// Calling this method has no effect until the driver passes the input to the node.
     #[must_use]
     pub fn room_is_back(&self) -> Input {
         let id = Origin::Job.id(self.cx.now.as_nanos());

@@ -1,4 +1,4 @@
-//! Passes the steps of forming, joining and leaving a cluster between formation, the gate, Raft and the parts.
+//! Routes the steps of bootstrapping, joining and leaving a cluster between formation, the gate, Raft and the parts.
 
 use crate::directory::Listing;
 use crate::formation::{self, Addressee, FormationState};

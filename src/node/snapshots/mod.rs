@@ -8,15 +8,16 @@
 //!
 //! # A full disk
 //!
-//! A snapshot needs as much space again as the state, so the disk can be full when the state is only half as large. The node
-//! then halts. When it is started again, it goes on without snapshots, and refuses commands that make the state
-//! [larger](crate::state_machine::StateMachine::grows). After others have made it smaller, a snapshot frees the space.
+//! A snapshot needs as much space again as the state, so the disk can fill up when the state occupies only half of it.
+//! The node then halts. After a restart, it postpones snapshots and rejects commands that
+//! [grow](crate::state_machine::StateMachine::grows) the state. Once deletions have shrunk the state, a snapshot frees
+//! the space.
 //!
-//! # Order
+//! # Ordering
 //!
-//! Building and saving do not block the node. One snapshot is in progress at a time. The *record* in the log's store,
-//! which names the snapshot, is the commit point. Until the record is durable, the previous snapshot is valid. After
-//! that, the new one replaces the entries that it contains.
+//! Building and saving do not block the node, and only one snapshot is in progress at a time. The commit point is the
+//! write batch that refers to the snapshot, which this module calls its *record*. The previous snapshot stays valid
+//! until that batch is durable. After that, the new snapshot replaces the entries that it covers.
 
 pub(super) mod jobs;
 pub(super) mod read_back;

@@ -1,7 +1,7 @@
-//! Reads an encoded state back before the node relies on it.
+//! Verifies that an encoded state can be decoded before the node relies on it.
 //!
-//! A snapshot replaces the log. If the state machine cannot decode it, the node does not start again, and every other node
-//! has made the same mistake. So a state counts only after its [`verifier`](StateMachine::verifier) has decoded it.
+//! A snapshot replaces the log. If the state machine cannot decode it, the node cannot restart, and every other node
+//! has the same bug. The node therefore uses a state only after its [`verifier`](StateMachine::verifier) decodes it.
 
 use bytes::Bytes;
 

@@ -1,19 +1,18 @@
-//! Transfers snapshots from a leader to a follower, in parts that are acknowledged, in a lane of their own.
+//! Transfers snapshots from a leader to a follower, in acknowledged chunks on a separate lane.
 //!
-//! The leader keeps a few parts in flight, and continues at the offset that the follower has acknowledged last. So a
-//! lost part or a broken connection costs only the parts in flight, and so does a new or restarted leader that has the same
-//! snapshot. The follower accepts parts only
-//! from the leader of its term, only in order, and receives one snapshot at a time. The complete state must have the
-//! checksum that the first part has announced.
+//! The leader keeps a few chunks in flight, and resumes at the offset that the follower last acknowledged. A lost chunk
+//! or a broken connection therefore costs only the chunks in flight, and so does a new or restarted leader that has the
+//! same snapshot. The follower receives one snapshot at a time, and accepts chunks only in order and only from the
+//! leader of its term. The complete state must match the checksum that the first chunk announced.
 //!
-//! The follower reports a transfer as done when it has restored the state. Saving the state may take long: until
-//! then, the follower acknowledges all bytes but does not report the transfer as done.
+//! The follower reports a transfer as complete only after it has restored the state. While it saves the state, which
+//! may take long, it acknowledges all bytes without reporting completion.
 //!
-//! A snapshot is sent only to nodes that it lists as members, because raft-rs drops any other. If the latest one is
-//! older than the membership of the node, the leader first builds a new one.
+//! The leader sends a snapshot only to nodes that it lists as members, because raft-rs drops any other. If the latest
+//! snapshot predates the node's membership, the leader first builds a new one.
 //!
-//! A follower keeps received parts in memory. If its process ends, the transfer starts again with its first answer. It drops
-//! the parts when its log has passed the snapshot.
+//! A follower keeps received chunks in memory, so after a restart its first response restarts the transfer. It drops
+//! the chunks when its log has passed the snapshot.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

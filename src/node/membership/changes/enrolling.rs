@@ -1,12 +1,14 @@
-//! The leader's part in [enrollment](crate::enrollment): it judges requests, gives IDs, and retires members that were replaced.
+//! The leader's side of [enrollment](crate::enrollment): it validates requests, assigns IDs and retires old members.
 //!
-//! No cluster can know that a silent disk is not in use elsewhere. So a machine that has lost its disk gets a new ID, and a mistake
-//! costs the former member its place, not its data. When the newcomer has caught up, and the former member has been silent for
-//! [`SILENCE`], one joint change promotes the newcomer and removes the former member. Promoting it earlier would raise the
-//! quorum while a voter is dead. The controller then moves the replicas, and the admission stays open until the newcomer has them.
+//! A cluster cannot know that the disk of an unresponsive member is not in use elsewhere. A host that has lost its disk
+//! therefore gets a new ID, and a mistake costs the former member its membership but not its data. Once the joining
+//! node has caught up and the former member has been silent for [`SILENCE`], one joint change promotes the joining node
+//! and removes the former member. Promoting it earlier would enlarge the quorum while a voter is down. The controller
+//! then moves the replicas, and the admission stays open until the joining node has them.
 //!
-//! A former member that has the only complete copy of a partition loses its vote and its other replicas, but stays a member.
-//! A former member that answers again for [`SILENCE`] is not replaced, and the newcomer becomes an additional member.
+//! A former member with the only complete copy of a partition loses its vote and its other replicas, but stays a
+//! member. A former member that responds again for [`SILENCE`] is not replaced, and the joining node becomes an
+//! additional member.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
