@@ -15,7 +15,7 @@ impl Request {
 }
 
 impl<S: StateMachine> Node<S> {
-    /// Answers a request to the node itself. It is `None` if it is of a later version.
+    /// Serves a request to the node itself. `request` is `None` if it comes from a later release.
     pub(super) fn handle_node_request(&mut self, id: RequestId, from: Caller, request: Option<NodeRequest>) {
         let reply = match request {
             None => self.answer_with(&()),

@@ -52,7 +52,7 @@ const MARKS_MAX: usize = 8;
 /// What this node has computed for comparisons.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Comparison {
-    /// Hash of all answers since the last mark; `None` if the node has not executed all of these commands.
+    /// Hash of all answers since the last mark; `None` if the node has not applied all of these commands.
     pub(super) answers: Option<u64>,
     /// Whether there may have been a command since the last mark.
     is_due: bool,
@@ -109,7 +109,7 @@ impl Comparison {
                 return Ok(());
             }
             read_back::verify(machine.verifier(), mark.version, &state)?;
-            // The program that corrects an unreadable format encodes this state differently, so only a readable one has a hash.
+            // A binary that fixes an unreadable format encodes this state differently, so only a readable state is hashed.
             hashes.state = Some(xxh3_64(&state));
             Ok(())
         });

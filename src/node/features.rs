@@ -137,7 +137,7 @@ impl Part for Registrations {
         founding_level(cx).map(|_| self.raises_at)
     }
 
-    /// Raises the feature level of a new cluster as soon as all of its founders have registered.
+    /// Raises the feature level of a new cluster as soon as all of its founding nodes have registered.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let Some(level) = founding_level(cx).filter(|_| self.raises_at <= cx.now) else { return };
         let raised = try_to_raise(cx, level);
@@ -204,7 +204,7 @@ pub(super) fn may_raise(cx: &Context, proposal: &Proposal) -> Result<(), Rejecti
     members.find(is_silent).map_or(Ok(()), |node| Err(Rejection::Unregistered(node)))
 }
 
-/// Orders a higher feature level if all nodes understand it. Returns whether they do.
+/// Proposes a higher feature level if all nodes support it. Returns whether they do.
 fn try_to_raise(cx: &mut Context, to: u16) -> Result<bool, Rejection> {
     let raise = Command::SetFeatureLevel { from: cx.metadata().feature_level(), to };
     may_raise(cx, &Proposal::Metadata(Box::new(raise.clone())))?;
@@ -216,7 +216,7 @@ fn try_to_raise(cx: &mut Context, to: u16) -> Result<bool, Rejection> {
 }
 
 /// Checks that all registered nodes understand this level, and that all listed nodes have registered. Otherwise the
-/// metadata would refuse to raise the level.
+/// metadata would reject the command.
 fn all_understand(cx: &Context, level: u16) -> bool {
     let metadata = cx.metadata();
     let mut listed = cx.cluster_state.directory().iter();
@@ -251,7 +251,7 @@ fn is_registered(cx: &Context, registration: &Registration) -> bool {
         .is_some_and(|record| (record.token, record.features) == (registration.token, registration.features))
 }
 
-/// Removes the registrations of nodes that are no members any more. Their features must not matter.
+/// Deregisters former members, so that their feature levels do not block an upgrade.
 fn deregister_former_members(cx: &mut Context) {
     let Some(membership) = cx.membership() else { return };
     let former: Vec<(NodeId, _)> = (cx.metadata().nodes())

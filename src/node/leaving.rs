@@ -16,7 +16,7 @@ use super::requests::proposals::Proposals;
 use crate::raft;
 use crate::time::Instant;
 
-/// Time after which the node goes on although it still leads partitions.
+/// Timeout after which the shutdown continues although the node still leads partitions.
 const PARTITIONS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which the node transfers the leadership although it has not answered all commands.
 const COMMANDS_TIMEOUT: Duration = Duration::from_millis(200);

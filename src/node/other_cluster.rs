@@ -100,7 +100,7 @@ impl OtherClusters {
         }
     }
 
-    /// Compares the founders of a peer's cluster with those of this one.
+    /// Compares the founding nodes of a peer's cluster with those of this one.
     pub(super) fn compare_founders(&mut self, cx: &mut Context, from: NodeId, standing: &FormationState) {
         let Some(ours) = cx.formation.standing().cluster() else { return };
         match standing.cluster() {

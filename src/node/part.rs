@@ -34,7 +34,7 @@ pub(super) trait Part {
     /// The members have changed.
     fn handle_membership(&mut self, _cx: &mut Context) {}
 
-    /// A command to the metadata was executed.
+    /// A metadata command was applied.
     fn handle_ordered(&mut self, _cx: &mut Context, _ordered: &Ordered) {}
 
     /// A snapshot has replaced the whole replicated state.
@@ -49,6 +49,6 @@ pub(super) trait Part {
     /// The node is about to stop.
     fn handle_leave(&mut self, _cx: &mut Context) {}
 
-    /// The node stops for good. All callers that still wait must be answered.
+    /// The node halts. Every caller that is still waiting must receive a reply.
     fn handle_halt(&mut self, _cx: &mut Context) {}
 }

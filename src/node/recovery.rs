@@ -273,7 +273,7 @@ impl ForcedRecovery {
 
 /// Completes a recovery that [`Durable::survive_at`] has prepared, if there is one.
 ///
-/// The program must be able to execute the log. It is checked before the state machine gets anything of it.
+/// First checks that this binary can apply the log, before the state machine sees any of it.
 ///
 /// The node continues with the state of its whole log, at an index that no log has reached. The new state does
 /// not name the members that are gone.
@@ -285,7 +285,7 @@ pub(super) fn complete(
 ) -> Result<Recovered, StartError> {
     let own = cx.config.id;
     let goes_on_at = found.entries.last().and_then(|last| mark_in(last.command()?));
-    // A recovery also executes entries that are not known to be committed.
+    // A recovery also applies entries that are not known to be committed.
     check_folder(rules, &found, goes_on_at.is_some())?;
     let is_alone = found.snapshot.membership.members().eq([own]);
     let Some(index) = goes_on_at.filter(|_| is_alone) else { return Ok(found) };

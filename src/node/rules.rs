@@ -32,12 +32,12 @@ use crate::session::{Note, SESSIONS_END, command_in};
 use crate::state_machine::{OtherRules, Rules, RulesInForce};
 use crate::time::Instant;
 
-/// Maximum number of nodes whose programs are remembered. Further ones are ignored.
+/// Maximum number of nodes whose supported versions are remembered. Further nodes are ignored.
 const NODES_MAX: usize = 16_384;
 /// Time for which a message of a node with another state machine counts as a problem.
 const MEMORY: Duration = Duration::from_secs(10);
 
-/// The program of this node, and what it knows about those of the others.
+/// The state machine versions that this node supports, and those that other nodes have reported.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Programs {
     /// Name and versions that the state machine supports.
@@ -45,7 +45,7 @@ pub(super) struct Programs {
     known: BTreeMap<NodeId, Program>,
     /// Time before which this leader does not look for the next version again.
     looks_at: Instant,
-    /// Rules that this leader has put into the log last. They may not be in force yet.
+    /// The version that this leader last appended to the log. It may not be active yet.
     ordered: Option<RulesInForce>,
 }
 
@@ -58,9 +58,9 @@ struct Program {
     ignored: Option<Instant>,
 }
 
-/// Checks that a program can go on with a data folder, before its state machine gets anything from it.
+/// Checks that this binary can start from a data directory, before its state machine sees any of the data.
 ///
-/// The node executes all entries after the snapshot again, each by the rules that were in force there.
+/// The node replays all entries after the snapshot, each with the version that was active at its index.
 pub(super) fn check_folder(rules: &Rules, found: &Recovered, is_forced: bool) -> Result<(), StartError> {
     let mut in_force = ClusterState::rules_in(&found.snapshot.state)?;
     let mut executed = Ok(());
@@ -98,7 +98,7 @@ impl Programs {
         Programs { own, ..Programs::default() }
     }
 
-    /// Tells a node which rules this program supports, if its state machine has a name.
+    /// Tells a node which versions this binary supports, if its state machine has a name.
     pub(super) fn introduce_to(&self, cx: &mut Context, to: NodeId) {
         if self.own.name().is_some() {
             self.send_introduction(cx, to, false);
@@ -184,7 +184,7 @@ impl Programs {
         Some(Refusal::NotTakenIn { peer: *peer, reason })
     }
 
-    /// Returns why a node cannot become a member with its program. `None` if it is not known yet.
+    /// Checks whether the binary of a node allows it to join. Returns `None` if its versions are not known yet.
     pub(super) fn objection_to_program(
         &self,
         cx: &mut Context,
@@ -207,7 +207,7 @@ impl Programs {
     fn next_rules(&self, cx: &Context) -> Next {
         let Some(membership) = cx.membership() else { return Next::None };
         let members: Vec<_> = membership.members().map(|node| self.rules_of(cx, node)).collect();
-        // Commands that no version was in force for were executed by the first one.
+        // Commands that were applied before any version was active used version 1.
         let is_new = cx.stats.applied == 0 && cx.snapshot.as_ref().is_some_and(|last| last.at == BIRTH);
         self.own.next(cx.cluster_state.rules(), &members, is_new)
     }
@@ -233,13 +233,13 @@ impl Programs {
         }
     }
 
-    /// Checks that this leader may append commands. In a new cluster, a program without version 1 has to wait until a later
-    /// version is in force.
+    /// Checks that this leader may append commands. In a new cluster, a binary without version 1 must wait until a
+    /// later version is active.
     pub(super) fn knows_version(&self, cx: &Context) -> bool {
         self.own.versions().contains(&cx.cluster_state.version())
     }
 
-    /// Checks that the program can execute the rules that were in force when a snapshot was made.
+    /// Checks that this binary supports the version that was active when a snapshot was taken.
     pub(super) fn check_snapshot(&self, snapshot: &raft::Snapshot) -> Result<(), OtherRules> {
         match ClusterState::rules_in(&snapshot.state) {
             Ok(Some(in_force)) => self.own.check(&in_force),
@@ -283,7 +283,7 @@ impl Part for Programs {
         }
     }
 
-    /// Forgets what a former leader has ordered.
+    /// Forgets the version that this node appended during an earlier leadership.
     fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
         (self.looks_at, self.ordered) = (cx.now, None);
     }

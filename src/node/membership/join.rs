@@ -78,7 +78,7 @@ pub(in crate::node) enum JoinStep {
     Refuse(Refusal),
 }
 
-/// Reason why a node that is no member yet cannot become one with its program, or that the program is not known yet.
+/// Whether the binary of a joining node is compatible with the cluster's state machine, or `None` if that is unknown.
 type Objection = Option<Result<(), OtherRules>>;
 
 impl JoinState {

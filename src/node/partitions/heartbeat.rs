@@ -113,7 +113,7 @@ fn registration(cx: &Context) -> Option<Registration> {
     })
 }
 
-/// Returns whether this node leads no partitions any more, or no controller is available to arrange that.
+/// Returns whether the controller has moved this node's partition leaderships, or no controller is available to do so.
 pub(in crate::node) fn has_left_partitions(cx: &Context) -> bool {
     let record = cx.metadata().node(cx.config.id);
     let leader = cx.leader();

@@ -107,7 +107,7 @@ impl<S: StateMachine> Node<S> {
         applied
     }
 
-    /// Passes an executed metadata command to the parts, and reports what it has changed.
+    /// Passes an applied metadata command to the parts, and reports what it has changed.
     fn note_ordered(&mut self, ordered: &Ordered) {
         self.state.each(|part| part.handle_ordered(&mut self.cx, ordered));
         if ordered.deltas.is_empty() {
@@ -141,7 +141,7 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    /// Handles that other rules are in force from this entry on.
+    /// Handles the activation of another state machine version at this entry.
     fn enact_rules(&mut self, context: &Context, version_before: u16, rules: &RulesInForce) {
         if let Err(other) = self.state.programs.own.check(rules) {
             self.halt(Halt::OtherRules(other));

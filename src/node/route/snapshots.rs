@@ -23,7 +23,7 @@ impl<S: StateMachine> Node<S> {
         self.consider_snapshot();
     }
 
-    /// Builds a snapshot as soon as possible, unless the last one has everything that this node has executed.
+    /// Builds a snapshot as soon as possible, unless the last one covers every entry that this node has applied.
     pub(in crate::node) fn order_snapshot(&mut self) {
         let latest = self.cx.snapshot.as_ref().map(|latest| latest.at.index);
         if latest < Some(self.cx.applied) {
@@ -150,7 +150,7 @@ impl<S: StateMachine> Node<S> {
     fn restore(&mut self, snapshot: &Snapshot) -> Result<(), RestoreError> {
         let (ledger, state) = ClusterState::restore(&snapshot.state)?;
         self.tap.asks();
-        // Nobody has read the first snapshot of a cluster back. It need not be decoded if it equals the present state.
+        // The initial snapshot of a cluster is unverified. It need not be decoded if it equals the current state.
         let restored = self.state_machine.restore_as(ledger.version(), state).or_else(|error| {
             let is_present =
                 || read_back::encode(|| self.state_machine.snapshot()).is_ok_and(|own| own == state);

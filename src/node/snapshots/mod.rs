@@ -116,7 +116,7 @@ impl Snapshots {
         }
     }
 
-    /// Notes that a command was executed on a full disk, which can only have made the state smaller.
+    /// Notes that a command was applied on a full disk, which can only have made the state smaller.
     pub(super) fn note_smaller(&mut self, now: Instant) {
         if self.lacks_room {
             self.waits_until = self.waits_until.map(|until| until.min(now + PAUSE.0));

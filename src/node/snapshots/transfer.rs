@@ -363,7 +363,7 @@ impl Part for Transfers {
         }
     }
 
-    /// Ends all transfers when this node is not the leader any more. The next leader can continue them.
+    /// Ends all transfers when this node loses leadership. The next leader can resume them.
     fn handle_not_leading(&mut self, cx: &mut Context) {
         core::mem::take(&mut self.outgoing).into_values().for_each(|outgoing| discard_outgoing(cx, outgoing));
         self.admitted.clear();
