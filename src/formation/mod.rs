@@ -1,21 +1,20 @@
-//! How nodes form a new cluster, exactly once.
+//! Cluster bootstrap: how nodes form a new cluster exactly once.
 //!
 //! # The problem
 //!
-//! Each node's configuration lists its peers by address. Before the first vote, all nodes must agree on the set of
-//! voters: two majorities of *different* voter sets need not have a node in common. And a node whose disk was wiped
-//! must not vote again under its old ID, because it has forgotten its earlier votes.
+//! Each node's configuration lists its peers by address. Before the first election, all nodes must agree on the set of
+//! voters, because quorums of *different* voter sets need not intersect. In addition, a node whose disk was wiped must
+//! not vote again under its old ID, because it has forgotten its earlier votes.
 //!
-//! # Failed ideas
+//! Two simple approaches fail. If nodes trust their configuration, two files that differ in one line can cause a split
+//! brain. If nodes bootstrap as soon as all peers are reachable, a wiped node does so too, and starts from an empty
+//! log.
 //!
-//! *Trust the configuration.* Two configurations that differ in one line elect two leaders. *Start when all nodes are
-//! reachable.* A wiped node can reach all of them, too, and starts again from nothing.
+//! # The protocol
 //!
-//! # The idea
-//!
-//! A node's ID comes from its certificate. So a node knows the complete voter set when it has identified the node at
-//! every listed address. Nodes send each other the voter set that they found. Each node makes each step durable
-//! before it reports the step to a peer:
+//! A node's ID comes from its certificate, so a node knows the complete voter set once it has identified the node at
+//! every listed address. Nodes then exchange the voter sets that they found, and *pledge* to bootstrap with that set
+//! and no other. A node persists each state before it reports that state to a peer:
 //!
 //! ```text
 //!   Fresh ──all peers list the same voters──► Pledged(voters) ──all pledged the same──► Formed(voters)
@@ -24,32 +23,32 @@
 //!   Damaged ──a peer belongs to a cluster─────────────┘
 //! ```
 //!
-//! A node becomes `Formed` only when all voters have pledged the same set. So a `Formed` node knows that every voter
-//! once had a durable pledge. If a `Fresh` node meets a formed cluster that counts it among its voters, the `Fresh`
-//! node must have lost its disk, and it is rejected.
+//! A node becomes `Formed` only after all voters have pledged the same set, and a pledge is never withdrawn. A `Formed`
+//! node therefore knows that every voter once persisted a pledge. If a `Fresh` node finds a cluster that counts it
+//! among its founding nodes, it must have lost its disk, and it is rejected.
 //!
-//! A wiped node cannot miss this: a node pledges only after *every* listed peer has reported, to this process, that
-//! it is not `Formed`. If the node voted before it lost its disk, it voted for or together with a `Formed` peer, and
-//! that peer reports its state. The rejection is durable: the node is `Joining` from then on, and its cluster accepts
-//! no other disk under the ID of a member. A pledge is never withdrawn.
+//! A wiped node always detects this, because a node pledges only after *every* listed peer has told the current process
+//! that it is not `Formed`. If the node voted before it lost its disk, it voted for or together with a `Formed` peer,
+//! and that peer reports its state. The rejection is durable: the node stays `Joining`, and the cluster accepts no
+//! other disk under the ID of a member.
 //!
 //! # A node without peers
 //!
 //! The first node of a cluster may list no peers, because the others joined later. If that node loses its disk, no
-//! listed peer can warn it. But the other members continue to dial it, and send it greetings. So a `Fresh` node waits
-//! for [`LISTENING_TIME`] before it pledges. This is longer than the time between two attempts of a member to reach
-//! it. A message from a member restarts the wait. If the message names the member's cluster, it counts like one from
-//! a listed peer.
+//! listed peer can warn it, but the other members keep dialing it and send it greetings. A `Fresh` node therefore waits
+//! for [`LISTENING_TIME`] before it pledges, which is longer than the interval between a member's attempts to reach it.
+//! A message from a member restarts the wait. If the message identifies the member's cluster, it has the same effect as
+//! one from a listed peer.
 //!
-//! The members may dial the wrong machine: a node that is started elsewhere gets a new address, and name servers and caches
-//! answer with the earlier one for some time. So a node can be configured to
-//! [prove its address](Formation::proving_address): it dials itself by its own name. While that fails, it founds no cluster.
-//! When it succeeds after a failure, the node listens longer, because other machines may have other caches.
+//! The members may dial the wrong host: a node that restarts elsewhere gets a new IP address, and DNS caches return the
+//! old one for some time. A node can therefore be configured to [verify its address](Formation::proving_address) by
+//! dialing its own DNS name. It does not bootstrap a cluster until that succeeds. If the check succeeds after a
+//! failure, the node waits longer, because other hosts may still have the old address cached.
 //!
-//! # Reading
+//! # Reading the source
 //!
-//! The rules are in `Formation::assess`, in one `match`. This machine only keeps the state of formation. How a
-//! cluster adds a node that is `Joining` is explained in `node/membership/join.rs`.
+//! All transitions of the bootstrap are in one `match`, in `Formation::assess`. This protocol only tracks the bootstrap
+//! state. `node/membership/join.rs` explains how a cluster admits a node that is `Joining`.
 
 mod refusal;
 mod standing;
@@ -67,12 +66,14 @@ use crate::time::Instant;
 pub use self::refusal::Refusal;
 pub use self::standing::{FormationState, VoterSet};
 
-/// Time for which a node without a cluster waits for members of an earlier one, before it founds a new one.
+/// How long a fresh node waits to be contacted by an existing cluster before it bootstraps a new one.
 ///
-/// Members keep dialling an unreachable node. Apart from the time to resolve its name, they never pause for more than
+/// Members keep dialing an unreachable node. Apart from the time for DNS resolution, they never pause for more than
 /// 1.7 s between two packets.
 pub const LISTENING_TIME: Duration = Duration::from_secs(2);
-/// Time for which a node without peers listens after its name has led to another machine. Kubernetes keeps names for 30 s.
+/// How long a node without peers waits for DNS caches to expire after its own name failed to reach it.
+///
+/// Kubernetes caches DNS records for 30 s.
 pub const NAME_CACHE_TIME: Duration = Duration::from_secs(35);
 /// Shortest interval between two greetings to a peer.
 const GREETING_INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -83,7 +84,7 @@ const GREETING_INTERVAL_MAX: Duration = Duration::from_secs(1);
 #[deprecated(note = "renamed to `FormationState`")]
 pub type Standing = FormationState;
 
-/// Messages between nodes that form a cluster. Members also exchange them with nodes that start later.
+/// A message of the bootstrap protocol. Members of a cluster also exchange these with nodes that start later.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Message {
     /// Reports the sender's state, and asks for the receiver's state.
@@ -105,7 +106,7 @@ pub enum Message {
 }
 
 impl Message {
-    /// Returns the sender's state of formation.
+    /// Returns the bootstrap state of the sender.
     #[must_use]
     pub fn standing(&self) -> &FormationState {
         match self {
@@ -117,13 +118,13 @@ impl Message {
 /// Recipient of a message.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Addressee {
-    /// The node that answers at this address.
+    /// The node that listens at this address.
     Address(PeerName),
     /// A node that has sent a message to this one.
     Node(NodeId),
 }
 
-/// Inputs of the machine.
+/// An input to [`Formation`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Input {
     /// The node at a listed address was identified by its certificate.
@@ -142,18 +143,18 @@ pub enum Input {
     },
     /// The last [`Output::Record`] is durable.
     Recorded,
-    /// The cluster that this node is `Joining` has added it.
+    /// The cluster that this node is joining has admitted it.
     TakenIn,
     /// The cluster has removed this node.
     PutOut,
-    /// The cluster that this node is `Joining` rejects it, for this reason.
+    /// The cluster that this node is joining has rejected it.
     Refused(Refusal),
 }
 
-/// Outputs of the machine, which the caller has to carry out.
+/// An action that [`Formation`] requests from its driver.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Output {
-    /// Make this state durable, then pass in [`Input::Recorded`]. There is no further `Record` before that.
+    /// Persist this state, then pass in [`Input::Recorded`]. No further `Record` is emitted until then.
     Record(FormationState),
     /// Send this message.
     Send {
@@ -162,7 +163,7 @@ pub enum Output {
         /// Content of the message.
         message: Message,
     },
-    /// Report a reason that prevents the node from joining or forming a cluster. Repeated reasons are reported once.
+    /// Report why the node cannot bootstrap or join a cluster. The same reason is not emitted twice in a row.
     Refused(Refusal),
 }
 
@@ -177,7 +178,7 @@ enum OwnAddress {
     Proved,
 }
 
-/// The state machine that forms a cluster, or finds the one to join.
+/// The sans-IO protocol that bootstraps a new cluster or discovers an existing one to join.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Formation {
     id: NodeId,
@@ -190,8 +191,8 @@ pub struct Formation {
     identified: BTreeMap<PeerName, NodeId>,
     /// Last report of each identified peer: its state, and the voters according to its list of peers.
     heard: BTreeMap<NodeId, (FormationState, Option<VoterSet>)>,
-    /// Member of a cluster that is not a listed peer, and the founders of its cluster. It contacted this node, so it
-    /// knows it from before.
+    /// Member of a cluster that is not a listed peer, and the founding nodes of its cluster. It contacted this node, so
+    /// it knows it from before.
     claimed_by: Option<(NodeId, VoterSet)>,
     /// Member that treats this node as a member, but has not named its cluster.
     addressed_by: Option<NodeId>,
@@ -211,9 +212,9 @@ pub struct Formation {
 }
 
 impl Formation {
-    /// Creates the machine from the durable state.
+    /// Starts the protocol from the persisted state `standing`.
     ///
-    /// `address` is where other nodes reach this one. `peers` are the addresses of all other founding members, or of
+    /// `address` is the address that this node advertises. `peers` are the addresses of all other founding nodes, or of
     /// some members of an existing cluster.
     #[must_use]
     pub fn start(
@@ -261,7 +262,7 @@ impl Formation {
         }
     }
 
-    /// Changes how long the node waits for members of an earlier cluster; the default is [`LISTENING_TIME`].
+    /// Sets how long the node waits to be contacted by an existing cluster. The default is [`LISTENING_TIME`].
     #[must_use]
     pub fn listening_for(mut self, time: Duration) -> Formation {
         self.listening_time = time;
@@ -270,9 +271,11 @@ impl Formation {
         self
     }
 
-    /// Makes a node without peers found a cluster only after it has reached itself at its own address, as [`Input::Identified`]
-    /// reports. If that fails at first, the node then listens for `cache_time`: other machines may still have its earlier
-    /// address. Has no effect if the node has peers, or belongs to a cluster.
+    /// Requires a node without peers to reach itself at its advertised address before it bootstraps a cluster.
+    ///
+    /// The driver reports success with [`Input::Identified`]. If an attempt fails first, the node waits for
+    /// `cache_time` after the successful one, because other hosts may still have its old address in their DNS caches.
+    /// This has no effect unless the node has no peers and is [`Fresh`](FormationState::Fresh).
     #[must_use]
     pub fn proving_address(mut self, cache_time: Duration) -> Formation {
         self.cache_time = cache_time;
@@ -282,13 +285,13 @@ impl Formation {
         self
     }
 
-    /// Returns whether this node has to be dialled at its own address.
+    /// Returns whether the driver must dial this node's own address to verify it.
     #[must_use]
     pub fn proves_address(&self) -> bool {
         matches!(self.own_address, OwnAddress::Unproved { .. }) && self.standing == FormationState::Fresh
     }
 
-    /// Handles that nothing answers at an address.
+    /// Reports that an attempt to connect to `name` failed.
     pub fn note_unreached(&mut self, now: Instant, name: &PeerName) {
         self.note_time(now);
         if self.proves_address() && *name == self.address {
@@ -297,7 +300,7 @@ impl Formation {
         }
     }
 
-    /// Handles a message that only members of a cluster receive: `from` considers this node a member.
+    /// Reports that `from` sent a message that is meant for cluster members, and so considers this node a member.
     pub fn note_member(&mut self, now: Instant, from: NodeId) {
         self.note_time(now);
         if self.standing == FormationState::Fresh {
@@ -307,13 +310,13 @@ impl Formation {
         }
     }
 
-    /// Returns the durable state.
+    /// Returns the persisted bootstrap state.
     #[must_use]
     pub fn standing(&self) -> &FormationState {
         &self.standing
     }
 
-    /// Returns the reason that prevents the node from joining or forming a cluster, if there is one.
+    /// Returns why the node cannot bootstrap or join a cluster, if anything prevents it.
     #[must_use]
     pub fn refusal(&self) -> Option<&Refusal> {
         self.refusal.as_ref()
@@ -323,7 +326,7 @@ impl Formation {
     ///
     /// # Panics
     ///
-    /// If an invariant is broken, which is a bug in this crate.
+    /// Panics if an invariant is violated, which indicates a bug in this crate.
     pub fn assert_invariants(&self) {
         assert!(self.identified.keys().all(|name| self.peers.contains(name)), "only listed peers count");
         if let Some(recording) = &self.recording {
@@ -385,7 +388,8 @@ impl Formation {
             }
             (FormationState::Fresh, founders) => {
                 if let Some((peer, cluster)) = self.cluster_of_peers() {
-                    // The cluster has formed, so each of its founders once had a durable pledge. This node has none.
+                    // The cluster has formed, so each of its founding nodes once had a durable pledge. This node has
+                    // none.
                     if cluster.contains(self.id) {
                         return Err(Refusal::DiskWiped { peer, theirs: cluster });
                     }
@@ -446,7 +450,7 @@ impl Formation {
         Ok(VoterSet::new(names.into_keys().chain([self.id]).collect()))
     }
 
-    /// Returns a peer that belongs to a cluster, and the founders of that cluster. The peer is a listed one, or a
+    /// Returns a peer that belongs to a cluster, and the founding nodes of that cluster. The peer is a listed one, or a
     /// member that knows this node from before.
     fn cluster_of_peers(&self) -> Option<(NodeId, VoterSet)> {
         let mut peers = self.heard.iter();
@@ -454,12 +458,12 @@ impl Formation {
         listed.or_else(|| self.claimed_by.clone())
     }
 
-    /// Draws the token that identifies this disk. It is never 0, which is the founders' token.
+    /// Draws the token that identifies this disk. It is never 0, which is the founding nodes' token.
     fn draw_token(&mut self) -> Token {
         Token::new(self.tokens.draw() | 1)
     }
 
-    /// Checks that all other founders list the same voters, or have pledged to them.
+    /// Checks that all other founding nodes list the same voters, or have pledged to them.
     fn all_list_same_voters(&self, ours: &VoterSet) -> Result<bool, Refusal> {
         let mut agreed = BTreeSet::from([self.id]);
         for (peer, (standing, names)) in &self.heard {
@@ -487,7 +491,7 @@ impl Formation {
         Ok(ours.voters().iter().all(|voter| agreed.contains(voter)))
     }
 
-    /// Checks that all founders have pledged the same voters as this node, or that one of them has formed the
+    /// Checks that all founding nodes have pledged the same voters as this node, or that one of them has formed the
     /// cluster.
     fn all_pledged_same_voters(&self, ours: &VoterSet) -> Result<bool, Refusal> {
         let mut pledged = BTreeSet::from([self.id]);

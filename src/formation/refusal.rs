@@ -1,14 +1,14 @@
-//! Reasons why a node cannot join or form a cluster, and what an operator can do about them.
+//! Reasons why a node cannot bootstrap or join a cluster, and what an operator can do about them.
 
 use serde::{Deserialize, Serialize};
 
 use super::standing::VoterSet;
 use crate::id::{NodeId, PeerName};
 
-/// Reason why a node cannot join or form a cluster at the moment.
+/// The reason why a node currently cannot bootstrap or join a cluster.
 ///
-/// The node keeps trying. An operator can correct the other nodes while this one runs. A correction of this node's
-/// own configuration or data requires a restart.
+/// The node keeps retrying, so an operator can fix the other nodes while this one runs. A change to this node's own
+/// configuration or data requires a restart.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -30,9 +30,9 @@ pub enum Refusal {
         /// ID of this node.
         node: NodeId,
     },
-    /// A peer's list of peers gives other voters than the list of this node.
+    /// A peer expects a different set of voters than this node. Correct the peer lists.
     #[error(
-        "node {peer} expects the voters {theirs}, but this node expects {ours}: correct the lists of peers, so that all nodes expect the same voters"
+        "node {peer} expects the voters {theirs}, but this node expects {ours}: correct the peer lists so that all nodes expect the same voters"
     )]
     OtherVoters {
         /// ID of the peer.
@@ -44,7 +44,7 @@ pub enum Refusal {
     },
     /// The list of peers was changed after the pledge; restore it, or empty the data directory.
     #[error(
-        "this node has pledged to form a cluster with the voters {pledged}, but its list of peers now gives {found}: restore the list, or start with an empty data folder"
+        "this node has pledged to bootstrap a cluster with the voters {pledged}, but its peer list now yields {found}: restore the peer list, or start with an empty data directory"
     )]
     PledgedToOthers {
         /// Voters in the durable pledge.
@@ -52,35 +52,35 @@ pub enum Refusal {
         /// Voters according to the current list of peers.
         found: VoterSet,
     },
-    /// This node's disk was emptied, but a cluster counts it among its founders. Under its old ID it could break a
+    /// This node is a founding node of an existing cluster, but its disk was wiped. Under its old ID it could violate a
     /// pledge or a vote that it has forgotten.
     #[error(
-        "node {peer} belongs to a cluster that was founded by {theirs}, which includes this node, but this node's data folder is empty: if this node is still a member, start it with its old data folder; if it was removed, or the folder is lost, give it a new id and a certificate for that id"
+        "node {peer} belongs to a cluster whose founding nodes {theirs} include this node, but this node's data directory is empty: if this node is still a member, start it with its old data directory; if it was removed or the directory is lost, give it a new id and a certificate for that id"
     )]
     DiskWiped {
         /// ID of the member that reported this.
         peer: NodeId,
-        /// Founders of the cluster.
+        /// Founding nodes of the cluster.
         theirs: VoterSet,
     },
-    /// The cluster has a member with this node's ID and another disk. Under its old ID this node could break a vote
+    /// The cluster has a member with this node's ID but a different disk. Under that ID this node could violate a vote
     /// that it has forgotten.
     #[error(
-        "node {peer} reports that its cluster has a member with this node's id and another data folder: start this node with that folder, or give it a new id"
+        "node {peer} reports that its cluster has a member with this node's id but a different data directory: start this node with that directory, or give it a new id"
     )]
     OtherDisk {
         /// ID of the member that reported this.
         peer: NodeId,
     },
-    /// The cluster has removed this node. The ID of a removed node is never used again.
+    /// The cluster has removed this node. The ID of a removed node cannot be reused.
     #[error(
-        "node {peer} reports that this node was removed from the cluster: give this node a new id and an empty data folder"
+        "node {peer} reports that this node was removed from the cluster: give this node a new id and an empty data directory"
     )]
     WasRemoved {
         /// ID of the member that reported this.
         peer: NodeId,
     },
-    /// The cluster does not add this node, for example because it has reached its maximum number of members.
+    /// The cluster does not admit this node, for example because it has reached its maximum number of members.
     #[error("node {peer} reports that its cluster does not accept this node: {reason}")]
     NotTakenIn {
         /// ID of the member that reported this.
@@ -88,46 +88,46 @@ pub enum Refusal {
         /// Description of the reason.
         reason: String,
     },
-    /// The disk was damaged, and this node has not found a member of its cluster that could add it again.
+    /// The disk was damaged, and this node has not yet found a member of its cluster that could readmit it.
     #[error(
-        "this node's disk was damaged; its old files were set aside, and the node waits until its cluster adds it again: if the cluster has never formed, start this node with an empty data folder; if no member of the cluster is left, restore a backup"
+        "this node's disk was damaged; its old files were quarantined, and the node is waiting for its cluster to readmit it: if the cluster was never bootstrapped, start this node with an empty data directory; if no member of the cluster is left, restore a backup"
     )]
     Damaged,
-    /// A member sends this node messages for members, but this node's disk is empty.
+    /// A member of an existing cluster treats this node as a member, but this node's data directory is empty.
     #[error(
-        "node {peer} sends this node the log of its cluster, as to a member, but this node's data folder is empty: start it with its old data folder, or remove the member and give the node a new id"
+        "node {peer} treats this node as a member of its cluster, but this node's data directory is empty: start it with its old data directory, or remove the member and give the node a new id"
     )]
     KnownAsMember {
         /// ID of the member.
         peer: NodeId,
     },
-    /// There are two clusters with the same name and authority. The younger one accepts no writes.
+    /// Two clusters have the same name and certificate authority (split brain). The younger one rejects writes.
     #[error(
-        "there are two clusters of this name: node {peer} belongs to the other one, founded by {theirs}{}; keep one of them, stop the nodes of the other, empty their data folders, and let them join under new ids", which_gives_way(.is_older)
+        "there are two clusters with this name (split brain): node {peer} belongs to the other one, bootstrapped by {theirs}{}; keep one cluster, stop the nodes of the other, empty their data directories, and let them join under new ids", which_gives_way(.is_older)
     )]
     TwoClusters {
         /// ID of a member of the other cluster.
         peer: NodeId,
-        /// Founders of the other cluster.
+        /// Founding nodes of the other cluster.
         theirs: VoterSet,
         /// Whether the other cluster is older; `None` if that is not known.
         is_older: Option<bool>,
     },
     /// An earlier process of this node was rejected with [`DiskWiped`](Refusal::DiskWiped).
     #[error(
-        "this node was started earlier with an empty data folder, although it is a founder of the cluster of {theirs}: if it is still a member, start it with its old data folder; if it was removed, or the folder is lost, give it a new id; to form another cluster, empty the folder again when no member of the old one is left"
+        "this node was started earlier with an empty data directory, although it is one of the founding nodes {theirs} of an existing cluster: if it is still a member, start it with its old data directory; if it was removed or the directory is lost, give it a new id; to bootstrap a new cluster, empty the directory again once no member of the old cluster is left"
     )]
     WasWiped {
-        /// Founders of the cluster.
+        /// Founding nodes of the cluster.
         theirs: VoterSet,
     },
-    /// This node lists no peers, and does not reach itself at its own address. So the members of a cluster that it may have
-    /// belonged to cannot reach it there, either.
+    /// This node lists no peers and cannot reach itself at its advertised address. If it used to belong to a cluster,
+    /// the other members cannot reach it there either, so bootstrapping a new cluster is unsafe.
     #[error(
-        "this node lists no peers, and another machine or none answers at its address {address}: it founds no cluster before it reaches itself there, because it may have lost its disk, and members of its cluster may look for it at an earlier address; wait until the name service has the new one, correct `advertise_address`, or list the members of the cluster as peers"
+        "this node lists no peers and cannot reach itself at its address {address}: it will not bootstrap a cluster until it can, because it may have lost its disk while members of its cluster still dial an old address; wait for DNS to update, correct `advertise_address`, or list the members of the cluster as peers"
     )]
     NotAtItsAddress {
-        /// Address of this node.
+        /// Advertised address of this node.
         address: PeerName,
     },
 }

@@ -1,4 +1,4 @@
-//! The state of formation of a node, and the set of voters that founds a cluster.
+//! The bootstrap state of a node, and the initial voter set of a cluster.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, Token};
 
-/// The founding members of a cluster: not empty, in ascending order, without duplicates.
+/// The founding nodes of a cluster, as a non-empty sorted set.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(try_from = "Vec<NodeId>", into = "Vec<NodeId>")]
 pub struct VoterSet(Vec<NodeId>);
@@ -18,7 +18,7 @@ impl VoterSet {
         if voters.is_empty() { None } else { Some(VoterSet(voters.into_iter().collect())) }
     }
 
-    /// Checks whether `node` is one of the voters.
+    /// Returns whether `node` is one of the voters.
     #[must_use]
     pub fn contains(&self, node: NodeId) -> bool {
         self.0.binary_search(&node).is_ok()
@@ -56,40 +56,40 @@ impl core::fmt::Display for VoterSet {
     }
 }
 
-/// State of a node that forms or joins a cluster. It is durable before any peer learns about it.
+/// The bootstrap state of a node. The node persists it before it reports it to any peer.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub enum FormationState {
     /// The node belongs to no cluster, and has pledged to none.
     #[default]
     Fresh,
-    /// The node has pledged to form a cluster with these voters, and with no others.
+    /// The node has pledged to bootstrap a cluster with exactly these voters.
     Pledged(VoterSet),
-    /// The node belongs to this cluster, and is one of its founders.
+    /// The node is a founding node of this cluster.
     Formed(VoterSet),
-    /// The node asks an existing cluster to add it.
+    /// The node is asking an existing cluster to admit it.
     Joining {
-        /// Founders of the cluster.
+        /// Founding nodes of the cluster.
         cluster: VoterSet,
         /// Token that identifies the disk of this node.
         token: Token,
         /// Whether the node was a member before its disk was damaged.
         repairs: bool,
     },
-    /// The node belongs to a cluster that was founded by others, or that added it again.
+    /// The node was admitted to an existing cluster, or readmitted after disk damage.
     Joined {
-        /// Founders of the cluster.
+        /// Founding nodes of the cluster.
         cluster: VoterSet,
-        /// Token that identifies the disk with which the node was added.
+        /// Token that identifies the disk with which the node was admitted.
         token: Token,
     },
-    /// The node's disk was damaged, so its earlier votes and pledges are lost. A cluster has to add it again.
+    /// The node's disk was damaged, so its earlier votes and pledges are lost. Its cluster must readmit it.
     Damaged,
     /// The cluster has removed this node permanently.
     Removed,
 }
 
 impl FormationState {
-    /// Returns the founders of the cluster to which the node belongs; `None` if it belongs to none.
+    /// Returns the founding nodes of the node's cluster, or `None` if it belongs to no cluster.
     #[must_use]
     pub fn cluster(&self) -> Option<&VoterSet> {
         match self {

@@ -1,22 +1,22 @@
-//! The hash that assigns partitions to nodes, version 1. It never changes.
+//! The hash functions for partition placement, version 1. Their results never change.
 //!
 //! ```text
 //!   key   = xxh3("P1" ‖ u32le(length of topic) ‖ topic ‖ u32le(partition))
 //!   node  = xxh3("N1" ‖ u32le(length of id) ‖ id)
 //!   point = fmix64(node ^ (j · 0x9E3779B97F4A7C15)), for j from 0
-//!   place = fmix64(key), which belongs to the first point at or after it, round the ring
-//!   score = fmix64(key ^ node), of which the highest wins
+//!   place = fmix64(key); the first point at or after it owns the key, wrapping around the ring
+//!   score = fmix64(key ^ node); the node with the highest score owns the key
 //!   partition of a record's key = xxh3("K1" ‖ key) mod partitions
 //! ```
 //!
 //! XXH3-64 with seed 0 has been frozen since xxHash 0.8.0; `fmix64` is the finalizer of MurmurHash3. All arithmetic
 //! wraps at 2^64. The result does not depend on the word size, the byte order, or the compiler version.
-//! `tests/placement.rs` compares it with test vectors from another implementation.
+//! `tests/placement.rs` checks the functions against test vectors from another implementation.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Version of the hash that assigned something. It is stored with the assignment.
+/// Version of the placement hash, for storing alongside an assignment that was computed with it.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[non_exhaustive]
 pub enum PlacementVersion {
@@ -25,26 +25,27 @@ pub enum PlacementVersion {
     V1,
 }
 
-/// Number of bytes that are hashed beside the name.
+/// Maximum number of bytes that are hashed in addition to the name.
 const BESIDE: usize = 2 + 4 + 4;
 /// Maximum length in bytes of a name that is hashed without a heap allocation. The input then fits into one cache line.
 const SHORT: usize = 64 - BESIDE;
 /// 2^64 divided by the golden ratio: multiples of it are far apart.
 const GOLDEN: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// Returns the hash of a partition.
+/// Returns the key of a partition, for lookups in a [`HashRing`](super::HashRing) or a
+/// [`Rendezvous`](super::Rendezvous).
 #[must_use]
 pub fn key(topic: &str, partition: u32) -> u64 {
     tagged(*b"P1", topic.as_bytes(), partition.to_le_bytes())
 }
 
-/// Returns the hash of a node, from its ID as text.
+/// Returns the hash of a node ID.
 #[must_use]
 pub fn node(id: &str) -> u64 {
     tagged(*b"N1", id.as_bytes(), [])
 }
 
-/// Returns the partition for a record with this key, in a topic with `partitions` partitions; 0 if it has none.
+/// Returns the partition for a record key in a topic with `partitions` partitions, or 0 if `partitions` is 0.
 #[must_use]
 pub fn partition_of(key: &[u8], partitions: u32) -> u32 {
     let hash = xxh3_64(&[&b"K1"[..], key].concat());

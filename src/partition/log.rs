@@ -1,18 +1,17 @@
-//! The logs of partitions as a disk stores them: changes, reads, and what a process finds at its start.
+//! The storage model of partition logs: changes, reads, and the state that is recovered at startup.
 //!
 //! ```text
-//!   replicas ── Change, Change, … ──► a write batch, beside the entries of Raft ──► disk
-//!            ── Read ───────────────────────────────────────────────────────────► disk ── batches ──►
-//!   start of a process: disk ── Stored, for each log ──► replicas
+//!   replicas ── Change, Change, … ──► a write batch, together with Raft entries ──► store
+//!            ── Read ─────────────────────────────────────────────────────────────► store ── batches ──►
+//!   at startup: store ── Stored, for each log ──► replicas
 //! ```
 //!
-//! A log is a sequence of batches without a gap. Normally it is truncated at its end, and trimmed at its start, at the
-//! first record of a batch. If a truncation falls within a batch, the disk keeps the batch with a lower number of
-//! records. If a trim does, the disk keeps the whole batch.
+//! A log is a contiguous sequence of batches. It is *truncated* at its end and *trimmed* at its start, normally at a
+//! batch boundary. If a truncation falls within a batch, the store keeps the batch with a reduced record count. If a
+//! trim falls within a batch, the store keeps the whole batch.
 //!
-//! [`Logs`] holds all logs of a disk, with the records themselves or with their locations. Every disk follows these
-//! rules, wherever it stores its batches. `Logs<Bytes>`, which holds the records, is the reference: every disk must
-//! return the same batches.
+//! [`Logs`] implements these rules for all logs of a store, and holds either the records or their locations on disk.
+//! `Logs<Bytes>`, which holds the records, is the reference model: every store must return the same batches.
 
 mod summaries;
 
@@ -42,7 +41,7 @@ pub struct Change {
     pub what: What,
 }
 
-/// Kinds of changes to a log. Changes to one log are applied in order.
+/// The operation of a [`Change`]. Changes to one log are applied in order.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum What {
     /// Appends these records. If there is no log yet, creates one that begins at offset 0.
@@ -51,7 +50,7 @@ pub enum What {
     Truncate(Offset),
     /// Removes the records before this offset.
     Trim(Offset),
-    /// Removes all records. The log begins anew at this offset.
+    /// Removes all records, and restarts the log at this offset.
     Restart(Offset),
     /// Marks the records before this offset as committed.
     Committed(Offset),
@@ -59,7 +58,7 @@ pub enum What {
     Remove,
 }
 
-/// Summary of a log that is on the disk when a process starts.
+/// Summary of a stored log, from which its replica is recovered at startup.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Stored {
     /// ID of the partition.
@@ -70,7 +69,7 @@ pub struct Stored {
     pub end: Offset,
     /// Leader epochs of its records.
     pub epochs: Epochs,
-    /// Producers of its batches.
+    /// Producer state, for deduplicating retried batches.
     pub producers: Producers,
     /// Sizes and ages of the parts of the log, for [retention](super::retention).
     pub chunks: Chunks,
@@ -86,7 +85,7 @@ impl Stored {
         Stored { partition, start, end: start, epochs, producers, chunks, high_watermark }
     }
 
-    /// Appends a batch whose records are stored elsewhere. The first batch may begin before the log does.
+    /// Adds a batch to the summary. The first batch may begin before the start of the log.
     pub fn push<T>(&mut self, entry: &Entry<T>) {
         let first = entry.first;
         self.epochs.begin(entry.epoch, first.max(self.start));
@@ -118,9 +117,9 @@ pub struct Read {
     pub bytes: usize,
 }
 
-/// All logs of a disk. `T` is the records of a batch, or their location.
+/// All partition logs of a store. `T` holds the records of a batch, or their location.
 ///
-/// Two values are equal if their logs are. The free space on the disk is not compared.
+/// Equality compares only the logs, and ignores the disk space.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Logs<T> {
     all: BTreeMap<PartitionId, Log<T>>,
@@ -134,15 +133,15 @@ pub struct Logs<T> {
     damage: Option<String>,
 }
 
-/// Disk space for records, as found when the process started.
+/// The state of the disk space for records at startup.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Room {
-    /// Size of the records, deleted or not, that stay on the disk with the Raft entries beside them until there is a
-    /// later snapshot, in bytes.
+    /// Bytes of records, deleted or not, that are stored next to Raft entries and cannot be reclaimed before the next
+    /// snapshot.
     pub awaiting_snapshot: u64,
-    /// Number of bytes that must be deleted before the disk accepts records again; `None` if it accepts them.
+    /// Bytes that must be deleted before the store accepts records again, or `None` if the disk is not full.
     pub missing: Option<u64>,
-    /// Whether there was no room for the last snapshot.
+    /// Whether the last snapshot could not be written for lack of space.
     pub lacks_snapshot: bool,
 }
 
@@ -155,7 +154,7 @@ pub struct Log<T> {
     batches: VecDeque<Entry<T>>,
 }
 
-/// Description of one batch of a log.
+/// The header of a stored batch, together with its records or their location.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Entry<T> {
     /// Offset of its first record.
@@ -164,7 +163,7 @@ pub struct Entry<T> {
     pub epoch: LeaderEpoch,
     /// Number of records, at least 1.
     pub count: u32,
-    /// Producer and sequence number, by which a repeated batch is recognized.
+    /// Producer ID and sequence number, for deduplicating retries.
     pub stamp: Option<Stamp>,
     /// Time at which the leader wrote it.
     pub time: WallSeconds,
@@ -175,7 +174,7 @@ pub struct Entry<T> {
 }
 
 impl<T> Entry<T> {
-    /// Describes a batch whose records, or their location, are `records`.
+    /// Creates an entry with the header of `batch` and the given records or location.
     #[must_use]
     pub fn of(batch: &Batch, records: T) -> Entry<T> {
         let Batch { first, epoch, count, stamp, time, .. } = *batch;
@@ -184,7 +183,7 @@ impl<T> Entry<T> {
         Entry { first, epoch, count, stamp, time, length, records }
     }
 
-    /// Returns the same description with other `records`.
+    /// Returns an entry with the same header and different `records`.
     #[must_use]
     pub fn with<U>(&self, records: U) -> Entry<U> {
         let Entry { first, epoch, count, stamp, time, length, .. } = *self;
@@ -284,7 +283,7 @@ impl<T> Logs<T> {
         }
     }
 
-    /// Adds a log of this extent. Its batches are [placed](Log::place) later.
+    /// Adds a log with these offsets and no batches. Use [`Log::place`] to insert its batches.
     pub fn begin(&mut self, partition: PartitionId, start: Offset, end: Offset, high_watermark: Offset) {
         let log = Log { start, end, high_watermark, batches: VecDeque::new() };
         self.all.insert(partition, log);
@@ -303,13 +302,13 @@ impl<T> Logs<T> {
         Logs { all: self.all.iter().map(log).collect(), room: self.room, summaries, damage }
     }
 
-    /// Returns the disk space for records.
+    /// Returns the state of the disk space for records.
     #[must_use]
     pub fn room(&self) -> Room {
         self.room
     }
 
-    /// Returns the same logs with another disk space for records.
+    /// Sets the state of the disk space for records.
     #[must_use]
     pub fn with_room(self, room: Room) -> Logs<T> {
         Logs { room, ..self }
@@ -324,10 +323,10 @@ impl<T> Logs<T> {
         Logs { damage, ..self }
     }
 
-    /// Returns the same logs, for which [`stored`](Logs::stored) returns these summaries.
+    /// Sets the summaries that [`stored`](Logs::stored) returns.
     ///
-    /// A node needs no more to start. So a store that keeps summaries can [`begin`](Logs::begin) each log, and leave out its
-    /// batches.
+    /// A node needs only the summaries to start. A store that persists them can therefore call [`begin`](Logs::begin)
+    /// for each log and skip loading the batches.
     #[must_use]
     pub fn with_summaries(self, summaries: Vec<Stored>) -> Logs<T> {
         Logs { summaries: Some(Summaries::of(summaries)), ..self }
@@ -339,17 +338,17 @@ impl<T> Logs<T> {
         self.all.get(&partition)
     }
 
-    /// Returns the log of a partition, if there is one, to place its batches.
+    /// Returns the log of a partition for modification, if there is one.
     pub fn get_mut(&mut self, partition: PartitionId) -> Option<&mut Log<T>> {
         self.all.get_mut(&partition)
     }
 
-    /// Returns all logs, by ascending partition.
+    /// Iterates over all logs in ascending order of partition.
     pub fn iter(&self) -> impl Iterator<Item = (PartitionId, &Log<T>)> {
         self.all.iter().map(|(partition, log)| (*partition, log))
     }
 
-    /// Returns a summary of each log, as a process needs it at its start.
+    /// Returns the summary of each log, which a node needs at startup.
     #[must_use]
     pub fn stored(&self) -> Vec<Stored> {
         let stored = |(partition, log): (&PartitionId, &Log<T>)| {
@@ -428,7 +427,7 @@ impl<T> Log<T> {
         self.batches.get(place).filter(|batch| batch.first == first)
     }
 
-    /// Checks that every record of the log is in a batch.
+    /// Returns whether the batches cover the log from start to end without a gap.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         let mut at = self.start;
@@ -442,7 +441,7 @@ impl<T> Log<T> {
         at == self.end
     }
 
-    /// Returns the batches that a [read](Read) asks for.
+    /// Returns the batches that match a [`Read`].
     pub fn select(&self, read: &Read) -> impl Iterator<Item = &Entry<T>> {
         let place = self.batches.partition_point(|batch| batch.end() <= read.from);
         let (until, mut left, mut is_first) = (read.until, read.bytes, true);
@@ -469,7 +468,7 @@ impl Logs<Bytes> {
         self.apply_with(change, Bytes::clone);
     }
 
-    /// Returns the batches that a read asks for; none if there is no such log.
+    /// Returns the batches that match a [`Read`], or an empty list if the log does not exist.
     #[must_use]
     pub fn read(&self, read: &Read) -> Vec<Batch> {
         let Some(log) = self.get(read.partition) else { return Vec::new() };
@@ -478,7 +477,7 @@ impl Logs<Bytes> {
 }
 
 impl<T> Entry<T> {
-    /// Returns the batch with these records.
+    /// Builds a batch from this header and `records`.
     #[must_use]
     pub fn batch(&self, records: Bytes) -> Batch {
         let Entry { first, epoch, count, stamp, time, .. } = *self;

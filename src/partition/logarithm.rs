@@ -1,4 +1,4 @@
-//! The negative logarithm of a hash, in integers. Weighted hashing needs it, and floats differ between machines.
+//! The negative logarithm of a hash, for weighted hashing. It uses integers, because floats differ between platforms.
 //!
 //! A hash is a number below 2^64. As a fraction of 2^64 it has a negative binary logarithm. The integer part is the
 //! number of leading zeros. The fractional part comes from a table of 256 steps, with linear interpolation between

@@ -1,10 +1,11 @@
-//! Partitions: which nodes store them, and how their logs are replicated.
+//! Partition placement and log replication.
 //!
 //! # Assignment by hash
 //!
-//! A record belongs to a partition of a topic, and a partition to some nodes. A *hash* chooses these nodes without any
-//! communication, since every node computes the same result. There are two such functions: the [ring](HashRing) and
-//! [rendezvous hashing](Rendezvous). With both, few partitions move when nodes join or leave.
+//! A record belongs to a partition of a topic, and each partition is stored on a few nodes. A hash function can choose
+//! these nodes without any communication, because every node computes the same result. This module offers
+//! [consistent hashing](HashRing) and [rendezvous hashing](Rendezvous). With either, few partitions move when a node
+//! joins or leaves.
 //!
 //! ```text
 //!   topic, partition ──► key  ─┐
@@ -13,33 +14,35 @@
 //!                              └─► Rendezvous: the highest score of all nodes
 //! ```
 //!
-//! Both use the same [hash], which is a wire format: nodes of different versions, on different machines, in different
-//! years must compute the same bits.
+//! Both use the same [hash] functions, which are as stable as a wire format: every release computes the same bits on
+//! every platform.
 //!
 //! # Ring or rendezvous
 //!
-//! The ring finds an owner in a time that does not grow with the number of nodes, but its shares are uneven: with 128
-//! points per node, they deviate by about a tenth (one over the square root of 128). Rendezvous hashing computes a
-//! score for every node, and its shares are as even as chance allows. [`HashRing::assign_bounded`] keeps every node
-//! below a limit that the caller chooses.
+//! A lookup on the ring takes constant time, but the load is uneven: with 128 points (virtual nodes) per node, the
+//! standard deviation of a node's share is about 9% (one over the square root of 128). A rendezvous lookup computes a
+//! score for every node, and spreads keys as evenly as a uniformly random assignment. [`HashRing::assign_bounded`]
+//! keeps the load of every node within a bound that the caller chooses.
 //!
 //! # Assignment by plan
 //!
-//! No hash distributes partitions evenly, so the cluster computes a plan and stores it. [`planner::plan`] decides where
-//! the replicas should be, with the fewest moves from where they are. [`metadata`] is the replicated state that stores
-//! the result, together with the leader and the in-sync replicas of each partition.
+//! No hash balances partitions exactly, so a cluster places the partitions of its topics by computing a plan and
+//! storing it. [`planner::plan`] computes a balanced placement that moves as few replicas as it can. The replicated
+//! [`metadata`] stores the result, together with the leader and the in-sync replicas (ISR) of each partition.
 //!
 //! ```text
-//!   nodes, placements ──► planner ──► plan, certificate ──► steps ──► metadata: a state that commands in the log change
+//!   nodes, placements ──► planner ──► plan, certificate ──► steps ──► commands in the Raft log ──► metadata
 //! ```
 //!
-//! The [`controller`] runs on the Raft leader. It keeps the metadata consistent with the actual state of the nodes, and
-//! executes plans.
+//! The [`controller`] runs on the Raft leader. It reconciles the metadata with the observed state of the nodes, and
+//! carries out plans.
 //!
 //! # Replication
 //!
-//! A [`replica`] is one node's part in the replication of a partition's log. The leader appends records and tracks
-//! which replica has which of them. Followers fetch from the leader. Acknowledged records are not lost. [`replicas`]
+//! A [`replica`] implements Kafka-style replication for one partition on one node: the leader appends records and
+//! tracks the progress of its followers, which fetch from it. [`replicas`] manages all replicas of a node, and batches
+//! their messages and disk writes. A partition contains [`records`], stored in a [`log`]. The [`retention`] policy of
+//! the topic determines how much of the log is kept.
 //! manages all replicas of a node, which share its messages and its disk. A partition contains [`records`], stored in a
 //! [`log`]. The [`retention`] of the topic determines how much of the log is kept.
 

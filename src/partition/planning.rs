@@ -1,41 +1,44 @@
-//! Converts the metadata into the input of the planner.
+//! Rebalancing and replica assignment: runs the planner on the cluster metadata.
 //!
-//! The planner knows neither topics nor sessions. This module converts the record of each node into a [`PlanNode`], and
-//! each partition into a [`Placement`]. The caller decides which nodes are given up.
+//! The planner knows nothing about topics or sessions. This module converts each node record into a [`PlanNode`], and
+//! each partition into a [`Placement`]. The caller decides which nodes to evacuate.
 //!
-//! | state of the node | role in the plan |
+//! | State of the node | Role in the plan |
 //! |---|---|
 //! | active | gets its share of the replicas |
-//! | fenced, or shutting down | keeps its replicas and gets no others, since it is expected back |
-//! | draining, or given up | loses all its replicas |
+//! | fenced or shutting down | keeps its replicas but gets no new ones, because it is expected to return |
+//! | draining or being evacuated | loses all its replicas |
 
 use super::hash;
 use super::metadata::{Metadata, NodeState, PARTITIONS_MAX};
 use super::planner::{Placement, Plan, PlanError, PlanNode, PlanNodeState, plan};
 use crate::id::{NodeId, PartitionId, TopicId};
 
-/// Why replicas cannot be placed.
+/// Error for new partitions whose replicas cannot be assigned.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AssignError {
-    /// There are fewer available nodes than replicas. Ask for fewer replicas, or wait for nodes.
-    #[error("{replicas} replicas need {replicas} nodes that are active and not draining; there are {nodes}")]
+    /// The replication factor exceeds the number of available nodes. Lower it, or wait for more nodes.
+    #[error(
+        "a replication factor of {replicas} needs {replicas} nodes that are active and not draining; there are {nodes}"
+    )]
     TooFewNodes {
         /// Number of replicas that each partition should have.
         replicas: u16,
         /// Number of nodes that can take a replica.
         nodes: usize,
     },
-    /// There would be too many partitions. Ask for fewer.
+    /// The cluster would have too many partitions. Create fewer.
     #[error("the cluster would have {0} partitions; the maximum is {PARTITIONS_MAX}")]
     TooMany(u64),
-    /// The planner rejected the input. Ask for at least one replica.
+    /// The planner rejected the input, for example because the replication factor is 0.
     #[error(transparent)]
     Plan(#[from] PlanError),
 }
 
-/// Converts all nodes for the planner, by ascending ID. Nodes for which `is_given_up` returns true lose all their
-/// replicas.
+/// Returns all nodes as planner input, in ascending order of ID.
+///
+/// Nodes that are draining, or for which `is_given_up` returns `true`, are marked for evacuation.
 #[must_use]
 pub fn nodes(metadata: &Metadata, is_given_up: impl Fn(NodeId) -> bool) -> Vec<PlanNode> {
     let seen = metadata.nodes().map(|(id, record)| PlanNode {
@@ -51,8 +54,9 @@ pub fn nodes(metadata: &Metadata, is_given_up: impl Fn(NodeId) -> bool) -> Vec<P
     seen.collect()
 }
 
-/// Converts all partitions for the planner, with their current replicas. For a partition that is being reassigned,
-/// these are the replicas of its target.
+/// Returns all partitions as planner input.
+///
+/// A partition that is being reassigned is listed with its target replicas.
 #[must_use]
 pub fn placements(metadata: &Metadata) -> Vec<Placement> {
     let mut placements = Vec::with_capacity(metadata.partitions());
@@ -70,14 +74,14 @@ pub fn placements(metadata: &Metadata) -> Vec<Placement> {
     placements
 }
 
-/// Plans where all replicas should be.
+/// Plans a rebalance of all partitions over `nodes`.
 ///
-/// Leaves out a change if the partition would have fewer replicas than its topic needs in sync, or fewer than it has,
-/// up to the replication factor.
+/// The plan omits any change that would leave a partition with fewer replicas than the topic's minimum ISR size. It
+/// also omits changes that would reduce the number of replicas to less than the replication factor.
 ///
 /// # Errors
 ///
-/// [`PlanError`] if there are more replicas than can be counted.
+/// Returns a [`PlanError`] if `nodes` is invalid, or if there are more than 2^32 - 1 replicas.
 pub fn rebalance(metadata: &Metadata, nodes: &[PlanNode]) -> Result<Plan, PlanError> {
     let mut plan = plan(nodes, &placements(metadata))?;
     plan.changes.retain(|change| {
@@ -88,14 +92,14 @@ pub fn rebalance(metadata: &Metadata, nodes: &[PlanNode]) -> Result<Plan, PlanEr
     Ok(plan)
 }
 
-/// Chooses the replicas of `count` new partitions of a topic, from number `first` on.
+/// Assigns replicas to `count` new partitions of a topic, starting at partition number `first`.
 ///
-/// The topic may be new, or an existing one that grows. Its replicas are spread over all active nodes that are not
-/// draining; nodes with fewer replicas are preferred.
+/// The topic may be new or existing. The replicas are spread over all active nodes that are not draining, and less
+/// loaded nodes are preferred.
 ///
 /// # Errors
 ///
-/// [`AssignError`]; no partition is assigned.
+/// Returns an [`AssignError`] if there are too few nodes or too many partitions, or if `replicas` is 0.
 pub fn assign(
     metadata: &Metadata,
     topic: &str,

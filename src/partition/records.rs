@@ -1,23 +1,24 @@
-//! The encoding of records: producers encode them, and consumers decode them. Replicas check them, but do not decode
-//! them.
+//! The encoding of records.
+//!
+//! Producers encode records and consumers decode them. Replicas validate the bytes without decoding them.
 //!
 //! ```text
 //!   XXH3-64 of the rest 8 │ record │ record …
 //!   record:  length of the key + 1, or 0 if it has none 4 │ key │ length of the value 4 │ value
 //! ```
 //!
-//! All numbers are little-endian. The producer computes the checksum, and it stays with the records wherever they are
-//! copied. So every reader can check that they are what was produced.
+//! All numbers are little-endian. The producer computes the checksum, and it is stored and replicated with the records,
+//! so every reader can verify their integrity end to end.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-/// A record: a value, and optionally a key.
+/// A record in a partition, which consists of a value and an optional key.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Record {
     /// Key of the record. Records with the same key go to the same partition.
     pub key: Option<Bytes>,
-    /// Value of the record: any bytes.
+    /// Value of the record, as opaque bytes.
     pub value: Bytes,
 }
 
@@ -25,7 +26,7 @@ pub struct Record {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecordsError {
-    /// The checksum does not match: the bytes are not what was produced.
+    /// The checksum does not match, so the bytes are corrupt.
     #[error("the records are damaged: their checksum does not match")]
     Checksum,
     /// The bytes do not contain the expected number of records.
@@ -43,7 +44,7 @@ pub fn length(record: &Record) -> usize {
 ///
 /// # Panics
 ///
-/// If a key or a value is 4 GiB or longer.
+/// Panics if a key or a value is 4 GiB or longer.
 #[must_use]
 pub fn encode(records: &[Record]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(8 + records.iter().map(length).sum::<usize>());
@@ -71,8 +72,9 @@ pub fn checksum(rest: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(rest)
 }
 
-/// Returns the keys and values in order, one after the other; the key is empty for a record without a key. Returns
-/// `None` if the bytes are not valid records.
+/// Returns the key and the value of each record, alternating, or `None` if the bytes are not valid records.
+///
+/// A record without a key yields an empty key.
 #[must_use]
 pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     if !is_sound(bytes) {
@@ -89,12 +91,13 @@ pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     Some(parts)
 }
 
-/// Replaces each key and each value by another one of the same length, and updates the checksum. Returns `None` if the
-/// bytes are not valid records.
+/// Replaces each key and value with the result of `part`, and updates the checksum.
+///
+/// Returns `None` if the bytes are not valid records.
 ///
 /// # Panics
 ///
-/// If a replacement has another length.
+/// Panics if a replacement differs in length from the original.
 #[must_use]
 pub fn rewrite(bytes: &[u8], part: impl Fn(&[u8]) -> Bytes) -> Option<Bytes> {
     let (mut rewritten, mut at) = (BytesMut::from(bytes), 8);
@@ -105,17 +108,19 @@ pub fn rewrite(bytes: &[u8], part: impl Fn(&[u8]) -> Bytes) -> Option<Bytes> {
     Some(seal(rewritten))
 }
 
-/// Checks that the checksum matches.
+/// Returns whether the checksum matches.
 #[must_use]
 pub fn is_sound(bytes: &[u8]) -> bool {
     bytes.split_first_chunk().is_some_and(|(sum, rest)| u64::from_le_bytes(*sum) == checksum(rest))
 }
 
-/// Decodes the first `count` records. There may be more, since a log may have been truncated within a batch.
+/// Decodes the first `count` records.
+///
+/// The bytes may contain more, because a log can be truncated within a batch.
 ///
 /// # Errors
 ///
-/// [`RecordsError`] if there are fewer records, or if the checksum does not match.
+/// Returns a [`RecordsError`] if the checksum does not match or there are fewer than `count` records.
 pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<Record>, RecordsError> {
     if !is_sound(bytes) {
         return Err(RecordsError::Checksum);

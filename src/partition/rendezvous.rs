@@ -1,8 +1,8 @@
 //! Rendezvous hashing: each node has a score for each key, and the highest score wins (Thaler and Ravishankar 1998).
 //!
-//! Each lookup computes the scores of all nodes, so this suits up to a few hundred nodes. In return, keys are
-//! distributed as evenly as chance allows, weights are exact, and the node with the second-highest score is the natural
-//! first replica.
+//! Each lookup computes the score of every node, so this suits up to a few hundred nodes. In return, keys are spread as
+//! evenly as by a uniformly random assignment, a node's expected share is proportional to its weight, and the node with
+//! the second-highest score is the natural choice for the next replica.
 //!
 //! A node of weight w must win as often as w nodes of weight 1 together. The smallest of w random draws of `-log(u)`
 //! has the same distribution as one draw divided by w. So nodes are compared by `-log(u) / w`, in integers, by
@@ -15,7 +15,10 @@ use super::hash;
 use super::logarithm::negative_log2;
 use super::ring::{RackPolicy, RingError, RingNode};
 
-/// A set of nodes that share keys by rendezvous hashing.
+/// A set of nodes to which keys are mapped by rendezvous (highest random weight) hashing.
+///
+/// Keys are spread more evenly than on a [`HashRing`](super::HashRing), but a lookup takes time proportional to the
+/// number of nodes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Rendezvous {
     /// Nodes with their hashes, by ID.
@@ -31,7 +34,7 @@ struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// Compares two bids: the better one is greater. Of two equal bids, that of the smaller ID is better.
+    /// Compares two candidates: the better one is greater. A tie goes to the smaller ID.
     fn order(&self, other: &Candidate<'_>) -> Ordering {
         let mine = u128::from(self.cost) * u128::from(other.node.weight);
         let theirs = u128::from(other.cost) * u128::from(self.node.weight);
@@ -47,11 +50,11 @@ impl Rendezvous {
         Rendezvous::default()
     }
 
-    /// Adds a node of weight 1, in no rack.
+    /// Adds a node of weight 1 without a rack.
     ///
     /// # Errors
     ///
-    /// [`RingError::Known`]; the set is unchanged.
+    /// Returns [`RingError::Known`] if the ID is already in use. The set is unchanged.
     pub fn add_node(&mut self, id: &str) -> Result<(), RingError> {
         self.add(RingNode::new(id))
     }
@@ -60,7 +63,8 @@ impl Rendezvous {
     ///
     /// # Errors
     ///
-    /// [`RingError::Known`], [`RingError::Weightless`]; the set is unchanged.
+    /// Returns [`RingError::Known`] if the ID is already in use, and [`RingError::Weightless`] if the weight is 0. The
+    /// set is unchanged.
     pub fn add(&mut self, node: RingNode) -> Result<(), RingError> {
         if self.nodes.contains_key(&node.id) {
             return Err(RingError::Known(node.id));
@@ -77,7 +81,7 @@ impl Rendezvous {
     ///
     /// # Errors
     ///
-    /// [`RingError::Unknown`]; the set is unchanged.
+    /// Returns [`RingError::Unknown`] if the node is not in the set.
     pub fn remove_node(&mut self, id: &str) -> Result<(), RingError> {
         self.nodes.remove(id).map(drop).ok_or_else(|| RingError::Unknown(id.to_owned()))
     }
@@ -97,7 +101,10 @@ impl Rendezvous {
         self.candidates(key).max_by(Candidate::order).map(|candidate| candidate.node.id.as_str())
     }
 
-    /// Returns the `count` best nodes for a [key](hash::key), the best first; fewer if there are not enough nodes.
+    /// Returns `count` distinct nodes for the replicas of a [key](hash::key).
+    ///
+    /// The owner comes first, followed by the highest-scoring nodes that `policy` allows. If the set has fewer than
+    /// `count` nodes, all of them are returned.
     #[must_use]
     pub fn replicas(&self, key: u64, count: usize, policy: RackPolicy) -> Vec<&str> {
         let mut candidates: Vec<Candidate<'_>> = self.candidates(key).collect();

@@ -1,33 +1,33 @@
-//! Retention: how much of a log is kept.
+//! Time-based and size-based retention of partition logs.
 //!
 //! ```text
 //!   log      │ 60 s ago │ 40 s ago │ 20 s ago │ now │     kept: 30 seconds
 //!   chunks   └─ dropped ┴─ dropped ┴─ kept ───┴ kept┘
 //! ```
 //!
-//! The leader removes committed records from the start of the log when they are older than the topic's retention time,
-//! or when the log exceeds the topic's retention size. Followers learn the new start of the log from the leader.
+//! The leader deletes committed records from the start of the log when they are older than the topic's retention time,
+//! or when the log exceeds the topic's retention size. Followers learn the new start offset from the leader.
 //!
-//! An exact rule would need the time and the length of every batch, for ever. So batches are combined into [`Chunks`],
-//! each a small part of the log in bytes and in time. A chunk is removed as a whole. So a log may be kept a little
-//! longer than required, never shorter.
+//! Exact retention would have to track the timestamp and size of every batch. Instead, batches are grouped into
+//! [`Chunks`], each of which covers a small fraction of the log's size and time span. A chunk is deleted as a whole, so
+//! records may be kept slightly longer than configured, but never shorter.
 //!
-//! # Clocks that are wrong
+//! # Incorrect clocks
 //!
-//! A clock that is wrong for a moment must not expire a topic. So a batch of unknown age never expires by its
-//! timestamp. An uncommitted batch counts as written just now, whatever its timestamp. A leader that does not know the
-//! time writes batches without a timestamp; they take the timestamp of the next batch. And a batch expires in any case
-//! once this process has held it for the retention time.
+//! A clock that is briefly wrong must not expire a topic, so a batch of unknown age never expires by its timestamp. An
+//! uncommitted batch counts as just written, regardless of its timestamp. A leader that does not know the time writes
+//! batches without a timestamp, and they inherit the timestamp of the next batch. Independently of the wall clock, a
+//! batch expires once this process has held it for the retention time.
 //!
-//! Nor must such a clock keep a topic. If a timestamp is far below an earlier one, one of two clocks was wrong, and the
-//! trusted clock of the leader decides. If the earlier timestamp lies in the future, it is the wrong one; otherwise the later
-//! one is. A batch with a wrong timestamp takes that of the next batch, too.
+//! A wrong clock must not prevent expiry either. If a timestamp is far below an earlier one in the log, one of the two
+//! is wrong, and the leader's trusted clock decides which. If the earlier timestamp lies in the future, it is the wrong
+//! one, and otherwise the later one is. A batch with a wrong timestamp also inherits the timestamp of the next batch.
 //!
-//! # Repeated batches
+//! # Producer retries
 //!
-//! A repeated batch cannot be recognized after the original was removed: a new process, and a follower that began anew,
-//! know only the producers of the batches that they have. So a batch is not removed before every producer has stopped
-//! retrying it.
+//! A retried batch cannot be deduplicated once the original has been deleted, because a restarted process or a follower
+//! that reset its log knows only the producers of the batches that it has. Retention therefore keeps each batch until
+//! the [retry window](Keep::retries_within) of its producer has passed.
 
 use core::fmt;
 use core::time::Duration;
@@ -47,14 +47,17 @@ const SMALL_BYTES: u64 = 16 * 1024;
 /// Number of seconds by which two clocks may differ although both are right.
 pub(super) const STEP: u32 = 60;
 
-/// How much of each log of a topic is kept. Records beyond either limit are removed.
+/// The retention policy of a topic, which applies to each of its partitions separately.
+///
+/// Records are deleted when they exceed either limit. The default keeps all records.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Retention {
-    /// Minimum size of the most recent records that are kept, in bytes. `None`: no limit by size.
+    /// Retention size: how many bytes of the most recent records to keep, or `None` for no size limit.
     pub bytes: Option<u64>,
-    /// Minimum time for which records are kept, in seconds. `None`: no limit by time.
+    /// Retention time: how many seconds to keep records, or `None` for no time limit.
     ///
-    /// The time is that of the leaders' clocks: a clock that stays ahead removes too much.
+    /// Age is measured with the wall clocks of the partition leaders. A clock that stays ahead deletes records too
+    /// early.
     pub seconds: Option<u32>,
 }
 
@@ -75,7 +78,7 @@ impl fmt::Display for Retention {
     }
 }
 
-/// Sizes and ages of a log's parts, in the order of their offsets.
+/// A coarse index of a log's size and age by offset, for applying retention.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Chunks {
     all: VecDeque<Chunk>,
@@ -177,14 +180,14 @@ impl Chunks {
         }
     }
 
-    /// Notes that this process has all chunks, and since when: since `now` for those that are new.
-    #[deprecated(note = "the wall clock is of no use here; the replicas of a node do this themselves")]
+    /// Records `now` as the time at which this process received all chunks that have no such time yet.
+    #[deprecated(note = "`Replicas` does this automatically")]
     pub fn are_known(&mut self, now: Instant, _wall: Option<WallSeconds>) {
         self.note_known(now);
     }
 
     /// Does nothing. A batch expires once this process has held it for the retention time, whatever its timestamp.
-    #[deprecated(note = "this is not needed any more")]
+    #[deprecated(note = "this method has no effect; remove the call")]
     pub fn were_written_by(&mut self, _wall: WallSeconds) {}
 
     /// Returns the timestamp for a batch that is written now. It is lower than the last one only if a clock was wrong.
@@ -234,7 +237,7 @@ impl Chunks {
         *self = Chunks::default();
     }
 
-    /// Returns the new start of the log, or `None` if nothing is to be removed.
+    /// Returns the start offset of the log after applying retention, or `None` if nothing can be deleted.
     #[must_use]
     pub fn begin(&self, keep: &Keep) -> Option<Offset> {
         // Uncommitted records may be truncated. So they do not count towards the size that is kept.
@@ -260,16 +263,16 @@ fn share(whole: u64, small: u64) -> u64 {
     (whole / u64::from(CHUNK_DIVISOR)).max((whole / u64::from(SMALL_DIVISOR)).min(small))
 }
 
-/// Conditions under which old records are removed.
+/// The inputs that determine which records retention may delete.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub struct Keep {
-    /// Retention of the topic.
+    /// Retention policy of the topic.
     pub retention: Retention,
     /// Wall-clock time, if it is trusted.
     pub wall: Option<WallSeconds>,
     /// Current time.
     pub now: Instant,
-    /// Time after which no producer retries a batch any more, counted from when this process received the batch.
+    /// Retry window of producers. A batch is kept for at least this long after this process received it.
     pub retries_within: Duration,
     /// High watermark: records before this offset are committed.
     pub committed: Offset,

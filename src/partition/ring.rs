@@ -5,11 +5,11 @@
 //!
 //! # Fast lookups
 //!
-//! The points are in one sorted list. They are spread evenly, so the first bits of a key's position predict where its
-//! owner is in the list. An index with a quarter as many cells as there are points maps these bits to the list; the
-//! owner is a few steps further. These steps read a second list with only the upper halves of the positions, which for
-//! 1000 nodes still fits into the processor's cache. So a lookup costs two memory accesses, however many nodes there
-//! are.
+//! The points are stored in one sorted list. They are uniformly distributed, so the leading bits of a key's position
+//! predict where its owner is in the list. An index with at most a quarter as many cells as there are points maps these
+//! bits into the list, and a short linear scan finds the owner. The scan reads a second list that holds only the upper
+//! halves of the positions, and so fits into the CPU cache for larger rings. The expected cost of a lookup does not
+//! depend on the number of nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,44 @@ use super::{hash, size};
 /// Maximum number of points of one node.
 const POINTS_MAX: u64 = 1 << 20;
 
-/// A ring of nodes, which determines the owner of each key.
+/// A consistent hash ring that maps keys and partitions to nodes.
+///
+/// Each node has a number of points (virtual nodes) on the ring, and a key belongs to the node of the next point. When
+/// a node is added or removed, only the keys that this node gains or loses change their owner. Nodes can have
+/// [weights and racks](RingNode).
+///
+/// The mapping is deterministic. It depends on the nodes and on the number of points, but not on the order in which the
+/// nodes were added, the platform or the release. The ring is a plain data structure that performs no IO and needs no
+/// cluster.
+///
+/// # Examples
+///
+/// ```
+/// use rivven_cluster::HashRing;
+/// use rivven_cluster::proto::partition::{RackPolicy, RingError, hash};
+///
+/// fn main() -> Result<(), RingError> {
+///     let mut ring = HashRing::new(128);
+///     for node in ["node-1", "node-2", "node-3"] {
+///         ring.add_node(node)?;
+///     }
+///
+///     // The owner of a partition is its first replica.
+///     let owner = ring.get_partition_owner("orders", 7)?;
+///     let replicas = ring.replicas(hash::key("orders", 7), 2, RackPolicy::Ignore);
+///     assert_eq!(replicas.len(), 2);
+///     assert_eq!(replicas[0], owner);
+///
+///     // After a node joins, each partition stays where it was or moves to the new node.
+///     let before = ring.clone();
+///     ring.add_node("node-4")?;
+///     for partition in 0..100 {
+///         let owner = ring.get_partition_owner("orders", partition)?;
+///         assert!(owner == before.get_partition_owner("orders", partition)? || owner == "node-4");
+///     }
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct HashRing {
     /// Number of points of a node of weight 1.
@@ -39,14 +76,14 @@ pub struct HashRing {
     bits: u32,
 }
 
-/// A node on a ring.
+/// A node of a [`HashRing`] or a [`Rendezvous`](super::Rendezvous).
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct RingNode {
     /// ID of the node.
     pub id: String,
-    /// Weight: the number of shares that it takes, at least 1.
+    /// Relative weight, at least 1. The node's share of the keys is proportional to it.
     pub weight: u32,
-    /// Failure domain, if it has one.
+    /// Rack or other failure domain of the node, if any.
     pub rack: Option<String>,
 }
 
@@ -64,17 +101,17 @@ pub enum RackPolicy {
     /// Racks are ignored.
     #[default]
     Ignore,
-    /// No two replicas are in one rack as long as there is a rack without a replica. A node without a rack counts as a
-    /// rack of its own.
+    /// Replicas are placed in distinct racks, and share a rack only if every rack already has one. A node without a
+    /// rack counts as a rack of its own.
     Spread,
 }
 
-/// A part of the ring that has a new owner: all keys whose [positions](hash::place) are in it.
+/// A range of [positions](hash::place) on the ring whose owner has changed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Moved {
-    /// First position of the part.
+    /// First position of the range.
     pub first: u64,
-    /// Last position, inclusive. If it is lower than the first one, the part wraps around the end of the ring.
+    /// Last position, inclusive. If it is lower than `first`, the range wraps around the end of the ring.
     pub last: u64,
     /// Previous owner, if there was one.
     pub from: Option<String>,
@@ -87,23 +124,23 @@ pub struct Moved {
 #[non_exhaustive]
 pub enum RingError {
     /// A node with this ID exists. Remove it first, or choose another ID.
-    #[error("node {0:?} is on the ring already")]
+    #[error("node {0:?} is already on the ring")]
     Known(String),
     /// There is no node with this ID. Add it first.
     #[error("node {0:?} is not on the ring")]
     Unknown(String),
-    /// The weight is 0, so the node would own nothing. Leave it out, or use a weight of at least 1.
-    #[error("node {0:?} has a weight of 0; use 1 or more, or leave it out")]
+    /// The weight is 0, so the node would own no keys. Use a weight of at least 1, or omit the node.
+    #[error("node {0:?} has a weight of 0; use 1 or more, or omit the node")]
     Weightless(String),
-    /// The node would have too many points. Lower its weight, or the number of points per share.
+    /// The node would have more than 2^20 points. Lower its weight, or create the ring with fewer points.
     #[error("node {id:?} would have {points} points; at most {POINTS_MAX} are allowed")]
     TooManyPoints {
         /// ID of the node.
         id: String,
-        /// Its weight times the number of points per share.
+        /// Number of points that the node would have: its weight times the points per unit of weight.
         points: u64,
     },
-    /// The ring would have more than 2^32 - 1 points. Use fewer points per share, or fewer nodes.
+    /// The ring would have more than 2^32 - 1 points. Use fewer points per node, or fewer nodes.
     #[error("the ring would have more than {} points", u32::MAX)]
     Full,
     /// The ring has no nodes. Add one first.
@@ -112,10 +149,10 @@ pub enum RingError {
 }
 
 impl HashRing {
-    /// Creates a ring without nodes. Each node will have `points` points for each share of its weight, at least 1.
+    /// Creates an empty ring on which a node gets `points` points (virtual nodes) per unit of weight.
     ///
-    /// More points distribute the keys more evenly: the standard deviation of a share is one over the square root of
-    /// their number.
+    /// A value of 0 is treated as 1. More points spread the keys more evenly: the relative standard deviation of a
+    /// node's share is about one over the square root of its number of points.
     #[must_use]
     pub fn new(points: u32) -> HashRing {
         let mut ring = HashRing {
@@ -136,16 +173,17 @@ impl HashRing {
     ///
     /// # Errors
     ///
-    /// [`RingError`]; the ring is unchanged.
+    /// Fails like [`add_nodes`](HashRing::add_nodes).
     pub fn add_node(&mut self, id: &str) -> Result<(), RingError> {
         self.add_nodes([RingNode::new(id)])
     }
 
-    /// Adds all of these nodes, or none if there is an error.
+    /// Adds several nodes atomically.
     ///
     /// # Errors
     ///
-    /// [`RingError`]; the ring is unchanged.
+    /// Returns a [`RingError`] if an ID is already in use, a weight is 0, or a node or the ring would have too many
+    /// points. No node is added in that case.
     pub fn add_nodes(&mut self, nodes: impl IntoIterator<Item = RingNode>) -> Result<(), RingError> {
         let nodes: Vec<RingNode> = nodes.into_iter().collect();
         let mut more = 0;
@@ -175,7 +213,7 @@ impl HashRing {
     ///
     /// # Errors
     ///
-    /// [`RingError::Unknown`]; the ring is unchanged.
+    /// Returns [`RingError::Unknown`] if the node is not on the ring.
     pub fn remove_node(&mut self, id: &str) -> Result<(), RingError> {
         let number = self.numbers.remove(id).ok_or_else(|| RingError::Unknown(id.to_owned()))?;
         self.nodes[size(number)] = None;
@@ -184,7 +222,7 @@ impl HashRing {
         Ok(())
     }
 
-    /// Returns the nodes, by ascending ID.
+    /// Returns the nodes in ascending order of ID.
     pub fn nodes(&self) -> impl Iterator<Item = &RingNode> {
         self.numbers.values().filter_map(|number| self.nodes[size(*number)].as_ref())
     }
@@ -217,8 +255,10 @@ impl HashRing {
         self.id_of(*number)
     }
 
-    /// Returns `count` nodes for the replicas of a [key](hash::key): its owner, and the next nodes on the ring. Returns
-    /// fewer if there are not enough nodes.
+    /// Returns `count` distinct nodes for the replicas of a [key](hash::key).
+    ///
+    /// The owner comes first, followed by the next nodes on the ring that `policy` allows. If the ring has fewer than
+    /// `count` nodes, all of them are returned.
     #[must_use]
     pub fn replicas(&self, key: u64, count: usize, policy: RackPolicy) -> Vec<&str> {
         let count = count.min(self.len());
@@ -247,10 +287,10 @@ impl HashRing {
         chosen.into_iter().filter_map(|number| self.id_of(number)).collect()
     }
 
-    /// Returns the parts of the ring that have another owner than on `old`.
+    /// Returns the ranges of the ring whose owner differs from their owner on `old`.
     #[must_use]
     pub fn diff(&self, old: &HashRing) -> Vec<Moved> {
-        // Between two neighbouring points of both rings together, all keys have the same owner.
+        // Between two neighboring points of both rings together, all keys have the same owner.
         let points = self.ring.iter().chain(&old.ring).map(|(at, _)| *at);
         let ends: BTreeSet<u64> = points.collect();
         let Some(last) = ends.last() else { return Vec::new() };
@@ -281,11 +321,11 @@ impl HashRing {
         moved
     }
 
-    /// Assigns keys so that no node has more than `(1 + permille / 1000)` times its share, rounded up.
+    /// Assigns `keys` to nodes by consistent hashing with bounded loads, and returns the owner of each key.
     ///
-    /// Each key goes to the first node after it on the ring that is below its limit (Mirrokni, Thorup, Zadimoghaddam
-    /// 2018). Keys are assigned in the order of their hashes, so the result depends neither on their order nor on
-    /// earlier assignments. The result has the order of `keys`.
+    /// No node gets more than `1 + permille / 1000` times its weighted share, rounded up. Each key goes to the first
+    /// node after it on the ring that is below this bound (Mirrokni, Thorup, Zadimoghaddam 2018). Keys are assigned in
+    /// the order of their hashes, so a key's owner depends neither on the order of `keys` nor on earlier calls.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! Requests on streams: which ones are open, and what each answer is used for.
+//! Tracks the outstanding requests on streams, and dispatches their responses.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Configuration of a member: its identity, its timeouts and its safeguards.
+//! Configuration of a member: identity, timeouts and safeguards against false positives.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -17,32 +17,30 @@ const COUNT_MAX: u32 = 64;
 /// Maximum number of confirmations that can shorten a suspicion.
 pub(super) const CONFIRMATIONS_MAX: usize = 4;
 
-/// Configuration of one member.
+/// Configuration of a SWIM member.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Config {
-    /// ID of the member, the same as in its certificate.
+    /// ID of the member. It must match the ID in its certificate.
     pub id: NodeId,
     /// Name of the cluster. Datagrams of other clusters are dropped.
     pub cluster: ClusterName,
-    /// Address at which the other members reach it.
+    /// Address that this member advertises to the others.
     pub address: SocketAddr,
-    /// Number that differs between the starts of this member. It distinguishes two processes with the same ID.
+    /// Boot number, which must differ on every start. It distinguishes two processes with the same ID.
     pub boot: u32,
-    /// Failure domain; 0 if there are none.
+    /// Failure domain of the member, or 0 if the cluster has no failure domains.
     pub zone: u16,
-    /// Application metadata that is published to the other members, at most 64 KiB. They are notified of
-    /// changes.
+    /// Application metadata to publish, at most 64 KiB. The other members are notified when it changes.
     pub metadata: Vec<u8>,
-    /// Names of members to contact at the start and after a partition. They are never forgotten.
+    /// Seed nodes to contact at startup and after a network partition. Unlike dead members, they never expire.
     pub seeds: Vec<PeerName>,
     /// Timeouts, intervals and gossip parameters.
     pub timing: Timing,
-    /// Safeguards against its own slowness and against mistakes of other members.
+    /// Safeguards against declaring healthy members dead.
     pub caution: Caution,
     /// Policy for a second process with the same ID.
     pub id_conflict: IdConflictPolicy,
-    /// Maximum size of a datagram in bytes, from 512 to 65,000. A datagram that is too long for a network path
-    /// is lost on it.
+    /// Maximum datagram size in bytes, from 512 to 65,000. Keep it within the path MTU, or datagrams will be lost.
     pub datagram_max: usize,
     /// Maximum number of members in the table, including dead ones. When the table is full, new members are
     /// ignored.
@@ -50,7 +48,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns a configuration with the timing of a local network and without seeds.
+    /// Creates a configuration with [`Timing::LAN`], all safeguards enabled, and no seeds.
     #[must_use]
     pub fn new(id: NodeId, cluster: ClusterName, address: SocketAddr, boot: u32) -> Config {
         Config {
@@ -69,11 +67,11 @@ impl Config {
         }
     }
 
-    /// Checks that the protocol works with these values.
+    /// Validates the configuration.
     ///
     /// # Errors
     ///
-    /// [`ConfigError`] with the name of the invalid field.
+    /// Returns a [`ConfigError`] for the first invalid value.
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.timing.validate()?;
         if self.metadata.len() > METADATA_MAX {
@@ -86,7 +84,7 @@ impl Config {
     }
 }
 
-/// Error for an invalid configuration. Nothing was started.
+/// Error for an invalid SWIM configuration.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
@@ -99,13 +97,13 @@ pub enum ConfigError {
         /// Configured protocol period.
         period: Duration,
     },
-    /// A duration is zero, which would make the member loop without a pause.
+    /// The named duration is zero, which would cause a busy loop.
     #[error("{0} is zero; it must be longer")]
     Zero(&'static str),
-    /// The period is too short. Increase it: schedulers are not more precise than that.
+    /// The protocol period is shorter than 10 ms, which is below the precision of operating system schedulers.
     #[error("the protocol period is {0:?}; choose at least {PERIOD_MIN:?}")]
     TooShort(Duration),
-    /// A count is too large. Decrease it.
+    /// A count or factor is greater than 64.
     #[error("{name} is {count}; choose at most {COUNT_MAX}")]
     TooMany {
         /// Name of the field.
@@ -113,10 +111,10 @@ pub enum ConfigError {
         /// Configured value.
         count: u32,
     },
-    /// The metadata is too long. Shorten it.
+    /// The metadata is larger than [`METADATA_MAX`].
     #[error("the metadata has {0} bytes; at most {METADATA_MAX} are allowed")]
     Metadata(usize),
-    /// The datagram size is out of range. Choose one that control messages fit into.
+    /// The maximum datagram size is outside the range of 512 to 65,000 bytes.
     #[error("the maximum datagram size is {0} bytes; choose 512 to 65000")]
     Datagram(usize),
 }
@@ -126,32 +124,32 @@ pub enum ConfigError {
 pub struct Timing {
     /// Protocol period: each member probes one other member per period (SWIM §3: T).
     pub period: Duration,
-    /// Maximum time to wait for an ack before helpers are asked. It must be shorter than the period.
+    /// Time to wait for a direct ack before probing indirectly. It must be shorter than the period.
     pub probe_timeout: Duration,
-    /// Number of helpers that are asked to ping the target (SWIM §3.1: k).
+    /// Number of members that are asked to probe the target indirectly (SWIM §3.1: k).
     pub helpers: usize,
-    /// α: the shortest suspicion timeout is α · max(1, log10 n) periods (Lifeguard §4).
+    /// α: the minimum suspicion timeout is α · max(1, log10 n) periods in a cluster of n members (Lifeguard §4).
     pub suspicion_alpha: u32,
-    /// β: the longest suspicion timeout is β times the shortest.
+    /// β: the maximum suspicion timeout is β times the minimum.
     pub suspicion_beta: u32,
-    /// Fixed value for the shortest suspicion timeout. It replaces the calculation with α.
+    /// Fixed minimum suspicion timeout. If set, it overrides the value computed from α.
     pub suspicion_min: Option<Duration>,
-    /// λ: each update is sent λ · ceil(log10(n + 1)) times (SWIM §4.1).
+    /// λ: each update is sent λ · ceil(log10(n + 1)) times, but at least once and at most 60 times (SWIM §4.1).
     pub retransmit: u32,
-    /// Interval at which queued updates are sent in datagrams of their own, beside the probes.
+    /// Interval at which queued updates are sent in dedicated gossip datagrams, in addition to the probes.
     pub gossip_interval: Duration,
     /// Number of members that receive updates per gossip interval.
     pub gossip_fanout: usize,
-    /// Time for which a dead member still receives updates, because it may be alive.
+    /// How long a dead member still receives gossip, in case it is in fact alive.
     pub recently_dead: Duration,
-    /// Interval between comparisons of the table with that of a random member.
+    /// Interval between anti-entropy rounds, which compare the membership table with that of another member.
     ///
-    /// They take place only if recent datagrams had a different membership hash. The interval grows with the
-    /// size of the cluster.
+    /// A round takes place only if recent datagrams carried a different membership hash. The effective interval grows
+    /// with the size of the cluster.
     pub sync_interval: Duration,
     /// Interval between attempts to reach a dead member or a lost seed.
     pub heal_interval: Duration,
-    /// Time for which dead members are remembered.
+    /// How long dead members stay in the table.
     pub retention: Duration,
 }
 
@@ -185,7 +183,7 @@ impl Timing {
         ..Timing::LAN
     };
 
-    /// Timing for members on one machine.
+    /// Timing for members on one host.
     pub const LOCAL: Timing = Timing {
         probe_timeout: Duration::from_millis(200),
         suspicion_alpha: 3,
@@ -196,11 +194,11 @@ impl Timing {
         ..Timing::LAN
     };
 
-    /// Checks that the protocol works with these values.
+    /// Validates the timing.
     ///
     /// # Errors
     ///
-    /// [`ConfigError`] with the name of the invalid field.
+    /// Returns a [`ConfigError`] for the first invalid value.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let durations = [
             ("the protocol period", self.period),
@@ -266,12 +264,12 @@ impl Timing {
     }
 }
 
-/// Safeguards of a member against its own slowness and against mistakes of other members.
+/// Safeguards against false positives, in which a healthy member is declared dead.
 ///
-/// All of them are on, unless an experiment measures the effect of each part.
+/// Keep all of them enabled in production. They can be disabled individually to measure their effects.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Caution {
-    /// Probe slower when this member considers itself unhealthy (Lifeguard §4.1).
+    /// Probe less often when the local health score is poor (Lifeguard §4.1).
     pub awareness: bool,
     /// Begin with a long suspicion timeout, and shorten it with each confirmation (Lifeguard §4.2).
     pub confirmation: bool,
@@ -279,7 +277,7 @@ pub struct Caution {
     pub buddy: bool,
     /// After a pause of this process, discard the probe in progress and extend all suspicions.
     pub stall: bool,
-    /// Ping the target on a stream too when helpers are asked.
+    /// During an indirect probe, also ping the target over a stream.
     pub stream_ping: bool,
     /// Give a member the chance to refute a report of its death before the report is accepted.
     pub doubt: bool,
@@ -306,14 +304,15 @@ impl Caution {
     };
 }
 
-/// Policy for two processes with the same ID.
+/// Policy that resolves a conflict between two processes with the same ID.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum IdConflictPolicy {
-    /// The process that was started later stays.
+    /// Keep the process that started later, and fence the other.
     KeepNewest,
-    /// The process that was started earlier stays.
+    /// Keep the process that started earlier, and fence the other.
     KeepOldest,
-    /// Both processes stay, and keep overriding each other's records. The application decides.
+    /// Only report [`Event::IdConflict`](super::Event::IdConflict). Both processes continue, and keep overriding each
+    /// other's records until the application stops one of them.
     Report,
 }
 

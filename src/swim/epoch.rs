@@ -1,15 +1,15 @@
-//! Epochs: the version number with which a member overrides what others claim about it.
+//! Epochs: the version numbers with which a member refutes claims about itself.
 //!
-//! The incarnation number of the paper has two gaps. A member that restarts without its disk begins at zero
-//! again, below the number with which it was declared dead. And a counter that has reached its maximum cannot
-//! refute anything. So an epoch has 64 bits. The upper half is the time of the start in seconds (the
-//! *generation*), the lower half is the paper's incarnation. Both are compared as one number, an increment is
-//! `+ 1`, and an overflow of the lower half carries into the upper half.
+//! The paper's incarnation number has two weaknesses. A member that restarts without its disk starts at zero again,
+//! below the number with which it was declared dead. And a counter that has reached its maximum cannot refute anything.
+//! An epoch therefore has 64 bits: the upper half is the start time in seconds (the *generation*), and the lower half
+//! is the paper's incarnation number. Epochs are compared and incremented as one number, so an overflow of the lower
+//! half carries into the upper half.
 //!
-//! Only its owner creates a new epoch for a member (SWIM §4.2). Other members cannot verify that, so a
-//! malicious member could claim `u64::MAX`, which the owner could never exceed. The [plausibility
-//! check](Epoch::is_plausible) drops such claims. Its upper limit moves with the wall clock, so that an honest
-//! refutation always fits below it. A member whose epoch is at the limit can still be suspected.
+//! Only a member itself may increment its epoch (SWIM §4.2). Other members cannot verify that, so a malicious member
+//! could claim `u64::MAX`, which the victim could never exceed. The [plausibility check](Epoch::is_plausible) drops
+//! such claims. Its upper limit advances with the wall clock, and leaves room for an honest refutation. A member whose
+//! epoch is at the limit can still be suspected.
 
 use core::fmt;
 
@@ -24,7 +24,10 @@ const REFUTATION_ROOM: u32 = 60 * 60;
 /// Maximum difference between the incarnation in an accusation and the known one.
 const INCARNATION_LEAP_MAX: u32 = 1 << 20;
 
-/// Version of a member's record: generation and incarnation in one number.
+/// Version of a member's record, which extends the incarnation number of the SWIM paper.
+///
+/// The upper 32 bits are the *generation*, normally the member's start time in seconds, and the lower 32 bits are the
+/// incarnation number. A member that restarts without its disk therefore still gets a higher epoch than before.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct Epoch(u64);
 
@@ -35,8 +38,7 @@ impl Epoch {
         Epoch(value)
     }
 
-    /// Returns the first epoch of a member that starts now. It is higher than the `remembered` one, if there is
-    /// any.
+    /// Returns the first epoch of a member that starts at `wall`. It is higher than `remembered`, if that is given.
     #[must_use]
     pub fn at_start(wall: WallSeconds, remembered: Option<Epoch>) -> Epoch {
         let by_clock = Epoch(u64::from(wall.0) << 32);
@@ -49,19 +51,19 @@ impl Epoch {
         self.0
     }
 
-    /// Returns the generation: the time of the member's start, in seconds.
+    /// Returns the generation, which is normally the member's start time in seconds.
     #[must_use]
     pub fn generation(self) -> u32 {
         u32::try_from(self.0 >> 32).expect("the upper half fits")
     }
 
-    /// Returns the incarnation: the number of increments since the start, unless it has overflowed.
+    /// Returns the incarnation number within the generation.
     #[must_use]
     pub fn incarnation(self) -> u32 {
         u32::try_from(self.0 & u64::from(u32::MAX)).expect("the lower half fits")
     }
 
-    /// Returns the next epoch. The maximum is followed by itself, but no accepted epoch comes near it.
+    /// Returns the next epoch. It saturates at the maximum, which no accepted epoch comes near.
     #[must_use]
     pub const fn next(self) -> Epoch {
         Epoch(self.0.saturating_add(1))
@@ -72,10 +74,11 @@ impl Epoch {
         Epoch(self.0 | 0xffff_ffff).next()
     }
 
-    /// Checks that a claim may use this epoch, given the `known` epoch of the member and the wall clock.
+    /// Returns whether a claim may carry this epoch, given the member's `known` epoch and the wall-clock time.
     ///
-    /// `is_accusation` marks a claim by another member. It may only name an epoch that the owner can have
-    /// created, near the known one. The known epoch itself is always accepted.
+    /// The known epoch is always plausible. Otherwise the generation may be at most 25 hours ahead of `wall`.
+    /// `is_accusation` marks a claim made by another member, for which the limit is 24 hours, and whose incarnation
+    /// number may be at most 2^20 ahead of the known one.
     #[must_use]
     pub fn is_plausible(self, is_accusation: bool, known: Option<Epoch>, wall: WallSeconds) -> bool {
         if known == Some(self) {

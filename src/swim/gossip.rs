@@ -1,19 +1,19 @@
 //! Gossip queue: which updates are sent, how often, and in which order (SWIM §4.1).
 //!
-//! The queue does not store updates. It holds *members*, in lists by the number of times that the update about
-//! each was sent. The content of an update is read from the table when it is sent. So an outdated update is
-//! never sent, a member that changes twice needs one update, and the queue is never longer than the table. An
-//! empty queue takes no memory for the members.
+//! The queue does not store updates. It holds *members*, in lists by the number of times that the update about each was
+//! sent, and reads the content of an update from the table when it sends it. An outdated update is therefore never
+//! sent, a member that changes twice needs one update, and the queue is never longer than the table. An empty queue
+//! uses no memory per member.
 //!
 //! ```text
 //!   bad news   sent 0 ─► a ─► b      sent 1 ─► c    …     a datagram takes what fits, from left to right;
 //!   good news  sent 0 ─► d           sent 3 ─► e    …     each update taken moves to the next list
 //! ```
 //!
-//! Bad news (Suspect, Dead, Left) goes first: a suspicion that reaches the suspect a period earlier can prevent
-//! a false death. Within a class, the update that was sent least often goes first, then the newest. After
-//! `λ · ceil(log10(n + 1))` transmissions, an update has reached all members with high probability and leaves
-//! the queue. The remaining members learn it by [comparing tables](super::sync).
+//! Bad news (Suspect, Dead, Left) has priority, because a suspicion that reaches the suspect one period earlier can
+//! prevent a false positive. Within a class, the update with the fewest transmissions goes first, then the newest.
+//! After `λ · ceil(log10(n + 1))` transmissions, an update has reached all members with high probability and leaves the
+//! queue. Any remaining members learn it through [anti-entropy](super::sync).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,10 +1,9 @@
-//! Pings dead members, so that two halves of a cluster find each other after a partition.
+//! Pings dead members, so that the two sides of a network partition find each other again.
 //!
-//! After a partition, each half considers the other dead, and members do not probe dead members. So every few
-//! seconds, a member may ping one dead member, or a seed that is not live. In a cluster of n members, each does
-//! so with probability `10 / n`, so the cluster makes about two attempts per second, whatever its size. A
-//! member that knows no live member makes three attempts every second, without end. Seeds are never forgotten,
-//! and their names are resolved again.
+//! After a partition, each side considers the other dead, and members do not probe dead members. Every few seconds, a
+//! member may therefore ping one dead member, or a seed that is not live. In a cluster of n members, each does so with
+//! probability `10 / n`, so a large cluster makes about two attempts per second regardless of its size. An isolated
+//! member makes three attempts per second indefinitely. Seeds never expire, and their names are resolved again.
 //!
 //! The ping carries the state that the receiver has in the sender's table. A receiver that was wrongly declared
 //! dead refutes that with a higher epoch, and then the two compare their [tables](super::sync).

@@ -19,72 +19,73 @@ pub struct Target {
     pub address: SocketAddr,
 }
 
-/// Number of a request on a stream, which connects it to its answer.
+/// Correlation ID that matches a request on a stream with its response.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct CallId(pub u64);
 
-/// Event from the network or from the application that a member has to process.
+/// An input to [`Swim`](super::Swim) from the network or the application.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Input {
     /// A datagram arrived. Its buffer is reused for a datagram that this member sends.
     Datagram {
         /// ID of the sender, from its certificate.
         from: NodeId,
-        /// Address of the sender. An answer can be sent there.
+        /// Source address of the datagram, to which replies are sent.
         via: SocketAddr,
         /// Content of the datagram.
         bytes: Vec<u8>,
     },
     /// A request arrived on a stream.
     Asked {
-        /// Number of the request, to be returned with the answer.
+        /// Correlation ID, which [`Output::Answer`] repeats.
         call: CallId,
-        /// ID of the client of the stream, from its certificate.
+        /// ID of the requesting member, from its certificate.
         from: NodeId,
         /// The request.
         question: Question,
     },
-    /// The answer to one of this member's requests arrived.
+    /// The response to an [`Output::Ask`] arrived.
     Answered {
-        /// Number of the request.
+        /// Correlation ID of the request.
         call: CallId,
-        /// ID of the member that answered, from its certificate.
+        /// ID of the responding member, from its certificate.
         from: NodeId,
-        /// The answer.
+        /// The response.
         answer: Answer,
     },
-    /// One of this member's requests failed: no answer will come.
+    /// An [`Output::Ask`] failed or timed out, and no response will arrive.
     Unanswered {
-        /// Number of the request.
+        /// Correlation ID of the request.
         call: CallId,
     },
-    /// The result for a name that was to be [resolved](Output::Resolve).
+    /// The result of an [`Output::Resolve`].
     Resolved {
-        /// The name.
+        /// The name that was looked up.
         name: PeerName,
-        /// Its addresses. Empty if the name cannot be resolved at present.
+        /// Addresses of the name, or an empty list if it cannot be resolved at present.
         addresses: Vec<SocketAddr>,
     },
-    /// The application learned by other means that a member gossips at this address.
+    /// The application discovered the gossip address of a member by other means.
     ///
-    /// Unless that member is considered alive, this member sends it a join request. So two parts of a cluster
-    /// that share no seed find each other.
+    /// This member sends it a join request, unless it already considers it alive. This lets two parts of a cluster
+    /// merge even if they share no seed.
     Met {
         /// ID of the member, from its certificate.
         id: NodeId,
-        /// Address at which it gossips.
+        /// Gossip address of the member.
         address: SocketAddr,
     },
-    /// The current time of the wall clock, sent every few seconds. The epochs of other members are checked
-    /// against it.
+    /// The current wall-clock time, which the driver should supply every few seconds. It is used to reject implausible
+    /// epochs.
     WallClock(WallSeconds),
-    /// Replaces the metadata that this member publishes.
+    /// Replaces the metadata that this member publishes. It is ignored if it is larger than
+    /// [`METADATA_MAX`](super::METADATA_MAX), or if the member is leaving.
     Describe(Vec<u8>),
-    /// Leaves the cluster: announces it to the other members, then stops.
+    /// Leaves the cluster gracefully: notifies the other members, then stops.
     Leave,
 }
 
-/// Action that a member requests from its driver.
+/// An action that [`Swim`](super::Swim) requests from its driver.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Output {
     /// Send a datagram. The driver drops it if it cannot be sent at once.
@@ -96,35 +97,35 @@ pub enum Output {
     },
     /// Send a request on a stream.
     Ask {
-        /// Number of the request. The driver returns it with the answer or the failure.
+        /// Correlation ID, which the driver passes back in [`Input::Answered`] or [`Input::Unanswered`].
         call: CallId,
         /// Destination.
         to: Target,
         /// The request.
         question: Question,
     },
-    /// Answer a request that [arrived](Input::Asked).
+    /// Respond to an [`Input::Asked`].
     Answer {
-        /// Number of the request.
+        /// Correlation ID of the request.
         call: CallId,
-        /// The answer.
+        /// The response.
         answer: Answer,
     },
-    /// Resolve the addresses of a seed, or of this member itself.
+    /// Resolve the name of a seed or of this member, and pass the result back in [`Input::Resolved`].
     ///
-    /// A wildcard such as `0.0.0.0:7946` stands for the address at which the peers reach this member. It has no
-    /// result until the member knows a peer.
+    /// A wildcard such as `0.0.0.0:7946` stands for the address at which peers reach this member. It cannot be resolved
+    /// until the member knows a peer.
     Resolve(PeerName),
     /// Report an event to the application.
     Event(Event),
 }
 
-/// Record of a member, with its metadata if that is short.
+/// The record of a member, together with its metadata if that is small enough to be sent inline.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Card {
     /// The record, as its owner published it.
     pub record: Record,
-    /// Metadata. Empty if there is none, or if it is too long and must be fetched.
+    /// Inline metadata. It is empty if the member has none, or if the metadata must be fetched separately.
     pub metadata: Vec<u8>,
 }
 
@@ -137,8 +138,8 @@ pub struct Known {
     pub epoch: Epoch,
     /// State in the sender's table.
     pub state: State,
-    /// Hash of the record. Two records with the same epoch differ only if a member lies or two processes share
-    /// an ID. 0 if the sender has no record for this epoch.
+    /// Hash of the record, or 0 if the sender has no record for this epoch. Two records with the same epoch differ only
+    /// if one is forged or two processes share an ID.
     pub word: u32,
 }
 
@@ -147,51 +148,49 @@ pub struct Known {
 pub enum Question {
     /// Join request with the record of the sender.
     Join(Card),
-    /// Ping on a stream. Sent when a datagram was not answered, because some network paths lose only datagrams.
+    /// Fallback ping for a probe that got no ack, because some network paths lose only datagrams.
     Ping,
-    /// Asks where the two tables differ. Contains the hash of each bucket of the sender's table.
+    /// First step of anti-entropy: the hash of each bucket of the sender's table.
     Digest(Vec<u64>),
-    /// Repairs the differences: requests records, sends records, and reports members that the sender considers
-    /// dead.
+    /// Second step of anti-entropy: requests missing records, pushes records, and reports dead members.
     Exchange {
         /// Members whose records the sender requests.
         wanted: Vec<NodeId>,
         /// Records that the receiver lacks.
         cards: Vec<Card>,
-        /// Members that are alive for the receiver but dead for the sender, with the sender's epoch.
+        /// Members that the receiver considers alive and the sender dead, each with the epoch that the sender knows.
         accused: Vec<(NodeId, Epoch)>,
     },
     /// Asks for the metadata of the receiver.
     Metadata,
 }
 
-/// Answer to a [`Question`].
+/// Response to a [`Question`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Answer {
     /// The join request was accepted.
     Welcome {
         /// Record of the sender, and those of some other members.
         cards: Vec<Card>,
-        /// Epoch and boot number under which the joining member was known before. It must choose a higher
-        /// epoch.
+        /// Epoch and boot number under which the joining member was previously known. It must choose a higher epoch.
         known: Option<(Epoch, u32)>,
     },
-    /// The request was rejected, because the client sends too many requests or uses the ID of the receiver.
+    /// The request was rejected, because the requester exceeded the rate limit or uses the responder's ID.
     Refused,
-    /// Answer to a ping.
+    /// Response to [`Question::Ping`].
     Pong,
-    /// Entries in the buckets whose hashes differ.
+    /// Response to [`Question::Digest`]: the entries in the buckets whose hashes differ.
     Differences {
-        /// Numbers of these buckets.
+        /// Indexes of these buckets.
         buckets: Vec<u8>,
         /// All entries in these buckets.
         known: Vec<Known>,
     },
-    /// Requested records, and members that the sender of this answer considers dead.
+    /// Response to [`Question::Exchange`].
     Exchanged {
         /// Requested records.
         cards: Vec<Card>,
-        /// Members that are alive for the client but dead here, with the epoch known here.
+        /// Members that the requester considers alive and the responder dead, each with the responder's epoch for it.
         accused: Vec<(NodeId, Epoch)>,
     },
     /// Metadata of the sender.
@@ -203,13 +202,15 @@ pub enum Answer {
     },
 }
 
-/// Event for the application. Instead of following events, it can read the member list at any time.
+/// A membership event for the application.
+///
+/// Handling events is optional: the application can read the member list at any time instead.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Event {
     /// A new member joined.
     Joined(NodeId),
-    /// The member changed its metadata or its failure domain, or its metadata arrived.
+    /// The member changed its metadata or its failure domain, or its metadata has been fetched.
     Updated(NodeId),
     /// The member is suspected, usually because it did not answer a probe.
     Suspected(NodeId),
@@ -217,54 +218,55 @@ pub enum Event {
     Cleared(NodeId),
     /// The member is considered dead: it did not refute the suspicion in time.
     Dead(NodeId),
-    /// The member left the cluster. With this member's own ID: leaving is complete.
+    /// The member left gracefully. If the ID is this member's own, it has finished leaving.
     Left(NodeId),
-    /// The member was dead or had left, and is back.
+    /// The member rejoined after it was declared dead or had left.
     Rejoined(NodeId),
     /// The member has a new address.
     AddressChanged(NodeId),
     /// Two processes use this ID.
     IdConflict(NodeId),
-    /// The member answers other members but not this one. The path between the two works in one direction only,
-    /// or not at all.
+    /// The member responds to indirect probes but not to direct ones. The network path between the two members is
+    /// broken in at least one direction.
     LinkDegraded(NodeId),
     /// So many members became suspects at once that a network failure is more likely than crashes.
     ///
     /// Contains the failure domain of the latest suspect.
     ZoneUnreachable(u16),
-    /// No live member is left in the table.
+    /// No other member is alive or suspect.
     Isolated,
-    /// A member answers again after [`Event::Isolated`].
+    /// Another member is live again after [`Event::Isolated`].
     Reconnected,
-    /// The health score of this member changed. It ranges from 0 (healthy) to 7 (slow) (Lifeguard §4.1: LHM).
+    /// The local health score changed. It ranges from 0 (healthy) to 7 (slow), and is the LHM of Lifeguard §4.1.
     HealthChanged(u32),
-    /// The latest datagrams all had this member's membership hash, after a time of differences.
+    /// After a period of disagreement, several consecutive datagrams carried this member's own membership hash.
+    /// Contains that hash.
     Converged(u64),
-    /// More updates are queued than gossip can spread quickly. If that lasts, members compare their tables
-    /// instead. Contains the length of the queue.
+    /// More updates are queued than gossip can spread quickly. If this persists, members fall back to anti-entropy.
+    /// Contains the length of the queue.
     BacklogHigh(usize),
     /// The member uses an incompatible protocol version.
     VersionMismatch(NodeId),
-    /// This process was fenced, because another process with the same ID stays. It sends nothing more.
+    /// This process lost an ID conflict and was fenced. It sends no further messages.
     Fenced,
 }
 
 /// Lifecycle state of a member.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Lifecycle {
-    /// It knows no other member and has no seed to contact.
+    /// The member knows no other member and has no seeds.
     Idle,
-    /// It is joining through its seeds.
+    /// The member is joining through its seeds.
     Joining,
-    /// It is a member.
+    /// The member knows at least one other live member.
     Active,
-    /// It considers all other members dead, and keeps trying to reach them.
+    /// The member knows no other live member, and keeps trying to reach the dead ones.
     Isolated,
-    /// It is announcing that it leaves.
+    /// The member is announcing its departure.
     Leaving,
-    /// It has left the cluster.
+    /// The member has left the cluster.
     Gone,
-    /// It was fenced in favor of another process with its ID.
+    /// The member was fenced in favor of another process with the same ID.
     Fenced,
 }
 
@@ -289,6 +291,6 @@ pub struct Member {
     pub record: Record,
     /// Current state.
     pub state: State,
-    /// Time of the last change of state, in seconds of the driver's time.
+    /// Time of the last state change, in whole seconds on the driver's clock.
     pub since: u32,
 }

@@ -1,14 +1,14 @@
 //! Joining a cluster, and the lifecycle of a member.
 //!
-//! A new member sends a join request to its seeds, which it knows by name. Each seed answers with its own
-//! record, those of a few others, and the epoch under which it knew the new member before. So a member that has
-//! lost its disk can choose a higher epoch than the one with which it was declared dead. The new member learns
-//! of all others by comparing its empty [table](super::sync) with that of a seed. So a join costs the seed one
-//! answer of bounded size, and every other member one update. Until a seed answers, the new member repeats its
-//! requests with growing pauses, and resolves the names again each time.
+//! A joining member sends a join request to its seeds, which it knows by name. Each seed responds with its own record,
+//! those of a few other members, and the epoch under which it last knew the joining member. A member that has lost its
+//! disk can thus choose a higher epoch than the one with which it was declared dead. It learns of all other members
+//! through [anti-entropy](super::sync) with a seed. A join therefore costs the seed one response of bounded size, and
+//! every other member one update. Until a seed responds, the member retries with exponential backoff, and resolves the
+//! seed names again for each attempt.
 //!
-//! An application that discovers members by other means reports them with [`Input::Met`](super::Input::Met).
-//! They are contacted like seeds.
+//! An application that discovers members by other means reports them with [`Input::Met`](super::Input::Met). They are
+//! contacted like seeds.
 
 use core::net::SocketAddr;
 use core::time::Duration;

@@ -1,9 +1,9 @@
-//! Leaving the cluster: final for this generation, and announced by the member itself.
+//! Graceful leave, which the member announces itself and which is final for its generation.
 //!
-//! No other member may make a member leave. So if a Left claim arrives through another member, the member it
-//! names has time to refute it. A leaving member therefore sends the announcement to a few members directly,
-//! and waits for their acks. After a few more rounds of gossip it sends nothing more. The members that it
-//! informed directly consider it gone immediately, the others after a suspicion timeout.
+//! No member may make another member leave. If a Left claim arrives indirectly, its subject therefore gets time to
+//! refute it. A leaving member sends the announcement directly to a few members and waits for their acks, then gossips
+//! for a few more rounds and stops. The members that it informed directly mark it as left immediately, and the others
+//! after a suspicion timeout.
 
 use serde::{Deserialize, Serialize};
 

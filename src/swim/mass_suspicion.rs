@@ -1,18 +1,18 @@
-//! Mass suspicion: many simultaneous suspects are more likely a network failure than crashes.
+//! Mass suspicion: many simultaneous suspects indicate a network failure rather than crashes.
 //!
-//! A mass suspicion begins when more than a twentieth of all members, or more than half of one failure domain,
-//! are suspects. While it lasts, no suspect that did not answer a probe is declared dead, even if other members
-//! report its death. The application is notified. It lasts as long as the longest suspicion timeout. That gives
-//! a switch the time to restart before the cluster starts to rebuild itself.
+//! A mass suspicion begins when more than 5% of all members, or more than half of one failure domain, are suspects.
+//! While it lasts, no member that is suspected for a failed probe is declared dead, even if others report its death.
+//! The application is notified. A mass suspicion lasts for the maximum suspicion timeout, which gives a switch time to
+//! restart before the cluster begins to rebuild itself.
 //!
-//! All suspects share one end time, also those that are suspected later. If later suspects had no such
-//! protection, they would be declared dead first. Which suspects are late differs between members, so together
-//! the members would soon report all suspects dead. If each suspect had its own end time, they would be
-//! declared dead one by one over a long time, some of them after the network has recovered.
+//! All suspects share one deadline, including those that are suspected later. Without this protection, late suspects
+//! would be declared dead first. Members differ in which suspects are late, so together they would soon report all
+//! suspects dead. With individual deadlines, suspects would be declared dead one by one over a long time, some of them
+//! after the network has recovered.
 //!
-//! If a new suspicion finds no more suspects than there were at the beginning, the limits are checked again,
-//! and the mass suspicion ends or restarts. If a suspect answers shortly before the end, the network is
-//! recovering, and the others get additional time: the shortest suspicion timeout, once.
+//! If a new suspicion finds no more suspects than there were at the beginning, the thresholds are checked again, and
+//! the mass suspicion ends or restarts. If a suspect responds shortly before the deadline, the network is recovering,
+//! and the deadline is extended once, by the minimum suspicion timeout.
 
 use core::time::Duration;
 

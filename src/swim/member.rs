@@ -1,19 +1,17 @@
 //! State of one member, and the rules that decide which claim about it wins.
 //!
-//! Claims are ordered by `(epoch, rank)`, with the ranks Alive, Suspect, Dead, Left. In general only a claim
-//! that is strictly greater than the known state is accepted. Four rules differ from the paper (SWIM §4.2) on
-//! purpose:
+//! Claims are ordered by `(epoch, rank)`, with the ranks Alive, Suspect, Dead, Left. In general, a claim is accepted
+//! only if it is strictly greater than the known state. Four rules deliberately differ from the paper (SWIM §4.2):
 //!
-//! * In the paper, "confirm" overrides everything, whatever its incarnation number. Here a Dead claim with a
-//!   lower epoch than the member's own record never kills the member. Otherwise a claim that survived in one
-//!   half of a partition would do so.
-//! * A Dead claim about a member that is considered alive does not kill it either. Within one network the
-//!   suspicion arrives seconds before the death. A node that still considers the member alive was therefore
+//! * In the paper, "confirm" overrides everything, regardless of its incarnation number. Here a Dead claim with a lower
+//!   epoch than the member's own record is ignored. Otherwise a stale claim from one side of a network partition would
+//!   kill a live member.
+//! * A Dead claim about a member that is considered alive is not accepted directly. In a connected network the
+//!   suspicion arrives seconds before the Dead claim. A node that still considers the member alive was therefore
 //!   probably on the other side of a partition, so it asks the member first (see [`sync`](super::sync)).
-//! * A claim about an unknown member is not ignored. A suspicion shows that the local table lacks a member. A
-//!   Dead claim is stored, so that older Alive claims cannot revive the member.
-//! * Left is final for the generation that announced it: no Alive claim of that generation brings the member
-//!   back.
+//! * A claim about an unknown member is not ignored. A suspicion shows that the local table is incomplete. A Dead claim
+//!   is stored, so that older Alive claims cannot revive the member.
+//! * Left is final for the generation that announced it: no Alive claim of that generation revives the member.
 
 use core::fmt;
 use core::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -26,13 +24,13 @@ use crate::id::NodeId;
 /// State of a member in the local table.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 pub enum State {
-    /// It answers probes, as far as known.
+    /// The member is believed to respond to probes.
     Alive,
-    /// It did not answer a probe. It still counts as a member until the suspicion times out.
+    /// The member failed a probe. It still counts as live until the suspicion times out.
     Suspect,
-    /// It did not refute the suspicion in time. It can come back with a higher epoch.
+    /// The member did not refute the suspicion in time. It can rejoin with a higher epoch.
     Dead,
-    /// It left the cluster. Only a later start brings it back.
+    /// The member left gracefully. It can rejoin only with a higher generation, as after a restart.
     Left,
 }
 
@@ -48,7 +46,7 @@ impl fmt::Display for State {
 }
 
 impl State {
-    /// Checks that the node counts as a member: alive or suspect.
+    /// Returns whether the state is [`Alive`](State::Alive) or [`Suspect`](State::Suspect).
     #[must_use]
     pub const fn is_live(self) -> bool {
         matches!(self, State::Alive | State::Suspect)
@@ -62,7 +60,7 @@ pub struct Record {
     pub id: NodeId,
     /// Epoch of this record.
     pub epoch: Epoch,
-    /// Address at which other members reach it.
+    /// Address that the member advertises.
     pub address: SocketAddr,
     /// Boot number, which identifies the process that published the record.
     pub boot: u32,

@@ -1,7 +1,7 @@
-//! Format of the datagrams.
+//! The wire format of SWIM datagrams.
 //!
-//! In a quiet cluster, datagrams are little more than headers. In a busy one, as many updates as possible
-//! should fit into each. So this is a compact format of its own and not serde's. All numbers are little-endian.
+//! In an idle cluster, a datagram is little more than its header. In a busy one, each datagram should carry as many
+//! updates as possible. SWIM therefore uses a compact custom format instead of serde. All numbers are little-endian.
 //!
 //! ```text
 //!  0 magic "Rv"   2 major   3 minor   4 cluster:4   8 kind   9 flags   10 source:8   18 source epoch:8
@@ -28,8 +28,7 @@ pub const VERSION: (u8, u8) = (1, 0);
 
 /// Maximum size of a member's metadata in bytes.
 pub const METADATA_MAX: usize = 64 * 1024;
-/// Maximum size in bytes of metadata that is sent together with the record. Longer metadata is fetched
-/// separately.
+/// Maximum size in bytes of metadata that is gossiped inline. Larger metadata is fetched separately.
 pub const METADATA_INLINE_MAX: usize = 64;
 /// Maximum number of updates in a datagram.
 pub(super) const UPDATES_MAX: usize = 128;
@@ -58,22 +57,21 @@ pub(crate) fn hash_of(metadata: &[u8]) -> u32 {
 pub enum Kind {
     /// Checks that the receiver is alive.
     Ping,
-    /// Answer to a ping.
+    /// Acknowledges a ping.
     Ack,
     /// Asks the receiver to ping another member (SWIM §3.1: ping-req).
     PingReq,
-    /// Answer to a ping-req: the target answered the helper.
+    /// Response to a ping-req: the target acknowledged the indirect probe.
     ForwardedAck,
-    /// Answer to a ping-req: the target has not answered yet, but the helper itself is alive.
+    /// Response to a ping-req: the target has not responded yet, but the helper itself is alive.
     Nack,
     /// Membership updates without a probe.
     Gossip,
-    /// Ping to a member that the sender considers dead, or to a lost seed. It gives the receiver the chance to
-    /// refute that.
+    /// Pings a member that the sender considers dead, or an unreachable seed, so that it can refute the claim.
     HealPing,
-    /// Answer to a heal ping, with the record of the sender.
+    /// Acknowledges a heal ping, and carries the record of the sender.
     HealAck,
-    /// The datagram was addressed to another member than the one at this address.
+    /// Reports that a datagram was addressed to a different member than the one at this address.
     WrongNode,
     /// The sender does not support the version of the receiver.
     VersionMismatch,
@@ -94,7 +92,7 @@ pub(super) const KINDS: [Kind; 10] = [
 ];
 
 impl Kind {
-    /// Returns the kind of a datagram of this version, as far as its header alone shows it.
+    /// Reads the kind from the header of a datagram, without validating the rest.
     #[must_use]
     pub fn of_datagram(bytes: &[u8]) -> Option<Kind> {
         KINDS.get(usize::from(*bytes.get(KIND_AT)?)).copied()
@@ -162,7 +160,7 @@ pub(super) enum Update<'a> {
 #[non_exhaustive]
 pub enum Malformed {
     /// The datagram ends too early.
-    #[error("the datagram ends too early")]
+    #[error("the datagram is truncated")]
     Truncated,
     /// The datagram is longer than the protocol allows.
     #[error("the datagram is too long")]

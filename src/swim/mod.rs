@@ -1,45 +1,47 @@
-//! SWIM: group membership and failure detection without a leader.
+//! SWIM: gossip-based group membership and failure detection.
 //!
-//! # The idea
+//! # The protocol
 //!
-//! Once per protocol period, each member *probes* one other member with a ping. If no ack comes, it asks a few
-//! helpers to ping the target, and tries a stream connection. If that fails too, the target becomes a
-//! *suspect*: the suspicion is spread to all members, and the target has some time to refute it. If it does
-//! not, it is declared *dead*. Updates about members travel inside the probes, and in datagrams of their own
-//! while there are any (SWIM: Das, Gupta, Motivala 2002). So a quiet member sends about two messages per
-//! period, a ping and an ack, whatever the size of the cluster. A crash is noticed within a period or two, and
-//! all members learn of it within O(log n) rounds.
+//! Once per protocol period, each member *probes* one other member with a ping. If no ack arrives, it asks a few other
+//! members (*helpers*) to probe the target indirectly, and also pings the target over a stream. If that fails too, the
+//! target becomes a *suspect*. The suspicion is gossiped to all members, and the target is declared *dead* unless it
+//! refutes the suspicion in time. Membership updates are piggybacked on probes, and are also sent in dedicated gossip
+//! datagrams while any are queued (SWIM: Das, Gupta, Motivala 2002). An idle member therefore sends about two messages
+//! per period, a ping and an ack, regardless of the cluster size. A crashed member is typically suspected within a
+//! period or two, and an update reaches all members in O(log n) gossip rounds.
 //!
 //! ```text
 //!               no ack            no ack from helpers              not refuted in time
 //!   ping ───────────────► ping-req ──────────────────► Suspect ─────────────────────────► Dead
-//!    ▲ ack                   │ ack                        │ refuted by a higher epoch       │ the same
+//!    ▲ ack                   │ ack                        │ refuted by a higher epoch       │ likewise
 //!    └───────────────────────┴───────────── Alive ◄───────┴─────────────────────────────────┘
 //! ```
 //!
 //! # Problems that the paper leaves open
 //!
-//! * *A slow member accuses healthy ones.* The less healthy a member considers itself, the slower it probes. It
-//!   is the first to learn of suspicions against itself, and a suspicion that no other member confirms lasts
-//!   longer (Lifeguard: Dadgar, Phillips, Currey 2017; see `probe` and `suspicion`). A member whose process was
-//!   paused discards the probe that was in progress.
-//! * *After a partition, each half considers the other dead forever.* Members keep pinging dead members
-//!   (`heal`). When one answers, the two compare their tables (`sync`), and each member that was wrongly
-//!   declared dead refutes it once.
-//! * *Gossip can lose updates.* Every datagram carries a hash of the membership (`table`). If the hashes
-//!   differ, two members compare their tables and repair the difference.
-//! * *A member that restarts without its disk has a lower epoch than the one it was declared dead with, and a
-//!   malicious member can claim an epoch that its owner cannot exceed.* See `epoch` and `own`.
+//! * *A slow member suspects healthy ones.* A member probes less often when its local health score is poor, a suspect
+//!   is notified of the suspicion as early as possible, and a suspicion lasts longer if no other member confirms it
+//!   (Lifeguard: Dadgar, Phillips, Currey 2017; see `probe` and `suspicion`). A member whose process was paused
+//!   discards the probe that was in progress.
+//! * *After a network partition, each side considers the other dead forever.* Members keep pinging dead members
+//!   (`heal`). When one responds, the two compare their membership tables (`sync`), and each member that was wrongly
+//!   declared dead refutes the claim once.
+//! * *Gossip can lose updates.* Every datagram carries a hash of the membership table (`table`). If their hashes
+//!   differ, two members compare their tables and repair the differences (anti-entropy).
+//! * *Incarnation numbers can be lost or exhausted.* A member that restarts without its disk would start below the
+//!   number with which it was declared dead, and a malicious member could claim a number that its owner cannot exceed.
+//!   An [`Epoch`] replaces the incarnation number to prevent both.
 //!
-//! # Where to start reading
+//! # Reading the source
 //!
-//! A datagram goes through `receive` → `update` (`member` decides which claim wins) → `table`. `send` packs the
-//! resulting updates into datagrams, in the order that `gossip` defines. A protocol period is in `probe`.
+//! An incoming datagram passes through `receive`, `update` and `table`; `member` decides which of two conflicting
+//! claims wins. `send` packs the resulting updates into datagrams, in the order that `gossip` defines. `probe`
+//! implements the protocol period.
 //!
-//! # What it does not do
+//! # Limitations
 //!
-//! SWIM makes no binding decisions. "Dead" is the opinion of a member, and all live members eventually share
-//! it. Decisions that need agreement are made by Raft.
+//! SWIM is only eventually consistent. "Dead" is the local opinion of one member, on which all live members eventually
+//! converge. Use Raft for decisions that require consensus.
 
 mod call;
 mod config;
@@ -106,10 +108,12 @@ pub use self::message::{Kind, METADATA_INLINE_MAX, METADATA_MAX, Malformed, VERS
 pub use self::stats::Stats;
 pub use crate::time::WallSeconds;
 
-/// A member of a cluster, with its view of the other members.
+/// The SWIM protocol of one member, including its view of the other members.
 ///
-/// The fields that nearly every step reads come first. With thousands of members in one process, as in a
-/// simulation, none of them is in a CPU cache.
+/// `Swim` implements [`Machine`] and performs no IO. The driver passes it [`Input`]s and the current time, and carries
+/// out its [`Output`]s. See the [module documentation](self) for the protocol.
+// The fields that nearly every step reads come first. With thousands of members in one process, as in a simulation,
+// none of the members is in a CPU cache.
 #[derive(Clone, Deserialize, Serialize)]
 #[repr(C)]
 pub struct Swim {
@@ -153,23 +157,23 @@ struct Draws {
     order: Stream,
 }
 
-/// Initial values of a member.
+/// The values besides its [`Config`] that a member needs to start.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Start {
-    /// Time of the wall clock.
+    /// Current wall-clock time.
     pub wall: WallSeconds,
-    /// Last epoch that the member has stored, if any.
+    /// Last epoch that the member persisted before a restart, if any.
     pub remembered: Option<Epoch>,
-    /// Seed of the random generators. It must differ between members.
+    /// Seed of the random number generators. Each member needs a different one.
     pub seed: Seed,
 }
 
 impl Swim {
-    /// Starts a member at time `now`. It asks for the addresses of its seeds at once.
+    /// Starts a member at time `now`, and asks the driver to resolve the names of its seeds.
     ///
     /// # Errors
     ///
-    /// [`ConfigError`] if the configuration is invalid. Nothing was started.
+    /// Returns a [`ConfigError`] if the configuration is invalid.
     pub fn start(config: Config, start: Start, now: Instant) -> Result<Swim, ConfigError> {
         config.validate()?;
         let Start { wall, remembered, seed } = start;
@@ -215,9 +219,10 @@ impl Swim {
         Ok(swim)
     }
 
-    /// Adds a member as if it had always been known, for a start with a known membership and for experiments.
+    /// Adds a member to the table without gossiping it or emitting an event.
     ///
-    /// The member is not announced to others, and no events are emitted.
+    /// Use this directly after [`start`](Swim::start), to begin with a known membership. It discards all queued
+    /// outputs, including the initial requests to resolve the seeds.
     pub fn introduce(&mut self, record: &Record) {
         self.apply_alive(record, None, true, false);
         self.settle();
@@ -257,14 +262,15 @@ impl Swim {
         self.table.size()
     }
 
-    /// Returns the membership hash. It is equal on two members that agree on the live members and their
-    /// records.
+    /// Returns the hash of the membership table.
+    ///
+    /// Two members have the same hash if they agree on the live members and their records.
     #[must_use]
     pub fn membership_hash(&self) -> u64 {
         self.table.hash()
     }
 
-    /// Returns the health score of this member, from 0 (healthy) to 7 (slow) (Lifeguard §4.1: LHM).
+    /// Returns the local health score, from 0 (healthy) to 7 (slow). This is the LHM of Lifeguard §4.1.
     #[must_use]
     pub fn health(&self) -> u32 {
         self.probing.awareness()
@@ -282,7 +288,7 @@ impl Swim {
         self.suspicions.len()
     }
 
-    /// Returns what is known about a member.
+    /// Returns the local view of a member, or `None` if the member is unknown.
     #[must_use]
     pub fn member(&self, id: NodeId) -> Option<Member> {
         self.table.find(id).map(|place| self.view(place))
@@ -294,14 +300,15 @@ impl Swim {
         if id == self.config.id { &self.config.metadata } else { self.descriptions.of(id) }
     }
 
-    /// Returns all known members, dead ones included. This member comes first; the others are in no particular
-    /// order.
+    /// Returns all known members, including dead ones.
+    ///
+    /// This member comes first, and the others follow in no particular order.
     pub fn members(&self) -> impl Iterator<Item = Member> {
         let all = [Place::OWN].into_iter().chain(self.table.live().iter().copied());
         all.chain(self.table.dead().iter().copied()).map(|place| self.view(place))
     }
 
-    /// Returns the counters since the start.
+    /// Returns the counters of this member.
     #[must_use]
     pub fn stats(&self) -> &Stats {
         &self.stats
@@ -323,7 +330,7 @@ impl Swim {
     ///
     /// # Panics
     ///
-    /// If an invariant is broken, which is a bug in this crate.
+    /// Panics if an invariant is violated, which indicates a bug in this crate.
     pub fn assert_invariants(&self) {
         self.table.assert_invariants();
         let own = self.table.entry(Place::OWN);

@@ -1,25 +1,23 @@
 //! The member's own record: refuting false claims about it, and detecting other processes with its ID.
 //!
-//! Only this member creates epochs for itself. If another member claims that it is suspect, dead or gone, with
-//! its current epoch or a higher one, it announces that it is alive with an even higher epoch (SWIM §4.2: the
-//! refutation). The announcement goes to all members by gossip, and directly to the accuser and to the member
-//! that passed the accusation on. An accusation with an older epoch needs no new epoch: a member that still
-//! believes it receives the current record.
+//! Only this member increments its own epoch. If another member claims that it is suspect, dead or gone, with its
+//! current epoch or a higher one, it announces that it is alive with an even higher epoch (SWIM §4.2). It gossips this
+//! refutation, and also sends it directly to the accuser and to the member that forwarded the accusation. An accusation
+//! with an older epoch needs no new epoch: its sender just receives the current record.
 //!
-//! *Another process speaks for this member.* An Alive claim with this member's ID that it did not make has one
-//! of three sources. It is from its own past (the disk was lost, or the clock was set back), from a malicious
-//! member, or from another process with the same ID. Such a process can be on a cloned machine, and then even
-//! has the same boot numbers. The past does not react, so one higher epoch settles that case. If that epoch is
-//! exceeded in turn, this member sends a ping to the address in the claim. A process that answers there with
-//! *this member's* certificate is a conflict. The conflict is reported, and [`IdConflictPolicy`] decides which
-//! process stays; the other is fenced. Until then, this member keeps announcing higher epochs, with growing
-//! pauses. Peers may remember several records of one past and return them one by one. Only a process that goes
-//! on for longer than that is reported without an answer to the ping, for example a clone at this member's own
-//! address.
+//! *ID conflicts.* An Alive claim with this member's ID that it did not make has one of three sources: an earlier run
+//! (the disk was lost, or the clock was set back), a malicious member, or another process with the same ID. Such a
+//! process may run on a cloned host, and then even has the same boot numbers. An earlier run cannot react, so one
+//! higher epoch settles that case. If that epoch is exceeded in turn, this member pings the address in the claim. A
+//! process that responds there with *this member's* certificate is a conflict. The conflict is reported, and
+//! [`IdConflictPolicy`] decides which process is fenced. Until then, this member keeps announcing higher epochs, with
+//! backoff. Peers may remember several records of an earlier run and return them one by one. Without a response to the
+//! ping, a conflict is therefore reported only if the claims persist for longer than that, as they do for a clone at
+//! this member's own address.
 //!
-//! *Other members claim that this member has left.* That is final for the generation that announced it. If the
-//! clock was set back between a clean stop and this start, the current generation is not a later one. In that
-//! case the member starts a later generation.
+//! *Other members claim that this member has left.* That is final for the generation that announced it. If the clock
+//! was set back between a graceful shutdown and this start, the current generation is not a later one. In that case the
+//! member starts a later generation.
 
 use core::cmp::Ordering;
 use core::net::SocketAddr;
@@ -192,7 +190,7 @@ impl Swim {
         if self.lifecycle == Lifecycle::Leaving {
             return;
         }
-        // The boot number can be equal: a cloned machine continues to count from the same value.
+        // The boot number can be equal: a cloned host continues to count from the same value.
         if self
             .own
             .duplicate

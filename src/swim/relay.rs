@@ -1,8 +1,8 @@
-//! Pings on behalf of other members (SWIM §3.1: ping-req), and nacks that show that the helper is alive.
+//! Indirect probes on behalf of other members (SWIM §3.1: ping-req), and nacks that show that the helper is alive.
 //!
-//! A helper pings the target with a sequence number of its own, and forwards the ack. If no ack has arrived
-//! when most of the requester's time is over, the helper sends a nack. A requester that receives neither acks
-//! nor nacks is probably slow itself (Lifeguard §4.1).
+//! A helper pings the target with its own sequence number, and forwards the ack. If no ack has arrived when most of the
+//! requester's timeout has elapsed, the helper sends a nack. A requester that receives neither acks nor nacks is
+//! probably slow itself (Lifeguard §4.1).
 
 use core::time::Duration;
 use std::collections::VecDeque;

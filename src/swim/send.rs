@@ -1,12 +1,11 @@
-//! Packs datagrams, and decides when updates are sent beside the probes.
+//! Packs datagrams, and schedules the dedicated gossip rounds.
 //!
-//! A datagram begins with a suspicion against the receiver, if there is one, so that the receiver can refute it
-//! (the buddy system of Lifeguard §4.3). Then comes this member's own record if it is queued, then bad news,
-//! then good news.
+//! A datagram begins with a suspicion against the receiver, if there is one, so that the receiver can refute it (the
+//! buddy system of Lifeguard §4.3). This member's own record follows if it is queued, then bad news, then good news.
 //!
-//! While updates are queued, they are sent to a few random members several times per period. Without updates,
-//! only probes are sent. If the queue is longer than a few datagrams, each round goes to more members. If it
-//! stays that long, the header reports it, and members compare their tables instead.
+//! While updates are queued, they are sent to a few random members several times per period. Otherwise only probes are
+//! sent. If the queue is longer than a few datagrams, the fanout increases. If it stays that long, the header reports
+//! it, and members fall back to anti-entropy.
 
 use core::time::Duration;
 

@@ -8,24 +8,24 @@ use serde::{Deserialize, Serialize};
 use super::message::Kind;
 use super::message::{KINDS, Malformed};
 
-/// Counters since the start.
+/// Counters of a member since it started.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Stats {
     /// Datagrams sent.
     pub sent: u64,
     /// Total size of the sent datagrams in bytes.
     pub sent_bytes: u64,
-    /// Accepted datagrams, by their [`Kind`] in the order of its declaration.
+    /// Accepted datagrams, indexed by [`Kind`] in declaration order.
     pub received: [u64; KINDS.len()],
     /// Datagrams that were rejected as malformed, by reason.
     pub malformed: BTreeMap<Malformed, u64>,
-    /// Datagrams of other clusters.
+    /// Datagrams that were dropped because they belong to another cluster.
     pub foreign: u64,
     /// Messages whose sender does not match its certificate, or uses the ID of this member.
     pub forged: u64,
     /// Datagrams and requests above the rate limit.
     pub flooding: u64,
-    /// Datagrams for another member, and answers from another member than the one that was asked.
+    /// Datagrams addressed to another member, and responses from a member other than the one that was asked.
     pub misdirected: u64,
     /// Claims with an epoch that the owner cannot have created, or could never exceed.
     pub implausible: u64,
@@ -41,15 +41,15 @@ pub struct Stats {
     pub probes: u64,
     /// Targets that were skipped because they had just sent a datagram.
     pub probes_spared: u64,
-    /// Probes that ended without an answer.
+    /// Probes that got no ack.
     pub probes_failed: u64,
-    /// Probes that succeeded only through a helper or a stream.
+    /// Probes that succeeded only indirectly or over a stream.
     pub probes_saved: u64,
     /// Probes that were discarded because this process had been paused.
     pub probes_voided: u64,
     /// Suspicions that were started.
     pub suspicions: u64,
-    /// Confirmations of suspicions by further members.
+    /// Independent confirmations of suspicions by other members.
     pub confirmations: u64,
     /// Members that this member declared dead when their suspicion timed out.
     pub declared_dead: u64,
@@ -57,7 +57,7 @@ pub struct Stats {
     pub damped: u64,
     /// Pings to dead members and lost seeds.
     pub heal_pings: u64,
-    /// Table comparisons that were started.
+    /// Anti-entropy rounds that were started.
     pub syncs: u64,
     /// Members that were informed of an accusation against them, so that they can refute it.
     pub accusations_passed_on: u64,
@@ -65,6 +65,6 @@ pub struct Stats {
     pub forgotten: u64,
     /// Unknown members that were not added because the table was full.
     pub table_full: u64,
-    /// Rejected requests to ping another member.
+    /// Indirect probe requests (ping-req) that were rejected.
     pub relays_refused: u64,
 }

@@ -8,18 +8,17 @@
 //!   time = max(shortest, longest - (longest - shortest) · ln(c + 1) / ln(k + 1))
 //! ```
 //!
-//! Here c is the number of confirmations so far. A slow member accuses many others, but no other member
-//! confirms that, so its suspects have the longest time.
+//! Here c is the number of confirmations so far. A slow member suspects many others, but no other member confirms its
+//! suspicions, so its suspects get the longest timeout.
 //!
-//! *Final notice.* One period before the timeout, the suspect itself is notified, because the accusation may
-//! not have reached any member that can reach the suspect. If another member reports the suspect dead, the
-//! timeout becomes the shortest one. But the last period is not taken from the suspect, because its refutation
-//! may be on the way. For the same reason, if there are many suspects and one of them answers, all the others
-//! get at least one more period.
+//! *Final notice.* One period before the timeout, the suspect itself is notified, because the accusation may not have
+//! reached any member that can reach the suspect. If another member reports the suspect dead, the timeout drops to the
+//! minimum, but the suspect keeps its last period, because its refutation may be in flight. For the same reason, if
+//! there are many suspects and one of them responds, all the others get at least one more period.
 //!
-//! *Mass suspicion.* If more members become suspects at once than could have crashed, a network failure is more
-//! likely ([`mass_suspicion`](super::mass_suspicion)). Then none of them is declared dead for some time, even if other members
-//! report their deaths.
+//! *Mass suspicion.* If more members become suspects at once than are likely to have crashed, a network failure is the
+//! probable cause ([`mass_suspicion`](super::mass_suspicion)). None of them is then declared dead for some time, even
+//! if other members report their deaths.
 
 use core::num::NonZeroU32;
 use core::time::Duration;

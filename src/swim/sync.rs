@@ -1,9 +1,9 @@
-//! Compares the tables of two members, and repairs what gossip has lost.
+//! Anti-entropy: compares the tables of two members, and repairs what gossip has lost.
 //!
-//! Other implementations use push-pull: they send whole tables at intervals, whether these differ or not. Here
-//! every datagram contains a hash of the membership, so two members that agree know it and send nothing more. A
-//! member starts a comparison if the hashes differ and one of these conditions is true: neither side has
-//! updates left to send, there are more updates than gossip can spread, or an unknown member was mentioned.
+//! Other implementations use push-pull: they exchange whole tables periodically, whether or not these differ. Here
+//! every datagram carries a hash of the membership, so two members that agree send nothing more. A member starts a
+//! comparison if the hashes differ and one of these conditions holds: neither side has updates left to send, there are
+//! more updates than gossip can spread, or an unknown member was mentioned.
 //!
 //! ```text
 //!   this member                                 the other member
@@ -18,16 +18,15 @@
 //!
 //! The cost is proportional to the differences.
 //!
-//! *Members that the other side considers dead.* After a partition, each half considers the other one dead. If
-//! a comparison copied deaths, a merge would kill all members. If it copied life, dead members would never die.
-//! So it copies neither. Instead the *accused member* is notified directly, a few members at a time, and
-//! refutes the accusation with a higher epoch. Only a member that does not do so within two periods becomes a
-//! suspect here, with this member's own timeout. So the other side's opinion alone kills no member in a merge.
-//! One case is not covered: a suspicion of this member's own that began during the partition, and times out
-//! before the suspect has been reached again.
+//! *Members that the other side considers dead.* After a network partition, each side considers the other dead. If a
+//! comparison copied Dead states, a merge would kill all members. If it copied Alive states, dead members would never
+//! be removed. It therefore copies neither. Instead, the accused members are notified directly, a few at a time, and
+//! refute the accusation with a higher epoch. A member that does not do so within two periods becomes a suspect here,
+//! with the local timeout, so the other side's opinion alone never kills a member in a merge. One case is not covered:
+//! a local suspicion that began during the partition can time out before the suspect is reached again.
 //!
-//! Records that are learned from a table are passed on by gossip only if they are few. A new member that has
-//! just learned of ten thousand members must not announce them to everyone.
+//! Records that are learned through a comparison are gossiped only if there are few of them. A joining member that has
+//! just learned of ten thousand members must not announce them all.
 
 use core::time::Duration;
 use std::collections::VecDeque;

@@ -1,10 +1,10 @@
 //! Table of the known members, with about fifty bytes per member.
 //!
-//! Ten thousand simulated members that know each other have a hundred million entries. So the data that a probe
-//! or an update accesses has to be small and close together. Two entries share a cache line. Beside the entries
-//! there are only an index (open addressing, 4 bytes per cell), the order in which members are probed, and the
-//! position of each member in it. Not every cluster uses IPv6, failure domains or metadata. So these are in an array of their own, which takes
-//! another 24 bytes per member.
+//! Ten thousand simulated members that know each other hold a hundred million entries, so the data that a probe or an
+//! update accesses must be small and contiguous. Two entries share a cache line. Besides the entries, there are only an
+//! index (open addressing, 4 bytes per cell), the probe order, and the position of each member in that order. Not every
+//! cluster uses IPv6, failure domains or metadata, so these are in a separate array that takes another 24 bytes per
+//! member.
 //!
 //! ```text
 //!   entries   [ own | … two in a cache line … ]     a `Place` is a position in this array

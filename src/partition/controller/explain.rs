@@ -19,31 +19,31 @@ pub struct Explanation {
     pub record: Option<NodeRecord>,
     /// The decision.
     pub verdict: Verdict,
-    /// Whether it is a member of the Raft group.
+    /// Whether the node is a member of the Raft group.
     pub is_member: bool,
     /// Time since its last heartbeat, if this leader has received one.
     pub heard: Option<Duration>,
-    /// State in gossip, for whichever process of the node.
+    /// State of the node in SWIM. It may refer to a process other than the registered one.
     pub hint: Option<Hint>,
-    /// Time for which it has been fenced, as far as this controller has seen.
+    /// How long this controller has seen the node fenced.
     pub fenced_for: Option<Duration>,
     /// Number of recent fencings.
     pub flaps: u32,
-    /// Time for which it must send heartbeats before it is unfenced, if it is fenced.
+    /// How long the node must send heartbeats before it is unfenced, if it is fenced.
     pub hold: Duration,
-    /// Time after which the replicas of a fenced node move to other nodes. Zero: never.
+    /// The configured [`replace_after`](super::Settings::replace_after).
     pub replace_after: Duration,
-    /// Whether its replicas move to other nodes.
+    /// Whether the node is being evacuated: its replicas are reassigned to other nodes.
     pub is_given_up: bool,
-    /// Whether nodes that seem gone are fenced only one at a time, because many of them seem gone at once.
+    /// Whether the [circuit breaker](super::Review::is_braking) is open.
     pub is_braking: bool,
-    /// Number of its replicas.
+    /// Number of replicas on the node.
     pub replicas: usize,
     /// Number of its replicas that are in sync.
     pub in_sync: usize,
     /// Number of partitions that it leads.
     pub leads: usize,
-    /// Topics of its replicas; only the first ones, so that they fit on a screen.
+    /// The first 20 topics that have a replica on the node.
     pub topics: Vec<TopicId>,
 }
 

@@ -1,58 +1,61 @@
-//! The controller: it compares the actual state of the nodes with the metadata, and proposes commands to correct the
-//! metadata.
+//! The controller, which reconciles the metadata with the observed state of the nodes.
 //!
 //! # The problem
 //!
-//! When a node fails, the controller notices it and other nodes become leaders. It also notices that the node is back,
-//! or that it stays away so long that its replicas must move to other nodes. But the controller sees the cluster
-//! through an unreliable network. A node that seems dead may only be unreachable *from here*. A gossip message may
-//! refer to a process that was replaced long ago. And the controller itself may crash between an observation and the
+//! When a node fails, its partitions must fail over to other replicas. When it returns it must be unfenced, and if it
+//! stays down for too long its replicas must be reassigned. But the controller observes the cluster through an
+//! unreliable network. A node that appears dead may only be unreachable from the controller, and a gossip message may
+//! refer to a process that was replaced long ago. The controller itself may also crash between an observation and its
 //! reaction.
 //!
-//! # The idea: reconcile states
+//! # Level-triggered reconciliation
 //!
-//! The controller runs on the Raft leader only. At regular intervals it examines the whole cluster
+//! The controller runs only on the Raft leader. At regular intervals it examines the whole cluster
 //! ([`Controller::review`]) and proposes commands that bring the metadata closer to what it observes. It reacts to
-//! *states*, never to events. So a lost event does no harm, and a new leader completes the work of the previous one
-//! without any handover.
+//! *state*, not to events, so a lost event is harmless, and a new leader completes the work of its predecessor without
+//! any state transfer.
 //!
 //! ```text
-//!   heartbeats ─────────► voices ─┐
-//!   gossip (a hint) ────► sight ──┼─► verdict for each node ─► commands ─► log ─► metadata ─┐
+//!   heartbeats ───────────────────┐
+//!   gossip (a hint) ──────────────┼─► verdict for each node ─► commands ─► log ─► metadata ─┐
 //!   metadata ─────────────────────┘                                                         │
 //!        ▲──────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Each command names the record that it is based on, so it does no harm if it is applied twice or late. A command is
-//! not proposed again until it is answered or some time has passed.
+//! Each command carries the version that it is based on, so applying it twice or late is harmless. The controller does
+//! not propose a command again until it has been applied or a timeout has expired.
 //!
-//! # Which information it trusts
+//! # Failure detection
 //!
-//! * Each node sends *heartbeats*, which name its disk, its process, and the last log entry that it has applied. Gossip
-//!   provides hints about processes, matched by their boot number: a late message about an older process is ignored.
-//! * A node is fenced when gossip considers it dead *and* it has sent no heartbeat to the controller for
-//!   [`fence_delay`](Settings::fence_delay). It is also fenced after [`silence_max`](Settings::silence_max) without a
-//!   heartbeat, whatever the state in gossip, since it then no longer learns of changes.
-//! * A node is unfenced when it has sent heartbeats steadily for some time. This time doubles with each recent fencing.
-//!   So a node that flaps moves leaders a few times, not every few seconds.
-//! * A new leader grants every node the full timeouts again, since the silence before may have been its own fault.
-//! * When many nodes are to be fenced at once, the controller itself is probably cut off. Then it fences at most one
-//!   node at a time ([circuit breaker](Review::is_braking)). Without a majority it cannot fence any node, because it
-//!   cannot commit.
+//! * Each node sends *heartbeats* that identify its disk, its process and its applied index. SWIM gossip provides hints
+//!   about processes. They are matched by boot number, so a delayed message about an older process is ignored.
+//! * A node is fenced when SWIM considers it dead *and* the controller has received no heartbeat from it for
+//!   [`fence_delay`](Settings::fence_delay). After [`silence_max`](Settings::silence_max) without a heartbeat it is
+//!   fenced regardless of SWIM, because it is then unlikely to receive metadata updates.
+//! * A node is unfenced after it has sent heartbeats steadily for a hold time that doubles with each recent fencing. A
+//!   flapping node therefore causes a few leader changes, rather than one every few seconds.
+//! * A new leader restarts the timeouts of all nodes, because the earlier silence may have been its own fault.
+//! * When many nodes appear to fail at once, the controller itself is probably partitioned from them. A
+//!   [circuit breaker](Review::is_braking) then limits it to fencing one node at a time. Without a Raft quorum it
+//!   cannot fence any node, because it cannot commit.
 //!
-//! | file | content |
+//! # Source files
+//!
+//! | File | Contents |
 //! |---|---|
-//! | `beat` | heartbeats, and what gossip reports about a node |
-//! | `watch` | what the controller remembers of a node: its last heartbeat, how often it flapped |
-//! | `verdict` | the decision about each node, and the reason |
-//! | `moves` | plans: submitted, executed, cancelled; replicas of nodes that are given up |
-//! | `search` | the search for such a plan, in the controller or in the driver |
+//! | `beat` | heartbeats, and the hints from gossip |
+//! | `watch` | per-node state: the last heartbeat, and how often the node has flapped |
+//! | `verdict` | the decision about each node, and its reason |
+//! | `moves` | submitting, carrying out and canceling plans; evacuating nodes |
+//! | `progress` | the controller's progress through a plan |
+//! | `search` | computing an evacuation plan, in the controller or in the driver |
 //! | `explain` | the state of a node and the reasons for it, for operators |
 //!
-//! # What it does not do
+//! # Scope
 //!
-//! It does not elect partition leaders: every node derives them from the same commands. It does not decide which
-//! replicas are in sync: partition leaders do.
+//! The controller does not choose the new leader in a failover: every node derives it deterministically when it applies
+//! the fencing command. The controller only moves leadership back to the preferred leader afterwards. It does not
+//! decide which replicas are in sync either, which is the job of the partition leaders.
 
 mod beat;
 mod explain;
@@ -93,22 +96,22 @@ use crate::time::Instant;
 pub struct Settings {
     /// Interval between two heartbeats of a node.
     pub beat_interval: Duration,
-    /// Time without a heartbeat after which a node is fenced if gossip considers it dead.
+    /// Heartbeat timeout for fencing a node that SWIM considers dead.
     pub fence_delay: Duration,
-    /// Time without a heartbeat after which a node is fenced, whatever its state in gossip.
+    /// Heartbeat timeout for fencing a node regardless of its state in SWIM.
     pub silence_max: Duration,
-    /// Time for which a fenced node must send heartbeats steadily before it is unfenced. It doubles with each recent
+    /// How long a fenced node must send heartbeats steadily before it is unfenced. The time doubles with each recent
     /// fencing.
     pub unfence_hold: Duration,
-    /// Maximum of the doubled `unfence_hold`.
+    /// Upper limit for the doubled `unfence_hold`.
     pub unfence_hold_max: Duration,
-    /// Time without a fencing after which the number of recent fencings is halved.
+    /// Half-life of the count of recent fencings: the count is halved after this much time without a fencing.
     pub calm: Duration,
-    /// Time after which the replicas of a fenced node move to other nodes. Zero: never.
+    /// How long a node may stay fenced before its replicas are reassigned to other nodes. Zero disables this.
     pub replace_after: Duration,
-    /// Time for which a plan waits for an unavailable node, or for its next part, before it is cancelled.
+    /// Timeout after which a plan is canceled if it is waiting for an unavailable node or for its next part.
     pub plan_patience: Duration,
-    /// Limits on the replica moves that are in progress at a time.
+    /// Limits on concurrent replica moves.
     pub limits: steps::Limits,
 }
 
@@ -132,8 +135,8 @@ impl Default for Settings {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SettingsError {
-    /// The heartbeat interval is zero. Use a positive time.
-    #[error("the heartbeat interval is 0: use a positive time")]
+    /// The heartbeat interval is zero.
+    #[error("the heartbeat interval is 0: use a positive duration")]
     NoInterval,
     /// The fence delay is shorter than two heartbeat intervals. Use a longer delay, or a shorter interval.
     #[error(
@@ -145,8 +148,7 @@ pub enum SettingsError {
         /// The configured `beat_interval`.
         beat_interval: Duration,
     },
-    /// A silent node would be fenced earlier than one that gossip considers dead. Increase `silence_max` to at least
-    /// `fence_delay`.
+    /// `silence_max` is shorter than `fence_delay`. Increase it to at least that value.
     #[error(
         "a maximum silence of {silence_max:?} is less than the fence delay of {fence_delay:?}: a silent node would be fenced earlier than one that gossip considers dead"
     )]
@@ -159,17 +161,17 @@ pub enum SettingsError {
     /// The weight of the node is 0. Use at least 1.
     #[error("the weight is 0: use 1 or more, or drain the node")]
     Weightless,
-    /// The limits allow no moves. Allow at least one at a time.
-    #[error("the limits allow no moves, so a plan would never end: allow at least one at a time")]
+    /// A limit on concurrent replica moves is 0. Use at least 1.
+    #[error("the limits allow no moves, so a plan would never finish: allow at least one concurrent move")]
     NoMoves,
 }
 
 impl Settings {
-    /// Checks that the settings are valid.
+    /// Validates the settings.
     ///
     /// # Errors
     ///
-    /// [`SettingsError`] for the first problem that is found.
+    /// Returns a [`SettingsError`] for the first problem that is found.
     pub fn validate(&self) -> Result<(), SettingsError> {
         let Settings { beat_interval, fence_delay, .. } = *self;
         if beat_interval.is_zero() {
@@ -217,16 +219,16 @@ struct Return {
     is_settled: bool,
 }
 
-/// Result of a review.
+/// The result of one reconciliation pass.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Review {
     /// Commands to propose, in this order.
     pub commands: Vec<Command>,
-    /// Whether nodes that seem gone are fenced only one at a time, because many of them seem gone at once.
+    /// Whether the circuit breaker is open: many nodes appear to have failed at once, so they are fenced one at a time.
     pub is_braking: bool,
 }
 
-/// The controller, for one term of leadership.
+/// The controller's state during one term of Raft leadership. See the [module documentation](self).
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Controller {
     settings: Settings,
@@ -263,7 +265,7 @@ impl Controller {
         }
     }
 
-    /// Returns the time between two reviews.
+    /// Returns the interval at which the caller should run [`review`](Controller::review).
     #[must_use]
     pub fn interval(&self) -> Duration {
         self.settings.beat_interval / REVIEWS_PER_BEAT
@@ -332,9 +334,9 @@ impl Controller {
         waiting.for_each(|(again, _)| *again = next_review.max(*again));
     }
 
-    /// Examines all nodes and plans, and returns the commands to propose.
+    /// Runs one reconciliation pass over all nodes and the current plan, and returns the commands to propose.
     ///
-    /// `observation` returns what is known of a node besides its heartbeats.
+    /// `observation` supplies the Raft membership and the SWIM state of a node.
     pub fn review(
         &mut self,
         now: Instant,

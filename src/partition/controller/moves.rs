@@ -1,9 +1,8 @@
-//! Plans: submitted in parts, executed step by step, or cancelled. The controller makes plans itself for nodes that are
-//! given up.
+//! Submitting, carrying out and canceling plans. The controller also creates plans itself, to evacuate nodes.
 //!
-//! The state of the execution is read from the metadata each time. The controller stores only a plan that is not
-//! completely submitted yet. If its leadership ends before that, the next controller cancels the incomplete plan once
-//! it has not grown for a while, and makes a new one if necessary.
+//! The progress of a plan is derived from the metadata in each review. The controller holds a plan in memory only until
+//! all its parts are submitted. If it loses leadership before that, its successor cancels the incomplete plan after a
+//! timeout, and creates a new one if necessary.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,9 +13,9 @@ use crate::partition::metadata::{ActivePlan, Command, Metadata, NodeState, PLAN_
 use crate::partition::planner::{Change, steps};
 use crate::time::Instant;
 
-/// Maximum number of reassignments that are started or cancelled in one review.
+/// Maximum number of reassignments that are started or canceled in one review.
 const AT_ONCE: usize = 64;
-/// Number of heartbeat intervals between two attempts to plan for nodes that are given up.
+/// Number of heartbeat intervals between two attempts to plan for nodes that are being evacuated.
 const PLANS_EVERY: u32 = 10;
 
 impl Controller {
@@ -48,12 +47,12 @@ impl Controller {
         self.moves.draft = (!changes.is_empty()).then_some((false, changes));
     }
 
-    /// Sets the members that other nodes have replaced. They are given up as soon as they are fenced.
+    /// Sets the members that other nodes have replaced. They are evacuated as soon as they are fenced.
     pub(crate) fn set_superseded(&mut self, nodes: BTreeSet<NodeId>) {
         self.moves.superseded = nodes;
     }
 
-    /// Returns whether a node is given up: it is draining, is not a member of the Raft group, has a successor, or was
+    /// Returns whether to evacuate a node: it is draining, is not a member of the Raft group, has a successor, or was
     /// unavailable for too long.
     pub(super) fn is_given_up(
         &self,
@@ -99,7 +98,7 @@ impl Controller {
         let last = self.moves.pass(now, plan);
         let is_asked = |subject: &Subject| matches!(subject, Subject::Partition(_));
         if !last.is_empty() && self.in_progress.keys().any(is_asked) {
-            // A reassignment that was proposed before may still be committed. Start again, so that it is cancelled,
+            // A reassignment that was proposed before may still be committed. Start again, so that it is canceled,
             // too.
             self.moves.passed.2 = 0;
             return Vec::new();
@@ -107,7 +106,8 @@ impl Controller {
         last
     }
 
-    /// Submits the first part of a new plan. If there is none, makes or requests one for the nodes that are given up.
+    /// Submits the first part of a new plan. If there is none, makes or requests one for the nodes that are being
+    /// evacuated.
     fn begin_plan(
         &mut self,
         now: Instant,
@@ -138,7 +138,7 @@ impl Controller {
         }
         let (has_begun, changes) = self.moves.draft.as_ref()?;
         if *has_begun {
-            // The plan was submitted in part and is not active any more, so it was cancelled.
+            // The plan was submitted in part and is not active any more, so it was canceled.
             self.moves.draft = None;
             return None;
         }
@@ -151,7 +151,7 @@ impl Controller {
     /// Continues an incomplete plan.
     ///
     /// If its changes match those that this controller has planned, it submits the next part. Otherwise the plan has
-    /// another author. It is cancelled when it has not grown for [`plan_patience`](super::Settings::plan_patience).
+    /// another author. It is canceled when it has not grown for [`plan_patience`](super::Settings::plan_patience).
     fn continue_submission(&mut self, now: Instant, plan: &ActivePlan) -> Option<Command> {
         let cancel = Command::CancelPlan { plan: plan.id };
         let so_far = plan.changes.len();
@@ -239,7 +239,7 @@ fn is_stuck(changes: &[Change], metadata: &Metadata) -> bool {
 /// one.
 ///
 /// `most` limits the redirected reassignments together with those that make progress. A reassignment cannot always be
-/// cancelled instead, since its new replicas may be among those that acknowledged records. For the same reason all
+/// canceled instead, since its new replicas may be among those that acknowledged records. For the same reason all
 /// complete replicas stay until there are enough others. Then the plan continues from there.
 fn redirect(
     changes: &[Change],
@@ -276,12 +276,12 @@ fn is_active(metadata: &Metadata, node: NodeId) -> bool {
     metadata.node(node).is_some_and(|record| record.state == NodeState::Active)
 }
 
-/// Cancels the reassignments in progress of a cancelled plan.
+/// Cancels the reassignments in progress of a canceled plan.
 fn cancel_reassignments(changes: &[Change], metadata: &Metadata) -> Vec<Command> {
     let under_way = changes.iter().filter_map(|change| {
         let partition = metadata.partition(change.partition)?;
         let moves = partition.reassignment.as_deref()?;
-        // A reassignment continues if cancelling it could lose records.
+        // A reassignment continues if canceling it could lose records.
         let cancel = Command::CancelReassignment { partition: change.partition, epoch: partition.epoch };
         let may = partition.keeps_everything(&moves.original) && metadata.judge(&cancel).is_ok();
         may.then_some(cancel)
@@ -296,8 +296,9 @@ fn is_last_part(plan: &[Change], changes: &[Change]) -> bool {
     changes[before..] == plan[before..]
 }
 
-/// Returns the progress of a plan, and the changes that may start. Skips partitions for which `is_refused` returns
-/// true.
+/// Returns the progress of a plan and the reassignments that may start.
+///
+/// Partitions for which `is_refused` returns `true` are skipped, and reported as stale.
 #[must_use]
 pub fn schedule(
     plan: &ActivePlan,

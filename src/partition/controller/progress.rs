@@ -23,15 +23,15 @@ pub(super) struct Moves {
     pub(super) search: SearchState,
     /// Time at which the active plan is processed next.
     pub(super) next_check: Instant,
-    /// Time at which the controller plans next for nodes that are given up.
+    /// Time at which the controller plans next for nodes that are being evacuated.
     pub(super) plans_at: Instant,
-    /// Nodes that were given up when the last plan was made.
+    /// Nodes that were being evacuated when the last plan was made.
     pub(super) given_up: BTreeSet<NodeId>,
     /// Members that other nodes have replaced.
     pub(super) superseded: BTreeSet<NodeId>,
     /// Partitions whose reassignment was rejected, with the epoch of the record at that time.
     pub(super) refused: BTreeMap<PartitionId, PartitionEpoch>,
-    /// Progress of the execution: the plan, whether it is being cancelled, and the number of changes that are finished.
+    /// Progress of the execution: the plan, whether it is being canceled, and the number of changes that are finished.
     pub(super) passed: (PlanId, bool, usize),
     /// Time since which the plan waits for an unavailable node.
     pub(super) waits_since: Option<Instant>,

@@ -1,9 +1,9 @@
-//! The search for a plan that moves all replicas off the nodes that are given up.
+//! Computes a plan that moves all replicas off the nodes that are being evacuated.
 //!
-//! With thousands of partitions the search takes seconds, and a leader that blocks for seconds loses its leadership. So
-//! the driver can run it on another thread, with a copy of the metadata. The metadata may change meanwhile. So each
-//! change of a plan names the replicas that it was computed for, and the controller compares them with the partition
-//! before it starts the move.
+//! With thousands of partitions this can take seconds, and a leader that blocks for that long loses its leadership. The
+//! driver can therefore run the search on another thread, with a copy of the metadata. Because the metadata may change
+//! in the meantime, each change lists the replicas that it was computed for, and the controller compares them with the
+//! partition before it starts the move.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,7 +45,7 @@ impl Search {
     }
 }
 
-/// Plans the moves after which the nodes that are given up have no replicas.
+/// Plans the moves after which the nodes that are being evacuated have no replicas.
 ///
 /// Returns `None` if these nodes have no replicas, or if no replica can leave them. Leaves out a change that was
 /// rejected for the current record of its partition.
@@ -77,7 +77,7 @@ pub(super) fn have_replicas(nodes: &BTreeSet<NodeId>, metadata: &Metadata) -> bo
     nodes.iter().any(|node| metadata.partitions_of(*node).next().is_some())
 }
 
-/// Returns whether all replicas that stay are in sync. A move that keeps another one would wait for it for ever.
+/// Returns whether all replicas that stay are in sync. A move that keeps another one would wait for it forever.
 fn stays_in_sync(change: &Change, replicas: &[NodeId], in_sync: &[NodeId]) -> bool {
     replicas.iter().all(|node| !change.to.contains(node) || in_sync.contains(node))
 }

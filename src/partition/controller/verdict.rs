@@ -12,21 +12,21 @@ use crate::id::NodeId;
 use crate::partition::metadata::{Command, FenceReason, Metadata, NodeRecord, NodeState};
 use crate::time::Instant;
 
-/// The decision about a node.
+/// The controller's decision about a node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Verdict {
     /// No action: the node is active and sends heartbeats.
-    #[error("all is well")]
+    #[error("healthy")]
     Well,
     /// No action: the node is not registered and sends no heartbeats, or it is not a member of the Raft group.
-    #[error("not a member, or not registered and without heartbeats")]
+    #[error("not a member, or not registered and not sending heartbeats")]
     Unknown,
     /// The node sends no heartbeats. It will be fenced after this time if it stays silent.
     #[error("silent: it will be fenced in {} ms if it sends no heartbeat", .0.as_millis())]
     Silent(Duration),
     /// The node is fenced and unavailable.
-    #[error("away: it stays fenced until it sends heartbeats and the members consider it alive")]
+    #[error("unavailable: it stays fenced until it sends heartbeats and gossip reports it alive")]
     Away,
     /// The node is fenced until it is restarted: an operator requested it, or its disk failed.
     #[error("fenced until it is restarted")]
@@ -35,18 +35,18 @@ pub enum Verdict {
     #[error("behind: it has not applied its own registration yet")]
     Behind,
     /// The node is fenced. It will be unfenced after this time if it continues to send heartbeats.
-    #[error("back: it will be unfenced in {} ms if it continues to send heartbeats", .0.as_millis())]
+    #[error("recovering: it will be unfenced in {} ms if it continues to send heartbeats", .0.as_millis())]
     Held(Duration),
-    /// The node is shutting down: other nodes lead its partitions, and its process has not ended yet.
+    /// The node is shutting down: its leaderships have been moved, but its process is still running.
     #[error("shutting down")]
     Stopping,
-    /// A process with another disk sends heartbeats with the ID of this node, while the registered process still does.
+    /// Two processes with different disks send heartbeats with this node's ID.
     #[error("two processes with different disks use its id: stop one of them")]
     Doubled,
     /// The node cannot be registered: it does not support the feature level of the cluster.
-    #[error("too old: it does not support the feature level of the cluster; run a newer version on it")]
+    #[error("too old: it does not support the feature level of the cluster; upgrade the node")]
     Outdated,
-    /// Register the node, which begins a session.
+    /// Register the node, which starts a new session.
     #[error("to be registered")]
     Register,
     /// Fence the node.
@@ -55,11 +55,11 @@ pub enum Verdict {
     /// Unfence the node.
     #[error("to be unfenced")]
     Unfence,
-    /// Let other nodes lead its partitions, since it will stop.
+    /// Move the node's partition leaderships to other nodes, because it is shutting down.
     #[error("shutting down: the leadership of its partitions moves to other nodes")]
     Relieve,
     /// Remove the node from the metadata: it is not a member of the Raft group, and has no replicas.
-    #[error("to be removed from the metadata: it is not a member any more, and has no replicas")]
+    #[error("to be removed from the metadata: it is no longer a member and has no replicas")]
     Forget,
 }
 

@@ -1,7 +1,7 @@
-//! Summaries of logs, folded from their changes without keeping the batches.
+//! Log summaries that are built from the changes to a log, without keeping its batches.
 //!
-//! A disk that moves batches finds them out of order. So a log consists of *runs* of consecutive batches, each with a summary
-//! of its own. They are joined when the log is complete.
+//! A store that relocates batches finds them out of order during recovery. A log therefore consists of *runs* of
+//! consecutive batches, each with its own summary. The runs are merged when the log is complete.
 
 use std::collections::BTreeMap;
 

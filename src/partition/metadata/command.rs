@@ -1,4 +1,4 @@
-//! Commands that change the metadata, their outcomes, and the reasons for a rejection.
+//! Metadata commands, their outcomes, and the reasons for rejecting them.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,182 +9,184 @@ use crate::id::{
 use crate::partition::planner::Change;
 use crate::partition::retention::Retention;
 
-/// ID of a plan: the index of the log entry that began it.
+/// ID of a plan: the index of the log entry that submitted its first part.
 pub type PlanId = LogIndex;
 
-/// A change of the metadata. Each names the version that its sender saw, and changes nothing if that is outdated.
+/// A command that changes the [metadata](super::Metadata).
+///
+/// Most commands are compare-and-set operations: they carry the version that their sender saw, and have no effect if
+/// that version is stale.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Command {
-    /// Begin a session of a node. The node is fenced at first.
+    /// Starts a new session for a node. The node is initially fenced.
     RegisterNode(Registration),
-    /// Fence a node that is gone: it leaves all in-sync sets, and other replicas lead.
+    /// Fences a node: removes it from every ISR, and moves its partition leaderships to other replicas.
     FenceNode {
         /// ID of the node.
         node: NodeId,
-        /// Its session.
+        /// Expected session of the node.
         epoch: NodeEpoch,
-        /// Version of its record that the sender saw.
+        /// Expected [version](super::NodeRecord::changed) of the node record.
         seen: LogIndex,
         /// Reason for the fencing.
         reason: FenceReason,
     },
-    /// Unfence a node that is back: it may lead and be in sync.
+    /// Unfences a node, so that it can join ISRs and lead partitions.
     UnfenceNode {
         /// ID of the node.
         node: NodeId,
-        /// Its session.
+        /// Expected session of the node.
         epoch: NodeEpoch,
-        /// Version of its record that the sender saw.
+        /// Expected [version](super::NodeRecord::changed) of the node record.
         seen: LogIndex,
-        /// Index that the node has applied. It must have applied its own registration, so that it knows its epochs.
+        /// Applied index of the node. It must cover the node's own registration, so that the node knows its epochs.
         applied: LogIndex,
     },
-    /// Prepare the stop of a node: it leaves all in-sync sets, and other replicas lead.
+    /// Begins a graceful shutdown: removes the node from every ISR, and moves its leaderships to other replicas.
     BeginShutdown {
         /// ID of the node.
         node: NodeId,
-        /// Its session.
+        /// Expected session of the node.
         epoch: NodeEpoch,
-        /// Version of its record that the sender saw.
+        /// Expected [version](super::NodeRecord::changed) of the node record.
         seen: LogIndex,
     },
-    /// Begin or end the draining of a node: all its replicas are to move to other nodes.
+    /// Starts or stops draining a node. The controller moves all replicas off a draining node.
     SetDraining {
         /// ID of the node.
         node: NodeId,
-        /// Version of its record that the sender saw.
+        /// Expected [version](super::NodeRecord::changed) of the node record.
         seen: LogIndex,
-        /// Whether the node is to be drained.
+        /// Whether to drain the node.
         is_draining: bool,
     },
-    /// Set the share of replicas and the rack of a node.
+    /// Sets the weight and the rack of a node.
     SetShare {
         /// ID of the node.
         node: NodeId,
-        /// Version of its record that the sender saw.
+        /// Expected [version](super::NodeRecord::changed) of the node record.
         seen: LogIndex,
-        /// Share of the replicas relative to other nodes, from 1.
+        /// Relative weight, at least 1. The node's share of the replicas is proportional to it.
         weight: u32,
         /// Failure domain of the node.
         rack: Option<String>,
     },
-    /// Remove a node. It must be fenced and have no replicas.
+    /// Removes a node from the metadata. The node must be fenced and have no replicas.
     DeregisterNode {
         /// ID of the node.
         node: NodeId,
-        /// Its session.
+        /// Expected session of the node.
         epoch: NodeEpoch,
     },
-    /// Create a topic.
+    /// Creates a topic.
     CreateTopic {
         /// Configuration of the topic.
         spec: TopicSpec,
         /// Replicas of each partition, the preferred leader first.
         assignments: Vec<Vec<NodeId>>,
     },
-    /// Delete a topic.
+    /// Deletes a topic.
     DeleteTopic {
-        /// ID of the topic. A name would not do, since a new topic may already have it.
+        /// ID of the topic. A name would be ambiguous, because a newer topic may have reused it.
         topic: TopicId,
     },
-    /// Add partitions to a topic.
+    /// Adds partitions to a topic.
     AddPartitions {
         /// ID of the topic.
         topic: TopicId,
-        /// Current number of partitions.
+        /// Expected current number of partitions.
         from: u32,
         /// Replicas of each new partition, the preferred leader first.
         assignments: Vec<Vec<NodeId>>,
     },
-    /// Change the configuration of a topic.
+    /// Changes the configuration of a topic.
     ConfigureTopic {
         /// ID of the topic.
         topic: TopicId,
-        /// Version of the configuration that the sender saw.
+        /// Expected version of the configuration.
         version: u32,
-        /// New number of replicas that must be in sync, if it changes.
+        /// New minimum ISR size, or `None` to keep the current one.
         min_in_sync: Option<u16>,
-        /// New policy for the case that no replica is eligible, if it changes.
+        /// New policy for partitions without an eligible replica, or `None` to keep the current one.
         recovery: Option<Recovery>,
-        /// New limits on the age and size of each log, if they change.
+        /// New retention policy, or `None` to keep the current one.
         retention: Option<Retention>,
     },
-    /// Change the in-sync replicas of a partition, as its leader proposes.
+    /// Changes the ISR of a partition, as proposed by its leader.
     AlterPartition(Alteration),
-    /// Several such changes. Each is accepted or rejected on its own.
+    /// Changes the ISRs of several partitions. Each change is accepted or rejected individually.
     AlterPartitions(Vec<Alteration>),
-    /// Elect another leader.
+    /// Elects a new leader for a partition.
     ElectLeader {
         /// ID of the partition.
         partition: PartitionId,
-        /// Version of its record that the sender saw.
+        /// Expected partition epoch.
         epoch: PartitionEpoch,
         /// The replica to elect.
         election: Election,
     },
-    /// Move a partition to other replicas.
+    /// Starts to reassign a partition to other nodes, or replaces the reassignment in progress.
     StartReassignment {
         /// ID of the partition.
         partition: PartitionId,
-        /// Version of its record that the sender saw.
+        /// Expected partition epoch.
         epoch: PartitionEpoch,
-        /// Replicas after the move, the preferred leader first.
+        /// Target replicas, the preferred leader first.
         target: Vec<NodeId>,
     },
-    /// Cancel the move of a partition: it returns to its original replicas.
+    /// Cancels a reassignment, and reverts the partition to its original replicas.
     CancelReassignment {
         /// ID of the partition.
         partition: PartitionId,
-        /// Version of its record that the sender saw.
+        /// Expected partition epoch.
         epoch: PartitionEpoch,
     },
-    /// Submit a plan, or a part of one.
+    /// Submits a reassignment plan, or one part of it.
     SubmitPlan {
         /// Position of this part in the plan.
         part: PlanPart,
-        /// Changes of partitions, in ascending order, also from part to part.
+        /// Changes in ascending order of partition, within this part and across all parts.
         changes: Vec<Change>,
         /// Whether this part completes the plan.
         is_last: bool,
     },
-    /// Cancel a plan before it is done. Moves in progress are undone.
+    /// Cancels a plan. The controller reverts the reassignments in progress where that is safe.
     CancelPlan {
         /// ID of the plan.
         plan: PlanId,
     },
-    /// Remove a plan that has nothing left to do.
+    /// Removes a plan that has no work left.
     FinishPlan {
         /// ID of the plan.
         plan: PlanId,
     },
-    /// Raise the feature level, once all nodes support the new one.
+    /// Raises the feature level. Every registered node must support the new level.
     SetFeatureLevel {
-        /// Current level.
+        /// Expected current level.
         from: u16,
-        /// New level; never lower.
+        /// New level, which must not be lower than the current one.
         to: u16,
     },
 }
 
-/// What a node reports when it begins a session.
+/// The properties that a node reports when it starts a session.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Registration {
     /// ID of the node.
     pub node: NodeId,
-    /// Identity of its disk. A different disk has none of the node's earlier records.
+    /// Identity of the node's disk. A different token means that the node has lost its earlier records.
     pub token: Token,
-    /// Identity of the process on that disk.
+    /// Identity of the process that uses the disk.
     pub boot: BootId,
     /// Address at which nodes and clients reach the node.
     pub address: PeerName,
-    /// Session of the node that the cluster knows, if there is one.
+    /// Expected current session of the node, or `None` if it is not registered.
     pub known: Option<NodeEpoch>,
-    /// Session that the node ended cleanly, if it did.
+    /// Previous session, if the node ended it with a clean shutdown.
     pub ended: Option<NodeEpoch>,
-    /// Whether everything that the node will report is already on its disk, so that an unclean stop of this session
-    /// loses nothing.
+    /// Whether the node syncs records to disk before it reports them, so that a crash loses no reported record.
     pub is_durable: bool,
-    /// Share of the replicas relative to other nodes, from 1.
+    /// Relative weight, at least 1. It applies only to the first registration; later ones keep the stored weight.
     pub weight: u32,
     /// Failure domain of the node.
     pub rack: Option<String>,
@@ -211,7 +213,7 @@ impl Registration {
     }
 }
 
-/// A leader's proposal for the in-sync replicas of a partition.
+/// An ISR change proposed by the leader of a partition.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Alteration {
     /// ID of the partition.
@@ -220,27 +222,27 @@ pub struct Alteration {
     pub leader: NodeId,
     /// Session of the leader.
     pub node_epoch: NodeEpoch,
-    /// Epoch in which it leads.
+    /// Leader epoch in which the proposal was made.
     pub leader_epoch: LeaderEpoch,
-    /// Version of the partition's record that the leader saw.
+    /// Expected partition epoch.
     pub epoch: PartitionEpoch,
-    /// Replicas in sync, each with the session that the leader knows.
+    /// The proposed ISR, with the session of each node as known to the leader.
     pub in_sync: Vec<(NodeId, NodeEpoch)>,
     /// Whether the leader has recovered from an unclean election.
     pub is_recovered: bool,
-    /// Whether the record gets a new epoch even if nothing else changes. That makes all earlier proposals void.
+    /// Whether to increment the partition epoch even if nothing else changes, which invalidates all earlier proposals.
     pub voids_earlier: bool,
 }
 
 /// The replica to elect as leader.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Election {
-    /// The first replica, if it is in sync.
+    /// The preferred leader, which is the first replica. It must be in the ISR.
     Preferred,
-    /// This replica, if it is in sync.
+    /// The given replica. It must be in the ISR.
     Designated(NodeId),
-    /// This replica, although it is not eligible. Records that only other replicas have are lost. Only an operator may
-    /// ask for this, and only while the partition has no leader.
+    /// The given replica, even though it is not eligible. Records that only other replicas have are lost. An unclean
+    /// election is meant for operators, and is allowed only while the partition has no leader.
     Unclean(NodeId),
 }
 
@@ -249,14 +251,14 @@ pub enum Election {
 pub enum PlanPart {
     /// The first part.
     First {
-        /// ID of the latest plan, if there ever was one.
+        /// Expected ID of the most recent plan, or `None` if there has never been one.
         last: Option<PlanId>,
     },
     /// A later part.
     Further {
         /// ID of the plan.
         plan: PlanId,
-        /// Number of changes in the parts before.
+        /// Total number of changes in the earlier parts.
         from: u32,
     },
 }
@@ -265,11 +267,11 @@ pub enum PlanPart {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum FenceReason {
-    /// The node has registered, and was not heard from since.
+    /// The node has registered, and has not been unfenced yet.
     #[error("no heartbeat since it registered")]
     New,
-    /// The members consider the node dead, and the controller has not heard from it directly.
-    #[error("the members consider it dead, and it sends no heartbeats")]
+    /// SWIM has declared the node dead, and the controller receives no heartbeats from it.
+    #[error("gossip reports it dead, and it sends no heartbeats")]
     Dead,
     /// The node left the cluster.
     #[error("it left the cluster")]
@@ -283,8 +285,8 @@ pub enum FenceReason {
     /// An operator requested it.
     #[error("an operator requested it")]
     Operator,
-    /// The node was silent for too long, even if the members consider it alive.
-    #[error("no heartbeat for too long")]
+    /// The node sent its heartbeats timed out, regardless of its state in SWIM.
+    #[error("its heartbeats timed out")]
     Silent,
 }
 
@@ -299,7 +301,7 @@ pub enum Outcome {
     Registered(NodeEpoch),
     /// ID of the topic, new or existing.
     Created(TopicId),
-    /// ID of the plan.
+    /// ID of the submitted plan.
     Planned(PlanId),
     /// Result of each change in the command.
     Each(Vec<Result<Outcome, Refusal>>),
@@ -312,26 +314,25 @@ pub enum Refusal {
     /// The node is not registered. Register it first.
     #[error("node {0} is not registered")]
     NodeUnknown(NodeId),
-    /// The node has another session. Read its record again.
-    #[error("the session of node {node} has changed to {}; read its record again", or_none(.current))]
+    /// The session of the node has changed. Fetch the metadata and retry.
+    #[error("the session of node {node} has changed to {}; fetch the metadata and retry", or_none(.current))]
     NodeEpochStale {
         /// ID of the node.
         node: NodeId,
         /// Current session, if there is one.
         current: Option<NodeEpoch>,
     },
-    /// The node's record has changed. Read it again.
-    #[error("the record of node {node} has changed at index {current}; read it again")]
+    /// The node record has changed. Fetch the metadata and retry.
+    #[error("the record of node {node} has changed at index {current}; fetch the metadata and retry")]
     NodeRecordStale {
         /// ID of the node.
         node: NodeId,
         /// Index of the latest change.
         current: LogIndex,
     },
-    /// Two processes claim one node id, or the cluster has not noticed yet that the earlier one is gone. Wait until it
-    /// is fenced.
+    /// Another process is registered with this node ID. If it has stopped, wait until the controller fences it.
     #[error(
-        "node {node} is already registered, as process {boot}; if that process still runs, do not start a second one; otherwise wait until it is fenced"
+        "node {node} is already registered, as process {boot}; if that process is still running, do not start a second one; otherwise wait until it is fenced"
     )]
     NodeIsHere {
         /// ID of the node.
@@ -368,9 +369,9 @@ pub enum Refusal {
     /// The weight is 0. Set at least 1.
     #[error("the weight is 0: use 1 or more, or drain the node")]
     Weightless,
-    /// The node does not support the feature level. Run a newer version on it.
+    /// The node does not support the feature level. Upgrade the node.
     #[error(
-        "node {node} supports features up to level {features}, but level {level} is required; run a newer version on it"
+        "node {node} supports features up to level {features}, but level {level} is required; upgrade the node"
     )]
     NodeLacksFeatures {
         /// ID of the node.
@@ -380,28 +381,30 @@ pub enum Refusal {
         /// Required feature level.
         level: u16,
     },
-    /// No node is registered. Register the nodes first: the level never falls, and they may not support it.
+    /// No node is registered yet. The feature level cannot be lowered, so all nodes must first report their support.
     #[error("no node is registered; register the nodes first")]
     NoNodes,
-    /// The feature level is not the one named, or would fall. Read the current level again.
-    #[error("the current feature level is {current}, and it can only be raised; read it again")]
+    /// The current feature level differs from the expected one, or the command would lower it.
+    #[error(
+        "the current feature level is {current}, and it can only be raised; fetch the metadata and retry"
+    )]
     FeatureLevel {
         /// Current feature level.
         current: u16,
     },
-    /// The topic name is invalid. Use 1 to 249 of a-z, A-Z, 0-9, '.', '_' and '-'.
+    /// The topic name is invalid. See [`TopicSpec::name`].
     #[error(
-        "{0:?} is not a valid topic name: use 1 to 249 of a-z, A-Z, 0-9, '.', '_' and '-', and not '.' or '..' alone"
+        "{0:?} is not a valid topic name: use 1 to 249 characters from a-z, A-Z, 0-9, '.', '_' and '-'; '.' and '..' are not allowed"
     )]
     TopicName(String),
-    /// A different topic has this name. Choose another name.
-    #[error("topic {0} has the same name but other settings or partitions; choose another name")]
+    /// A topic with this name but a different configuration or partition count exists. Choose another name.
+    #[error("topic {0} has the same name but different settings or partitions; choose another name")]
     TopicExists(TopicId),
     /// The topic does not exist. It may have been deleted.
     #[error("topic {0} does not exist")]
     TopicUnknown(TopicId),
-    /// The topic's configuration has changed. Read it again.
-    #[error("the topic's configuration has changed to version {current}; read it again")]
+    /// The topic's configuration has changed. Fetch the metadata and retry.
+    #[error("the topic's configuration has changed to version {current}; fetch the metadata and retry")]
     TopicVersionStale {
         /// Current version of the configuration.
         current: u32,
@@ -412,24 +415,24 @@ pub enum Refusal {
     /// The command creates no partitions. Create at least one.
     #[error("a topic needs at least one partition")]
     NoPartitions,
-    /// The minimum of replicas in sync is out of range. Use 1 to the number of replicas.
+    /// The minimum ISR size is not between 1 and the replication factor.
     #[error(
-        "a minimum of {min_in_sync} replicas in sync does not fit {replicas} replicas: {}", correction(.replicas)
+        "a minimum of {min_in_sync} in-sync replicas is invalid for a replication factor of {replicas}: {}", correction(.replicas)
     )]
     MinInSync {
         /// Requested minimum.
         min_in_sync: u16,
-        /// Number of replicas of each partition.
+        /// Replication factor of the topic.
         replicas: u16,
     },
-    /// The number of partitions has changed. Read it again.
-    #[error("the topic's number of partitions has changed to {current}; read it again")]
+    /// The number of partitions has changed. Fetch the metadata and retry.
+    #[error("the topic's number of partitions has changed to {current}; fetch the metadata and retry")]
     PartitionCountStale {
         /// Current number of partitions.
         current: u32,
     },
-    /// An assignment does not name as many different replicas as the topic requires.
-    #[error("assignment {number} does not name {replicas} different nodes")]
+    /// An assignment does not consist of exactly as many distinct nodes as the replication factor requires.
+    #[error("assignment {number} must list exactly {replicas} distinct nodes")]
     Assignment {
         /// Index of the assignment, from 0.
         number: u32,
@@ -439,13 +442,13 @@ pub enum Refusal {
     /// The partition does not exist. It may have been deleted.
     #[error("partition {0} does not exist")]
     PartitionUnknown(PartitionId),
-    /// The partition's record has changed. Read it again.
-    #[error("the partition's record has changed to epoch {current}; read it again")]
+    /// The partition epoch has changed. Fetch the metadata and retry.
+    #[error("the partition epoch has changed to {current}; fetch the metadata and retry")]
     PartitionEpochStale {
-        /// Current epoch of the record.
+        /// Current partition epoch.
         current: PartitionEpoch,
     },
-    /// The sender is not the leader, or not in this epoch.
+    /// The sender is not the leader of the partition, or its leader epoch is stale.
     #[error("the leader or its epoch has changed: {} in epoch {epoch}", current_leader(.leader))]
     LeaderStale {
         /// Current leader, if there is one.
@@ -453,18 +456,20 @@ pub enum Refusal {
         /// Current leader epoch.
         epoch: LeaderEpoch,
     },
-    /// This node cannot be in sync. A node in sync has a replica, and is active in the session that was named. The
-    /// leader must be among the nodes in sync, and while it recovers it must be the only one.
-    #[error("node {0} cannot be in sync")]
+    /// The proposed ISR is invalid because of this node. Each ISR member must have a replica and be active in the given
+    /// session. The ISR must contain the leader, and no other node while the leader recovers from an unclean election.
+    #[error(
+        "the proposed ISR is invalid for node {0}: it must contain the leader, and only active replicas in their current session"
+    )]
     NotInSync(NodeId),
-    /// The replica cannot be elected. Choose one that is in sync and active.
+    /// The replica cannot be elected. Choose an active replica that is in the ISR.
     #[error("node {0} is not eligible to become the leader")]
     NotEligible(NodeId),
-    /// An eligible replica leads or can lead, so an unclean election is not needed.
-    #[error("node {0} is the leader or can become it, so an unclean election is not needed")]
+    /// The partition has a leader, so an unclean election is not allowed.
+    #[error("node {0} is the leader, so an unclean election is not needed")]
     IsEligible(NodeId),
-    /// The target is invalid. Name different nodes, at least as many as must be in sync.
-    #[error("the target must name at least {0} nodes, each only once")]
+    /// The reassignment target contains a node twice, or has fewer nodes than the minimum ISR size.
+    #[error("the target must list at least {0} nodes, without duplicates")]
     Target(u16),
     /// The partition is not being reassigned.
     #[error("the partition is not being reassigned")]
@@ -478,14 +483,14 @@ pub enum Refusal {
     /// Another plan is in progress. Wait until it ends, or cancel it.
     #[error("plan {0} is still in progress; wait until it ends, or cancel it")]
     PlanIsActive(PlanId),
-    /// There was another plan meanwhile. Read the id of the latest plan again.
-    #[error("the latest plan has changed to {}; read its id again", or_none(.0))]
+    /// Another plan was submitted in the meantime. Fetch the metadata and retry.
+    #[error("the latest plan has changed to {}; fetch the metadata and retry", or_none(.0))]
     PlanStale(Option<PlanId>),
-    /// The part does not follow the earlier parts. Count the changes that the plan has.
+    /// The part does not continue the earlier parts. Contains the number of changes submitted so far.
     #[error("the plan has {0} changes so far; continue after them")]
     PlanPartStale(u32),
-    /// The changes are invalid. Name each partition once, in ascending order, each with different replicas.
-    #[error("the change of partition {0} is out of order, names no node, or names a node twice")]
+    /// A change is invalid. List each partition once, in ascending order, with a non-empty set of distinct nodes.
+    #[error("the change of partition {0} is out of order, lists no node, or lists a node twice")]
     PlanChange(PartitionId),
     /// The plan is not in progress. It may have ended.
     #[error("plan {0} is not in progress; it may have ended")]

@@ -1,53 +1,54 @@
-//! The cluster's metadata: nodes, topics, partitions and their leaders. Commands in the Raft log change it.
+//! Cluster metadata: nodes, topics, partitions, leaders and ISRs, replicated through the Raft log.
 //!
 //! # The problem
 //!
-//! All nodes must agree on the leader of a partition and on the replicas that are in sync: a replica in sync may be
-//! elected, and a leader must have every acknowledged record. Leaders, operators and a controller all change the
-//! metadata, over a network that repeats, delays and reorders their commands.
+//! All nodes must agree on the leader of each partition and on its in-sync replicas (ISR), because any ISR member may
+//! be elected and a leader must have every acknowledged record. Partition leaders, operators and the controller all
+//! change the metadata, over a network that duplicates, delays and reorders their commands.
 //!
-//! # The idea (Kafka's KRaft controller, KIP-500, KIP-966)
+//! # Design
 //!
-//! The state changes only by commands in the log, so equal logs give equal states. A command is *total*: an invalid one
-//! is answered with a [`Refusal`] and changes nothing. And it is *compare-and-set*: it names the epoch that its sender
-//! saw, so a late or repeated copy changes nothing either. There are two exceptions. The commands that register a node
-//! and create a topic name nothing that existed before. So a copy that arrives after the node or the topic was removed
-//! creates it again.
+//! The design follows Kafka's KRaft controller (KIP-500, KIP-966). The metadata is a deterministic state machine: only
+//! commands in the log change it, and each command carries everything that it needs, such as replica assignments. An
+//! invalid command is rejected with a [`Refusal`] and has no effect.
 //!
-//! ```text
-//!   epoch            identifies                           grows with
-//!   node epoch       one session of a node                each registration: the index of its log entry
-//!   changed          one version of a node's record       each change: the index of its log entry
-//!   leader epoch     the leader that may write            each change of the leader, and each removal of a replica
-//!   partition epoch  one version of a partition's record  each change
-//! ```
+//! Commands are *compare-and-set* operations. Each carries the epoch that its sender saw, so a delayed or duplicated
+//! copy has no effect either. The exceptions are the commands that register a node and create a topic, which refer to
+//! nothing that existed before. A copy that arrives after the node or topic was removed creates it again.
 //!
-//! The effect of a command depends only on the command and the state. So assignments, times and ids are part of the
-//! command.
+//! | Version | Identifies | Changes with |
+//! |---|---|---|
+//! | node epoch | one session of a node | each registration; it is the index of that log entry |
+//! | [`NodeRecord::changed`] | one version of a node record | each change; it is the index of that log entry |
+//! | leader epoch | the leader that may write | each leader change, and each removal of a replica |
+//! | partition epoch | one version of a [`Partition`] | each change |
 //!
-//! # In sync, and eligible
+//! # In-sync and eligible replicas
 //!
-//! A *fenced* node is in no set of in-sync replicas. While fewer than `min_in_sync` replicas are left, no write is
-//! acknowledged. So a replica that drops out then still has every acknowledged record. It stays *eligible* (KIP-966),
-//! and may be elected when no replica is in sync. A node loses its eligibility if it may have lost acknowledged
-//! records: its disk failed or was replaced, or it stopped uncleanly in a session that acknowledged records before they
-//! were on the disk. The record keeps such replicas in a list of their own.
+//! A *fenced* node is not in any ISR. While the ISR is smaller than `min_in_sync`, no record is committed, so a replica
+//! that drops out of the ISR at that point still has every committed record. It remains *eligible* (an eligible leader
+//! replica in KIP-966), and can be elected when the ISR is empty.
 //!
-//! | file | what it is |
+//! A replica loses its eligibility if it may have lost records: its disk failed or was replaced, or its node crashed in
+//! a session that reported records before syncing them. [`Partition::doubted`] lists such replicas.
+//!
+//! # Source files
+//!
+//! | File | Contents |
 //! |---|---|
-//! | [`command`] | the commands, their outcomes, and the reasons for a rejection |
-//! | `nodes` | sessions of nodes: register, fence, unfence, shut down |
-//! | `topics` | create, delete, extend and configure topics |
-//! | `partition` | the record of a partition, and the end of every change: reassignment, eligibility, election, epochs |
-//! | `partitions` | changes of in-sync sets, elections, reassignments |
+//! | [`command`] | commands, their outcomes, and the reasons for rejecting them |
+//! | `nodes` | node sessions: registration, fencing, unfencing, shutdown |
+//! | `topics` | creating, deleting, extending and configuring topics |
+//! | `partition` | the state of a partition, and the rules for eligibility, elections and epochs |
+//! | `partitions` | commands for ISR changes, elections and reassignments |
 //! | `plans` | the plan in progress |
-//! | `spec` | configuration of a topic |
+//! | `spec` | topic configuration |
 //! | `survivor` | the metadata after a forced recovery from one node |
 //!
-//! # What it does not do
+//! # Scope
 //!
-//! The metadata makes no decisions: the controller makes them, and writes them into commands. It copies no data, and
-//! does not check that a replica is in sync: the leader of the partition reports that.
+//! The metadata detects no failures and chooses no placements: the controller does, and proposes commands. It copies no
+//! data, and relies on the partition leader to report which replicas are in sync.
 
 pub mod command;
 mod nodes;
@@ -74,17 +75,18 @@ pub use self::topics::Topic;
 use crate::effort;
 use crate::id::{LogIndex, NodeId, PartitionId, TopicId};
 
-/// Maximum number of partitions that commands in the log can create.
+/// Maximum number of partitions that the metadata can hold. Leaders enforce the lower [`PARTITIONS_ACCEPTED`].
 pub const PARTITIONS_MAX: usize = 1_000_000;
-/// Maximum number of partitions up to which a leader accepts commands that create some. With more, the encoded metadata
-/// would not fit into a frame, and no client could fetch it.
+/// Maximum number of partitions that the Raft leader allows a cluster to have.
+///
+/// The limit ensures that the encoded metadata fits into one frame, so that clients can fetch it.
 pub const PARTITIONS_ACCEPTED: usize = 300_000;
-/// Feature level with which a new cluster begins.
+/// Feature level of empty metadata, before any command has raised it.
 pub const FEATURE_LEVEL_FIRST: u16 = 1;
 /// Highest feature level that this version of the library supports.
 pub const FEATURE_LEVEL: u16 = 5;
 
-/// A change made by a command, for components that follow the metadata.
+/// A change made by a command, for components that watch the metadata.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Delta {
@@ -92,11 +94,11 @@ pub enum Delta {
     Node(NodeId),
     /// A node was removed.
     NodeGone(NodeId),
-    /// A topic was created or configured, or has more partitions.
+    /// A topic was created or reconfigured, or partitions were added to it.
     Topic(TopicId),
     /// A topic was deleted.
     TopicGone(TopicId),
-    /// The record of a partition has changed.
+    /// The state of a partition has changed.
     Partition(PartitionId),
     /// A partition has a new leader that may lack acknowledged records.
     MayHaveLost(PartitionId),
@@ -106,7 +108,7 @@ pub enum Delta {
     FeatureLevel,
 }
 
-/// The cluster's metadata. See the [module](self).
+/// The nodes, topics and partitions of a cluster. See the [module documentation](self).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq)]
 #[serde(try_from = "State")]
 pub struct Metadata {
@@ -185,15 +187,15 @@ impl Default for Metadata {
 }
 
 impl Metadata {
-    /// Checks a command as a leader does, and executes it at `index` if it is acceptable. Returns its answer and the
-    /// changes that it made. Each call needs a higher index.
+    /// Validates a command as the Raft leader would, and applies it at `index`.
     ///
-    /// Use this for a state without a log. The commands in a log were checked before, and are
-    /// [replayed](Metadata::replay).
+    /// Returns the result and the changes that the command made. `index` must increase with every call. Use this method
+    /// for metadata without a Raft log. Commands from a log have already been validated, so [replay](Metadata::replay)
+    /// them instead.
     ///
     /// # Errors
     ///
-    /// [`Refusal`]; the state is unchanged.
+    /// The result is a [`Refusal`] if the command is rejected. The state is unchanged in that case.
     pub fn apply(&mut self, index: LogIndex, command: &Command) -> (Result<Outcome, Refusal>, Vec<Delta>) {
         match self.judge(command) {
             Ok(()) => self.replay(index, command),
@@ -201,13 +203,14 @@ impl Metadata {
         }
     }
 
-    /// Executes the command of the log entry at `index`. Returns its answer and the changes that it made. Each call
-    /// needs a higher index. Every version of the library gives the same answer to the same command, so that nodes of
-    /// two versions agree.
+    /// Applies the command of the log entry at `index`.
+    ///
+    /// Returns the result and the changes that the command made. `index` must increase with every call. The result is
+    /// deterministic across releases, so nodes of different versions agree during a rolling upgrade.
     ///
     /// # Errors
     ///
-    /// [`Refusal`]; the state is unchanged.
+    /// The result is a [`Refusal`] if the command is rejected. The state is unchanged in that case.
     pub fn replay(&mut self, index: LogIndex, command: &Command) -> (Result<Outcome, Refusal>, Vec<Delta>) {
         let answer = self.execute(index, command);
         debug_assert!(answer.is_ok() || self.deltas.is_empty(), "what is refused changes nothing");
@@ -276,7 +279,7 @@ impl Metadata {
         self.state.feature_level
     }
 
-    /// Iterates over all nodes, by id.
+    /// Iterates over all nodes in ascending order of ID.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &NodeRecord)> {
         self.state.nodes.iter().map(|(node, record)| (*node, record))
     }
@@ -287,31 +290,31 @@ impl Metadata {
         self.state.nodes.get(&node)
     }
 
-    /// Iterates over all topics, by id.
+    /// Iterates over all topics in ascending order of ID.
     pub fn topics(&self) -> impl Iterator<Item = (TopicId, &Topic)> {
         self.state.topics.iter().map(|(id, topic)| (*id, &**topic))
     }
 
-    /// Returns a topic.
+    /// Returns the topic with this ID.
     #[must_use]
     pub fn topic(&self, topic: TopicId) -> Option<&Topic> {
         self.state.topics.get(&topic).map(|topic| &**topic)
     }
 
-    /// Returns the topic with this name, and its id.
+    /// Returns the topic with this name, and its ID.
     #[must_use]
     pub fn topic_named(&self, name: &str) -> Option<(TopicId, &Topic)> {
         let id = *self.state.names.get(name)?;
         Some((id, self.topic(id)?))
     }
 
-    /// Returns the record of a partition.
+    /// Returns the state of a partition.
     #[must_use]
     pub fn partition(&self, partition: PartitionId) -> Option<&Partition> {
         self.topic(partition.topic)?.partitions.get(usize::try_from(partition.number).ok()?)
     }
 
-    /// Iterates over all partitions, by id.
+    /// Iterates over all partitions in ascending order of ID.
     pub fn all_partitions(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
         self.state.topics.iter().flat_map(|(topic, record)| {
             let numbered = (0..).zip(&record.partitions);
@@ -349,7 +352,7 @@ impl Metadata {
         changed + proposed + before.abs_diff(self.partitions)
     }
 
-    /// Iterates over the partitions of which a node has a replica or is getting one.
+    /// Iterates over the partitions that have a replica on `node`, including replicas that are being added.
     pub fn partitions_of(&self, node: NodeId) -> impl Iterator<Item = PartitionId> {
         self.of_node.get(&node).into_iter().flatten().copied().inspect(|_| effort::spend(1))
     }
@@ -387,7 +390,7 @@ impl Metadata {
         self.state.plan.as_deref()
     }
 
-    /// Returns the id of the latest plan, even if it has ended.
+    /// Returns the ID of the most recent plan, even if it has ended.
     #[must_use]
     pub fn last_plan(&self) -> Option<PlanId> {
         self.state.last_plan
@@ -422,7 +425,7 @@ impl Metadata {
     ///
     /// # Errors
     ///
-    /// The invariant that is violated, and where.
+    /// Returns a description of the first violated invariant.
     pub fn check(&self) -> Result<(), String> {
         for (id, topic) in self.topics() {
             if self.state.names.get(&topic.spec.name) != Some(&id) {
@@ -472,7 +475,9 @@ impl Metadata {
     }
 }
 
-/// The metadata violates an invariant. No commands lead to such a state: it is damaged, or not from this library.
+/// Error for deserialized metadata that violates an invariant.
+///
+/// No sequence of commands produces such a state, so the data is corrupt or was not written by this library.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("the metadata is inconsistent: {0}")]
 pub struct Contradiction(String);

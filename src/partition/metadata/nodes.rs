@@ -1,4 +1,4 @@
-//! Sessions of nodes: register, fence, unfence, shut down, remove.
+//! Node sessions: registration, fencing, unfencing, graceful shutdown and removal.
 //!
 //! ```text
 //!              ┌────────────────── fence ◄──────────────┐
@@ -21,26 +21,26 @@ use crate::id::{BootId, LogIndex, NodeEpoch, NodeId, PartitionId, PeerName, Toke
 /// The record of a node in the metadata.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct NodeRecord {
-    /// Identity of its disk.
+    /// Identity of the node's disk.
     pub token: Token,
-    /// Identity of the process on that disk.
+    /// Identity of the process that uses the disk.
     pub boot: BootId,
-    /// Address at which nodes and clients reach it.
+    /// Address at which nodes and clients reach the node.
     pub address: PeerName,
-    /// Its session.
+    /// Current session of the node: the log index of its registration.
     pub epoch: NodeEpoch,
-    /// Index of the latest change of this record. A command names it, so that a late copy of the command changes
-    /// nothing.
+    /// Version of this record: the log index of its last change. Commands carry it, so that a delayed copy of a command
+    /// has no effect.
     pub changed: LogIndex,
-    /// Whether everything that the node reports in this session is already on its disk.
+    /// Whether the node syncs records to disk before it reports them in this session.
     pub is_durable: bool,
-    /// Whether the node may lead and be in sync.
+    /// Whether the node is active, fenced or shutting down.
     pub state: NodeState,
-    /// Reason for the current or latest fencing.
+    /// Reason for the current or most recent fencing.
     pub reason: FenceReason,
-    /// Whether all its replicas are to move to other nodes.
+    /// Whether the node is being drained of all its replicas.
     pub is_draining: bool,
-    /// Share of the replicas relative to other nodes, from 1.
+    /// Relative weight, at least 1. The node's share of the replicas is proportional to it.
     pub weight: u32,
     /// Failure domain of the node.
     pub rack: Option<String>,
@@ -59,11 +59,11 @@ impl NodeRecord {
 /// State of a node in its session.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub enum NodeState {
-    /// The node is in no in-sync set, and leads no partition.
+    /// The node is not in any ISR, and leads no partition.
     Fenced,
-    /// The node may lead and be in sync.
+    /// The node can join ISRs and lead partitions.
     Active,
-    /// The node is about to stop. It is treated as fenced, but still sends heartbeats.
+    /// The node is shutting down gracefully. It is treated as fenced, but still sends heartbeats.
     ShuttingDown,
 }
 

@@ -1,13 +1,14 @@
-//! The record of a partition, and the steps that complete every change of it.
+//! The state of a partition, and the steps that complete every change to it.
 //!
-//! A command changes only the fields that it is about. [`Partition::finish`] then updates the rest, in this order
+//! A command changes only the fields that it targets. [`Partition::finish`] then updates the others, in this order
 //! (KIP-966, KIP-455):
 //!
-//! 1. Reassignment: it is complete when all replicas of the target are in sync.
-//! 2. Eligibility: while too few replicas are in sync, no write is acknowledged. So a replica that drops from the ISR
-//!    then still has every acknowledged record.
-//! 3. Leader: the current one if it can still lead, else the first replica in sync, else an eligible one, else none.
-//! 4. Epochs: the record gets a new one. The leader gets a new one if it has changed or a replica was removed.
+//! 1. Reassignment: it is complete when all target replicas are in the ISR.
+//! 2. Eligibility: while the ISR is below its minimum size, no record is committed. A replica that drops out of the ISR
+//!    at that point still has every committed record, and remains eligible.
+//! 3. Leader: the current leader if it can still lead, else the first ISR member, else an eligible replica, else none.
+//! 4. Epochs: the partition epoch is incremented, and so is the leader epoch if the leader changed or a replica was
+//!    removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,32 +20,33 @@ use crate::id::{LeaderEpoch, NodeId, PartitionEpoch};
 /// Highest valid epoch. No log is long enough to reach a higher one, so a record that has one is not from this cluster.
 const EPOCH_MAX: u64 = u64::MAX / 2;
 
-/// The record of a partition.
+/// The state of a partition in the metadata: its replicas, ISR, leader and epochs.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Partition {
-    /// Nodes that have a replica or are getting one, the preferred leader first.
+    /// Nodes that have a replica, including replicas that are being added. The preferred leader comes first.
     pub replicas: Vec<NodeId>,
     /// The reassignment in progress, if there is one.
     pub reassignment: Option<Box<Reassignment>>,
-    /// Replicas in sync: they have every acknowledged record, and are needed to commit new ones. Ascending.
+    /// The ISR, in ascending order. Its members have every committed record, and a commit waits for all of them.
     pub in_sync: Vec<NodeId>,
-    /// Other replicas that have every acknowledged record. Ascending, and empty unless too few replicas are in sync.
+    /// Replicas outside the ISR that have every committed record, in ascending order. The list is empty unless the ISR
+    /// is below its minimum size.
     pub eligible: Vec<NodeId>,
-    /// Replicas that were eligible, but may have lost records since. Ascending.
+    /// Replicas that were in sync or eligible but may have lost records since, in ascending order.
     pub doubted: Vec<NodeId>,
     /// Leader of the partition, if there is one.
     pub leader: Option<NodeId>,
-    /// Epoch of the leader.
+    /// Leader epoch, which is incremented when the leader changes or a replica is removed.
     pub leader_epoch: LeaderEpoch,
-    /// Epoch of this record.
+    /// Partition epoch, which is incremented by every change to this state.
     pub epoch: PartitionEpoch,
-    /// Whether the leader was not eligible when it was elected, and has not recovered yet.
+    /// Whether the leader won an unclean election and has not yet reported its recovery.
     pub is_recovering: bool,
-    /// Cause of the latest change of the leader.
+    /// Cause of the most recent leader change.
     pub why: Why,
 }
 
-/// A reassignment in progress. Meanwhile the partition has the replicas of both sets.
+/// A reassignment in progress. Until it completes, the partition has both the original and the target replicas.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Reassignment {
     /// Replicas before the reassignment.
@@ -53,7 +55,7 @@ pub struct Reassignment {
     pub target: Vec<NodeId>,
 }
 
-/// Reason why a partition has its leader, or has none.
+/// The cause of a partition's most recent leader change.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Why {
@@ -66,14 +68,14 @@ pub enum Why {
     /// This node was unfenced.
     #[error("since node {0} was unfenced")]
     Unfenced(NodeId),
-    /// This node is about to stop.
-    #[error("since node {0} is shutting down")]
+    /// This node began to shut down.
+    #[error("since node {0} began to shut down")]
     ShuttingDown(NodeId),
     /// The partition was reassigned.
     #[error("since it was reassigned")]
     Reassigned,
-    /// The leader changed the set of replicas in sync.
-    #[error("since its leader changed the replicas in sync")]
+    /// The leader changed the ISR.
+    #[error("since its leader changed the ISR")]
     Altered,
     /// The topic's configuration was changed.
     #[error("since its topic was reconfigured")]
@@ -81,7 +83,7 @@ pub enum Why {
     /// The leader was elected on request.
     #[error("since it was elected on request")]
     Elected,
-    /// The leader was elected on request, although it was not eligible.
+    /// The leader was chosen in an unclean election.
     #[error("since an unclean election: acknowledged records may be lost")]
     Unclean,
 }
@@ -111,7 +113,7 @@ impl Partition {
         }
     }
 
-    /// Iterates over the nodes that are getting a replica in the reassignment.
+    /// Iterates over the nodes to which the current reassignment adds a replica.
     pub fn adding(&self) -> impl Iterator<Item = NodeId> {
         let moves = self.reassignment.iter();
         moves.flat_map(|moves| moves.target.iter().copied().filter(|node| !moves.original.contains(node)))
@@ -137,13 +139,15 @@ impl Partition {
         }
     }
 
-    /// Returns the number of replicas that must be in sync for writes to be acknowledged.
+    /// Returns the effective minimum ISR size: the topic's minimum `of_topic`, capped at the number of replicas.
     #[must_use]
     pub fn min_in_sync(&self, of_topic: u16) -> usize {
         usize::from(of_topic).min(self.replicas.len())
     }
 
-    /// Returns whether one of `replicas` has every acknowledged record, or no replica at all is known to have them.
+    /// Returns whether keeping only `replicas` is safe for committed records.
+    ///
+    /// This is the case if one of them has every committed record, or if no replica at all is known to have them.
     #[must_use]
     pub fn keeps_everything(&self, replicas: &[NodeId]) -> bool {
         let complete = if self.in_sync.is_empty() { &self.eligible } else { &self.in_sync };
@@ -302,7 +306,7 @@ impl Partition {
             return Err("a replica is listed as eligible although enough are in sync");
         }
         if self.epoch.value().max(self.leader_epoch.value()) > EPOCH_MAX {
-            return Err("its epochs have run out");
+            return Err("its epoch exceeds the maximum");
         }
         if let Some(moves) = self.reassignment.as_deref() {
             let both: BTreeSet<&NodeId> = moves.target.iter().chain(&moves.original).collect();

@@ -1,4 +1,4 @@
-//! Changes of single partitions: replicas in sync, leader, reassignment.
+//! Commands for individual partitions: ISR changes, leader elections and reassignments.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -63,18 +63,19 @@ impl Metadata {
         Ok(partition)
     }
 
-    /// Checks the rules that a leader applies before it appends a command to the log.
+    /// Runs the checks that the Raft leader performs before it appends a command to the log.
     ///
-    /// To cancel or replace a reassignment removes the replicas that it has added. Some of them may hold one of the
-    /// `min_in_sync` copies by which a record was acknowledged. Nodes of all versions must execute a command alike, so
-    /// this rule is checked before the command is in the log, and not when it is executed. That is safe: the command
-    /// names the epoch of the record that was checked, and it has no effect on any other version.
+    /// Canceling or replacing a reassignment removes the replicas that it added, and those may hold some of the
+    /// `min_in_sync` copies of an acknowledged record. All releases must apply a command identically, so the leader
+    /// checks this rule before it appends the command, and not when the command is applied. This is safe because the
+    /// command carries the partition epoch that was checked, and has no effect at any other epoch.
     ///
     /// # Errors
     ///
-    /// [`Refusal::NoneInSync`] if too few complete copies would remain. [`Refusal::PartitionUnknown`] or
-    /// [`Refusal::PartitionEpochStale`] if the record is another one, which may also mean that the log is ahead of this
-    /// state. [`Refusal::TooManyPartitions`] if clients could not fetch the metadata any more.
+    /// * [`Refusal::NoneInSync`] if too few complete copies would remain.
+    /// * [`Refusal::PartitionUnknown`] or [`Refusal::PartitionEpochStale`] if the command does not match the partition.
+    ///   This can also mean that the log is ahead of this state.
+    /// * [`Refusal::TooManyPartitions`] if the cluster would exceed [`PARTITIONS_ACCEPTED`].
     pub fn judge(&self, command: &Command) -> Result<(), Refusal> {
         let (id, epoch) = match command {
             Command::CreateTopic { assignments, .. } | Command::AddPartitions { assignments, .. } => {

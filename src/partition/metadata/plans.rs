@@ -16,16 +16,16 @@ use crate::partition::planner::Change;
 /// Maximum number of changes in one part of a plan. A part must fit into a log entry.
 pub const PLAN_PART: usize = 4096;
 
-/// A plan in progress.
+/// The reassignment plan that is in progress.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ActivePlan {
     /// ID of the plan.
     pub id: PlanId,
-    /// Changes of partitions, in ascending order.
+    /// Changes in ascending order of partition.
     pub changes: Vec<Change>,
     /// Whether all parts were submitted.
     pub is_complete: bool,
-    /// Whether the plan is cancelled: moves in progress are undone.
+    /// Whether the plan was canceled. The controller then reverts its reassignments where that is safe.
     pub is_cancelled: bool,
 }
 
@@ -98,7 +98,7 @@ impl Metadata {
 }
 
 /// Checks that the changes name each partition once, in ascending order, and with different replicas. Two changes of
-/// one partition could undo each other for ever.
+/// one partition could undo each other forever.
 fn check_changes<'a>(mut before: Option<&'a Change>, changes: &'a [Change]) -> Result<(), Refusal> {
     for change in changes {
         let is_ordered = before.is_none_or(|before| before.partition < change.partition);

@@ -7,28 +7,29 @@ use crate::partition::retention::Retention;
 /// Configuration of a topic.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct TopicSpec {
-    /// Its name: 1 to 249 of a-z, A-Z, 0-9, '.', '_' and '-'.
+    /// Name of the topic: 1 to 249 ASCII letters, digits, `.`, `_` or `-`. The names `.` and `..` are not allowed.
     pub name: String,
-    /// Number of replicas of each partition, from 1.
+    /// Replication factor: the number of replicas of each partition, at least 1.
     pub replicas: u16,
-    /// Number of replicas that must be in sync for a write to be acknowledged, from 1.
+    /// Minimum ISR size for committing records, from 1 to `replicas`. This is Kafka's `min.insync.replicas`.
     pub min_in_sync: u16,
     /// Policy for a partition without an eligible replica.
     pub recovery: Recovery,
-    /// Limits on the age and size of each log.
+    /// Limits on the age and size of each partition's log.
     pub retention: Retention,
 }
 
-/// Policy for a partition without an eligible replica (KIP-966). While an eligible replica is only offline, the
-/// partition waits for it.
+/// Leader election policy for a partition that has no eligible replica left (KIP-966).
+///
+/// If an eligible replica is merely offline, the partition waits for it under every policy.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Recovery {
-    /// An operator elects a leader.
+    /// The partition stays without a leader until an operator requests an unclean election.
     #[default]
     Manual,
-    /// The controller asks all replicas that were eligible, and elects the one with the most records. This version does
-    /// not implement it, and waits as with [`Recovery::Manual`].
+    /// Reserved for electing the formerly eligible replica with the most records. This is not implemented, and behaves
+    /// like [`Recovery::Manual`].
     Balanced,
-    /// The controller elects any active replica. Records that it lacks are lost.
+    /// An active replica is elected automatically, preferably one that was eligible. Records that it lacks are lost.
     Unclean,
 }

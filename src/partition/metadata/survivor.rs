@@ -1,14 +1,13 @@
-//! Forced recovery of the metadata: one node is left, and all others are lost for good.
+//! Forced recovery of the metadata, when one node survives and all others are permanently lost.
 //!
-//! The metadata must not name the lost nodes any longer. A partition would wait for them for ever, and a change that
-//! needs all nodes, such as a higher feature level, could never happen. So each partition keeps one replica, on the
-//! node that is left. That node leads every partition of which it has a replica as soon as it is active. Its replica
-//! may be incomplete, but there is no other copy to wait for, and without a leader all of its records would be lost. A
-//! partition without a replica there has no leader until an operator restarts it empty, by
-//! [`Election::Unclean`](super::Election::Unclean).
+//! The metadata must stop referring to the lost nodes. Otherwise partitions would wait for them forever, and a change
+//! that needs all nodes, such as raising the feature level, would be impossible. Each partition therefore keeps a
+//! single replica, on the surviving node. Once that node is active, it leads every partition of which it had a replica.
+//! The replica may be incomplete, but there is no better copy to wait for. Any other partition has no leader until an
+//! operator restarts it empty with [`Election::Unclean`](super::Election::Unclean).
 //!
-//! A topic keeps its configured number of replicas, so the next plan copies its partitions to new nodes. Until then a
-//! partition may have fewer replicas than `min_in_sync`. It acknowledges writes with those that it has.
+//! A topic keeps its replication factor, so the next plan copies its partitions to new nodes. Until then a partition
+//! may have fewer replicas than `min_in_sync`, and commits records with the replicas that it has.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,19 +15,19 @@ use std::sync::Arc;
 use super::{FenceReason, Metadata, NodeRecord, NodeState, Partition, Why};
 use crate::id::{BootId, LeaderEpoch, LogIndex, NodeEpoch, NodeId, PartitionEpoch, PeerName, Token};
 
-/// How much a node has of the acknowledged records of a partition.
+/// How complete a node's copy of a partition is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Holding {
-    /// All acknowledged records.
+    /// The node has every committed record.
     Complete,
-    /// A replica that may lack some of them.
+    /// The node has a replica that may lack committed records.
     Partial,
-    /// No replica.
+    /// The node has no replica.
     Nothing,
 }
 
 impl Partition {
-    /// Returns how much `node` has of the acknowledged records, according to this record.
+    /// Returns how complete the copy on `node` is, according to the metadata.
     #[must_use]
     pub fn holding(&self, node: NodeId) -> Holding {
         if self.in_sync.contains(&node) || self.eligible.contains(&node) {
@@ -83,7 +82,8 @@ impl Metadata {
         let is_needed = !state.topics.is_empty();
         let known = state.nodes.remove(&survivor).or_else(|| is_needed.then_some(unregistered));
         let begins_anew = |known: NodeRecord| NodeRecord {
-            // A restored folder counts its starts from the beginning. So no process must look older than the known one.
+            // A restored data directory counts its starts from the beginning. So no process must look older than the
+            // known one.
             boot: BootId::default(),
             changed: at,
             // There is no other copy. So its records must not be doubted because a process has ended.

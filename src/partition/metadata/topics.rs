@@ -18,9 +18,9 @@ const NAME_BYTES_MAX: usize = 249;
 pub struct Topic {
     /// Configuration of the topic.
     pub spec: TopicSpec,
-    /// Version of the configuration, from 1. It grows with each change.
+    /// Version of the configuration. It starts at 1, and is incremented by each change.
     pub version: u32,
-    /// Records of the partitions, by number from 0.
+    /// State of each partition, indexed by partition number.
     pub partitions: Vec<Partition>,
 }
 

@@ -1,4 +1,4 @@
-//! The rating of a plan, with a lower bound that no plan can beat.
+//! The quality of a plan, including a lower bound on the number of moves.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,31 +8,31 @@ use super::leaders;
 use super::quota::Levels;
 use crate::id::{NodeId, PartitionId};
 
-/// Rating of a plan.
+/// The quality of a plan: its cost, the resulting balance, and the constraints that it could not meet.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Certificate {
     /// Number of replicas that must be copied to nodes that do not have them.
     pub moves: u64,
     /// Lower bound on the moves of any plan that is equally valid, complete and balanced.
     ///
-    /// It counts the replicas that need a node, and those above a quota, as far as there is a place for them.
+    /// It counts the replicas that have no node or exceed a quota, to the extent that another node can take them.
     pub moves_bound: u64,
-    /// What is known about the number of moves.
+    /// Whether the number of moves is proven to be minimal.
     pub proof: Proof,
-    /// Replicas of the fullest node before the plan, in millionths of its share by weight: 1,000,000 is exactly its
-    /// share.
+    /// Replica load of the most loaded node before the plan, in millionths of its weighted share. A value of 1,000,000
+    /// means perfect balance.
     pub replicas_before: u64,
-    /// The same after the plan.
+    /// Replica load of the most loaded node after the plan, in the same unit.
     pub replicas_after: u64,
-    /// Preferred leaderships of the node with the most for its weight before the plan, in millionths of its share.
+    /// Preferred-leader load of the most loaded node before the plan, in millionths of its weighted share.
     pub leaders_before: u64,
-    /// The same after the plan.
+    /// Preferred-leader load of the most loaded node after the plan, in the same unit.
     pub leaders_after: u64,
-    /// Requirements that could not be met.
+    /// Constraints that could not be met.
     pub unsatisfied: Vec<Unsatisfied>,
 }
 
-/// What is known about the number of moves.
+/// Whether the number of moves in a plan is proven to be minimal.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Proof {
     /// No plan has fewer moves.
@@ -41,7 +41,7 @@ pub enum Proof {
     Bounded,
 }
 
-/// A requirement that a plan could not meet, and the reason.
+/// A constraint that a plan could not meet.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unsatisfied {
@@ -55,7 +55,7 @@ pub enum Unsatisfied {
     },
     /// A partition has too many replicas in one rack. Add nodes in other racks.
     #[error(
-        "partition {partition} has {replicas} replicas in the rack of node {node}; at most {allowed} should be there"
+        "partition {partition} has {replicas} replicas in the rack of node {node}; the limit is {allowed}"
     )]
     Rack {
         /// ID of the partition.
@@ -67,7 +67,7 @@ pub enum Unsatisfied {
         /// Maximum number that there should be.
         allowed: u32,
     },
-    /// A node has more replicas than its share. The racks or the replication factors leave no other place.
+    /// A node has more replicas than its share, because rack or replication constraints allow no other placement.
     #[error("node {node} has {replicas} replicas, more than its share of {share}")]
     Balance {
         /// ID of the node.

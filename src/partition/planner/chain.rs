@@ -1,5 +1,4 @@
-//! Chains of moves: where no node below its quota may take a replica, other replicas make room by moving one node on
-//! each.
+//! Chains of moves: if no node below its quota may take a replica, other replicas each move once to make room.
 //!
 //! ```text
 //!   p has an empty slot, and may only use rack a      p ──► a1 (full)    q ──► a1 → b1 (has room)

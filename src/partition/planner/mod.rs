@@ -1,16 +1,17 @@
-//! The planner: it decides which nodes hold which replicas. The result is stored.
+//! The planner, which computes a balanced placement of replicas on nodes.
 //!
 //! # The problem
 //!
-//! A hash does not balance: with 100,000 partitions on 1000 nodes, the fullest node gets a third more than its share.
-//! So placements are planned, and the plan is stored. A plan must be *balanced* (no node exceeds its share, rounded up)
-//! and *valid* (no two replicas of a partition on one node, nor in one rack). It must also need the *fewest moves*,
-//! since each move copies a partition over the network. And the result must not depend on the order of the input.
+//! Hashing does not balance well: with 100,000 partitions on 1000 nodes, the most loaded node gets about a third more
+//! than its share. Placements are therefore planned and stored. A plan should be *balanced* (no node exceeds its share,
+//! rounded up) and *valid* (the replicas of a partition are on distinct nodes, and spread over the racks). It should
+//! also need the *fewest moves*, because each move copies a partition over the network. Finally, the result must not
+//! depend on the order of the input.
 //!
-//! # The idea
+//! # The algorithm
 //!
-//! The problem is a minimum-cost flow. Each partition sends as many units as it has replicas. They flow through racks
-//! that let one unit of each partition through, to nodes that accept as many units as their quota:
+//! This is a minimum-cost flow problem. Each partition supplies one unit per replica. The units flow through racks,
+//! which limit the units of each partition, to nodes, which accept units up to their quota:
 //!
 //! ```text
 //!                  ┌─1─► rack a ─1─► node 1 ─┐ quota 1
@@ -18,28 +19,27 @@
 //!   ...            └─1─► rack c ─1─► node 3 ─┘ quota 3
 //! ```
 //!
-//! A unit costs nothing if it goes to a node that has the replica already, and one move otherwise. So a balanced, valid
-//! plan with the fewest moves is a flow of minimum cost. The current placement is a part of such a flow, and each step
-//! below adds units at the lowest cost:
+//! A unit is free if it goes to a node that already has the replica, and costs one move otherwise. A balanced, valid
+//! plan with the fewest moves is therefore a flow of minimum cost. The planner starts from the current placement as a
+//! partial flow, and extends it at the lowest cost:
 //!
-//! 1. `board`: drops the replicas that cannot stay: those on nodes that leave, and additional ones in a rack. The
-//!    others cost nothing.
-//! 2. `quota`: computes the share of each node by weight. What a full rack or node cannot take goes to the others.
-//! 3. `fill`: places missing replicas directly on nodes below their quota, and moves replicas from nodes above it
-//!    directly to nodes below. Each costs one move, which is the minimum.
-//! 4. `chain`: where no node below its quota may take a replica, finds the shortest chain of replicas that each move to
-//!    the next node.
-//! 5. `exact`: if the moves exceed the lower bound and the problem is small, looks for changes that save moves or place
-//!    replicas that have no node yet. When there are none left, no plan is better (Klein 1967).
-//! 6. `leaders`: chooses the first replica of each partition, which is its preferred leader, by the same kind of
-//!    search. This moves no data.
+//! 1. `board` drops the replicas that cannot stay: those on departing nodes, and surplus replicas in a rack.
+//! 2. `quota` computes each node's share from its weight, and redistributes what a full rack or node cannot take.
+//! 3. `fill` places missing replicas on nodes below their quota, and moves replicas directly from nodes above their
+//!    quota to nodes below it. Each costs one move, which is the minimum.
+//! 4. `chain` handles replicas that no node below its quota may take. It finds the shortest augmenting path: a chain of
+//!    replicas that each move to the next node.
+//! 5. `exact` runs if the moves exceed the lower bound and the problem is small. It searches for exchanges that save
+//!    moves or place unassigned replicas. When none is left, the plan is optimal (cycle canceling, Klein 1967).
+//! 6. `leaders` balances the preferred leaders (the first replica of each partition) with the same kind of search. This
+//!    moves no data.
 //!
-//! The [`Certificate`] rates the plan: it compares the number of moves with a lower bound for all plans.
+//! The [`Certificate`] reports the quality of the plan, including a lower bound on the moves of any comparable plan.
 //!
-//! # What it does not do
+//! # Scope
 //!
-//! It neither copies data nor executes plans: [`steps`] puts the changes of a plan in an order, and the controller
-//! executes them. It does not consider the size of partitions; each counts as one.
+//! The planner neither copies data nor carries out plans: [`steps`] schedules the changes, and the controller proposes
+//! them. It ignores the size of partitions, and counts each replica as one unit.
 
 mod board;
 mod certificate;
@@ -62,21 +62,21 @@ pub struct PlanNode {
     pub id: NodeId,
     /// Weight, at least 1. The node's share is relative to the weights of the others.
     pub weight: u32,
-    /// Failure domain. A node without one shares none with other nodes.
+    /// Rack or other failure domain. A node without one counts as a rack of its own.
     pub rack: Option<String>,
     /// How the plan may use the node.
     pub standing: PlanNodeState,
-    /// Maximum number of replicas. Any others are moved away.
+    /// Maximum number of replicas on the node. Replicas above it are moved to other nodes.
     pub capacity: Option<u32>,
-    /// Number of its replicas that are not part of this plan.
+    /// Number of replicas on the node that are not part of this plan.
     ///
-    /// It decides which shares are rounded up. So when a new topic is planned alone, it is still spread over all nodes,
-    /// and nodes with fewer replicas are preferred.
+    /// It determines whose share is rounded up. A topic that is planned on its own is thus spread over all nodes, and
+    /// the remainder goes to the least loaded ones.
     pub burden: u64,
 }
 
 impl PlanNode {
-    /// Creates a node of weight 1 that takes replicas, without a rack or a limit.
+    /// Creates a node of weight 1 that accepts replicas, and has no rack and no capacity limit.
     #[must_use]
     pub fn new(id: NodeId) -> PlanNode {
         PlanNode { id, weight: 1, rack: None, standing: PlanNodeState::Takes, capacity: None, burden: 0 }
@@ -92,9 +92,9 @@ pub type Standing = PlanNodeState;
 pub enum PlanNodeState {
     /// The node gets its share of the replicas.
     Takes,
-    /// The node keeps its replicas and gets no others: it is unavailable, but expected back.
+    /// The node keeps its replicas but gets no new ones, because it is temporarily unavailable.
     Keeps,
-    /// All replicas of the node move elsewhere: it is drained, or gone for good.
+    /// All replicas move off the node, because it is being drained or is permanently lost.
     Leaves,
 }
 
@@ -103,35 +103,35 @@ pub enum PlanNodeState {
 pub struct Placement {
     /// ID of the partition.
     pub partition: PartitionId,
-    /// Its [hash](super::hash::key), which breaks ties.
+    /// [Hash](super::hash::key) of the partition, which breaks ties.
     pub key: u64,
     /// Replication factor: the number of replicas that it should have.
     pub factor: u16,
-    /// Nodes with its replicas, the preferred leader first; empty for a new partition.
+    /// Current replicas, the preferred leader first. The list is empty for a new partition.
     pub replicas: Vec<NodeId>,
 }
 
-/// The changes of a plan, and how good it is.
+/// The result of planning: the changes, and a certificate of their quality.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Plan {
     /// Partitions whose replicas or preferred leader change, in ascending order.
     pub changes: Vec<Change>,
-    /// Rating of the plan.
+    /// Quality of the plan.
     pub certificate: Certificate,
 }
 
-/// The change of one partition.
+/// The planned change for one partition.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Change {
     /// ID of the partition.
     pub partition: PartitionId,
-    /// Nodes with its current replicas.
+    /// Current replicas.
     pub from: Vec<NodeId>,
-    /// Nodes that should have its replicas, the preferred leader first.
+    /// Target replicas, the preferred leader first.
     pub to: Vec<NodeId>,
 }
 
-/// Error for input that cannot be planned.
+/// Error for invalid input to the planner.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlanError {
@@ -152,15 +152,15 @@ pub enum PlanError {
     TooMany,
 }
 
-/// Plans where the replicas should be.
+/// Computes a balanced placement of the replicas, and returns the changes that lead to it.
 ///
-/// The result does not depend on the order of the nodes and placements. If all requirements can be met, planning again
-/// from the result changes nothing; otherwise it rarely does.
+/// The result is deterministic, and does not depend on the order of `nodes` and `placements`. If all constraints can be
+/// met, planning again from the result yields no changes. Otherwise it rarely yields any.
 ///
 /// # Errors
 ///
-/// [`PlanError`] for input that contradicts itself. Requirements that cannot be met (more replicas than nodes, or than
-/// racks) are no error: they are met as far as possible, and the certificate lists them.
+/// Returns a [`PlanError`] if the input is invalid. Unsatisfiable constraints, such as more replicas than nodes, are
+/// not an error: the planner meets them as far as possible, and lists the rest in [`Certificate::unsatisfied`].
 pub fn plan(nodes: &[PlanNode], placements: &[Placement]) -> Result<Plan, PlanError> {
     let mut board = board::Board::new(nodes, placements)?;
     let before = certificate::Before::of(&board);

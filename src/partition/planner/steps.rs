@@ -1,29 +1,27 @@
-//! The order in which a plan is executed, and how much of it is in progress at a time.
+//! Scheduling of a plan: the order of its reassignments, and how many run concurrently.
 //!
 //! # The problem
 //!
-//! A plan may move thousands of replicas. All at once, they would saturate the network and slow each other down. And
-//! while a partition of the plan has no replica to spare, its nodes should not have to do other work. Meanwhile the
-//! cluster changes: nodes fail, topics are deleted, operators intervene.
+//! A plan may move thousands of replicas, which would saturate the network if they all moved at once. Partitions that
+//! are one failure away from rejecting writes should be repaired first. Meanwhile the cluster keeps changing: nodes
+//! fail, topics are deleted, and operators intervene.
 //!
-//! # The idea
+//! # Design
 //!
 //! Only the plan is stored, not its progress. The next step is always computed from the plan and the *current* state of
-//! each partition. So it does not matter which node executes the plan, how often that changes, or which commands were
-//! lost.
+//! each partition, so neither a controller failover nor a lost command affects the outcome.
 //!
-//! Each step changes one replica of a partition. When the new replica is in sync, the state of the partition is
-//! different, and the next step follows. There are two exceptions. Replicas that must go and are out of sync are
-//! replaced all at once, because a step that kept one of them would wait for it for ever. And if a partition has too
-//! few replicas, the missing ones are added all at once.
+//! Each step changes one replica of a partition, and the next step starts when the new replica is in sync. There are
+//! two exceptions. Outgoing replicas that are out of sync are all replaced in one step, because a step that kept one of
+//! them could wait for it forever. And if a partition has too few replicas, all missing ones are added in one step.
 //!
 //! ```text
 //!   plan: [1,2,3] → [4,5,3]     [1,2,3] ──start [4,2,3]──► [4,2,3] ──start [4,5,3]──► [4,5,3] done
-//!   the same, 1 and 2 are gone  [1,2,3] ──start [4,5,3]──► [4,5,3] done
+//!   the same, 1 and 2 are down  [1,2,3] ──start [4,5,3]──► [4,5,3] done
 //! ```
 //!
-//! If a partition has a replica on a node that is in neither the old nor the new state of its change, another command
-//! has changed it. Such a partition is left alone and reported.
+//! If a partition has a replica that is in neither the source nor the target of its change, another command has
+//! reassigned it. The scheduler skips such a partition and reports it as [stale](Schedule::stale).
 
 use std::collections::BTreeMap;
 
@@ -32,12 +30,12 @@ use serde::{Deserialize, Serialize};
 use super::Change;
 use crate::id::{NodeId, PartitionId};
 
-/// Limits on the replicas that are copied at a time.
+/// Limits on the number of replicas that are copied concurrently.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Limits {
-    /// Maximum number of replicas that are copied to one node, and also from one node; at least 1.
+    /// Maximum number of concurrent copies to one node, and separately from one node. It must be at least 1.
     pub per_node: u32,
-    /// Maximum number of replicas that are copied in total; at least 1.
+    /// Maximum number of concurrent copies in the cluster. It must be at least 1.
     pub total: u32,
 }
 
@@ -50,15 +48,15 @@ impl Default for Limits {
 /// Current state of a partition.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Now<'a> {
-    /// Nodes with its replicas, including those that are being added.
+    /// Current replicas, including those that are being added.
     pub replicas: &'a [NodeId],
-    /// Nodes whose replicas are being added. Only a partition that is being reassigned has any.
+    /// Replicas that the current reassignment is adding.
     pub adding: &'a [NodeId],
     /// Whether a reassignment is in progress.
     pub is_reassigning: bool,
-    /// Nodes whose replicas are in sync.
+    /// The ISR.
     pub in_sync: &'a [NodeId],
-    /// Number of in-sync replicas that writes need.
+    /// Minimum ISR size for committing records.
     pub min_in_sync: usize,
     /// Leader, from which new replicas are copied.
     pub leader: Option<NodeId>,
@@ -89,14 +87,14 @@ pub struct Schedule {
     pub start: Vec<Start>,
     /// Number of changes in progress.
     pub under_way: usize,
-    /// Number of changes that wait.
+    /// Number of changes that are waiting to start.
     pub waiting: usize,
     /// Number of changes that are done.
     pub done: usize,
-    /// Partitions that are left alone: changed by another command, deleted, without a leader to copy from, or with a
-    /// remaining replica that is out of sync.
+    /// Partitions that are skipped, because they were deleted or reassigned by another command, have no leader to copy
+    /// from, or would keep a replica that is out of sync.
     pub stale: Vec<PartitionId>,
-    /// Whether changes wait because a partition has no replica to spare.
+    /// Whether some changes are held back in favor of partitions that are [at risk](next).
     pub is_paused: bool,
 }
 
@@ -116,10 +114,13 @@ enum ChangeProgress {
     Next(Vec<NodeId>),
 }
 
-/// Returns the next steps of a plan. `now` returns the current state of a partition, if it exists.
+/// Returns the next steps of a plan.
 ///
-/// While a partition that moves, or can move, has no replica to spare, only such partitions start to copy replicas. A
-/// partition that the plan cannot help does not delay the others.
+/// `now` returns the current state of a partition, or `None` if it does not exist.
+///
+/// A partition is *at risk* if it is under-replicated and its ISR is at or below the minimum size. While such a
+/// partition is moving or can move, no other partition starts to copy a replica. A partition that the plan cannot
+/// repair does not delay the others.
 #[must_use]
 pub fn next<'a>(
     changes: &[Change],
@@ -143,7 +144,7 @@ pub fn next<'a>(
                 is_at_risk |= current_state.leader.is_some() && current_state.is_at_risk();
                 current_state.adding.iter().for_each(|node| loads.add(*node, current_state.leader));
             }
-            // Otherwise it would use up the limits and wait for ever.
+            // Otherwise it would use up the limits and wait forever.
             ChangeProgress::Next(target) if !can_end(&current_state, &target) => {
                 schedule.stale.push(change.partition)
             }

@@ -1,24 +1,25 @@
-//! The offsets at which the leader epochs begin in a log. Two replicas use them to find where their logs diverge
-//! (KIP-101).
+//! The start offset of each leader epoch in a log, for finding where two logs diverge (KIP-101).
 //!
-//! All records of one leader epoch were written by one leader. So two logs that have a record of the same epoch at the
-//! same offset are equal up to there. A follower therefore sends the epoch of its last record. The leader answers with
-//! the offset at which that epoch ends in its own log. If it has no such epoch, it uses the last earlier one that it
-//! has.
+//! A single leader writes all records of a leader epoch. If two logs have a record of the same epoch at the same
+//! offset, they are therefore identical up to that offset. A follower sends the epoch of its last record, and the
+//! leader responds with the offset at which that epoch ends in its own log. If the leader's log lacks that epoch, it
+//! uses the closest earlier one.
 
 use serde::{Deserialize, Serialize};
 
 use crate::id::{LeaderEpoch, Offset};
 
-/// The leader epochs of a log, each with the offset of its first record. Both ascend.
+/// The leader epochs of a log, each with the offset of its first record, in ascending order.
 #[derive(Clone, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Epochs {
     starts: Vec<(LeaderEpoch, Offset)>,
 }
 
 impl Epochs {
-    /// Begins `epoch` at offset `at`, the end of the log. A new leader does so, and a follower with each batch. An
-    /// earlier epoch that also begins at `at` has no records, and is removed.
+    /// Starts `epoch` at offset `at`, which is the end of the log.
+    ///
+    /// A new leader calls this once, and a follower calls it for each batch. An earlier epoch that also starts at `at`
+    /// has no records, and is removed.
     pub fn begin(&mut self, epoch: LeaderEpoch, at: Offset) {
         self.starts.truncate(self.starts.partition_point(|(old, start)| *old <= epoch && *start < at));
         if self.starts.last().is_none_or(|(last, _)| *last != epoch) {
@@ -45,8 +46,9 @@ impl Epochs {
         self.starts.clear();
     }
 
-    /// Returns the last known epoch that is not after `epoch`, and the offset at which it ends in a log that ends at
-    /// `end`. If all known epochs are later, it returns `None` and the offset at which the first of them begins.
+    /// Returns the latest known epoch that is not after `epoch`, and its end offset in a log that ends at `end`.
+    ///
+    /// If all known epochs are later, returns `None` and the start offset of the first of them.
     #[must_use]
     pub fn end_of(&self, epoch: LeaderEpoch, end: Offset) -> (Option<LeaderEpoch>, Offset) {
         let after = self.starts.partition_point(|(known, _)| *known <= epoch);

@@ -1,12 +1,14 @@
-//! The follower of a partition: it fetches from the leader, truncates what the leader does not have, and appends.
+//! The follower of a partition: it fetches from the leader, truncates divergent records, and appends new ones.
 
 use super::io::{Answer, Batch, Effect, Fetch, Fetched};
 use super::{Replica, Role};
 use crate::id::{LeaderEpoch, NodeId, Offset};
 
 impl Replica {
-    /// Returns the leader and the next fetch for it. Returns `None` if this replica does not follow, or while a part of
-    /// its log is not on the disk: a fetch reports only what is there.
+    /// Returns the leader and the next fetch to send to it.
+    ///
+    /// Returns `None` if this replica is not a follower. It also does so while part of the log is not yet durable,
+    /// because a fetch may report only durable records.
     #[must_use]
     pub fn fetch(&self) -> Option<(NodeId, Fetch)> {
         let Role::Follower { leader, epoch } = self.role else { return None };
@@ -40,8 +42,9 @@ impl Replica {
         }
     }
 
-    /// Handles an answer of the leader, with records if it has some. Returns whether it answers the current fetch. A
-    /// late or repeated answer changes nothing.
+    /// Handles a fetch response and the records that came with it.
+    ///
+    /// Returns `false` if the response was ignored, for example because it is delayed or duplicated.
     pub fn fetched(&mut self, fetched: &Fetched, records: Vec<Batch>) -> bool {
         let Role::Follower { epoch, .. } = self.role else { return false };
         // Within one leader epoch, logs with the same end and the same last epoch are equal.

@@ -1,4 +1,4 @@
-//! Messages between a leader and its followers, and the effects that a replica asks for.
+//! Messages between a partition leader and its followers, and the effects that a replica requests.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,30 +8,32 @@ use crate::partition::metadata::Alteration;
 use crate::payload;
 use crate::time::WallSeconds;
 
-/// Consecutive records that one leader wrote in one epoch.
+/// A batch of consecutive records that a leader appended together.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Batch {
     /// Offset of the first record.
     pub first: Offset,
     /// Epoch of the leader that wrote them.
     pub epoch: LeaderEpoch,
-    /// Number of records, from 1.
+    /// Number of records, at least 1.
     pub count: u32,
-    /// Identifies the batch, if its producer wants repeated batches to be recognized.
+    /// Producer ID and sequence number, if the producer is idempotent.
     pub stamp: Option<Stamp>,
-    /// Time at which that leader wrote them, by its clock.
+    /// Append time, according to the leader's wall clock.
     pub time: WallSeconds,
-    /// The records as bytes. A replica does not interpret them.
+    /// The encoded records, which are opaque to the replica.
     #[serde(serialize_with = "payload::records")]
     pub records: Bytes,
 }
 
-/// Permanent identity of a batch. Each repetition of the batch carries the same stamp, also to another leader.
+/// The producer ID and sequence number that identify a batch for deduplication.
+///
+/// Every retry of the batch carries the same values, even if it goes to a different leader.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Stamp {
     /// ID of the producer.
     pub producer: ProducerId,
-    /// Number of records that the producer had sent to the partition before this batch.
+    /// Sequence number: how many records the producer sent to the partition before this batch.
     pub sequence: u64,
 }
 
@@ -45,51 +47,50 @@ impl Batch {
 
 /// A follower's request for the next records.
 ///
-/// It is also a report of what the follower has: everything before `at` is on its disk.
+/// The request also reports the follower's progress: all records before `at` are durable on the follower.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Fetch {
-    /// Session of the follower. Records that it reported in an earlier session may be gone.
+    /// Session of the follower. Records that it reported in an earlier session may have been lost.
     pub session: NodeEpoch,
     /// Leader epoch that the follower knows.
     pub leader_epoch: LeaderEpoch,
-    /// End of the follower's log.
+    /// Fetch offset, which is the end of the follower's log.
     pub at: Offset,
-    /// Epoch of its last record, if it has one.
+    /// Leader epoch of the follower's last record, if it has one.
     pub last_epoch: Option<LeaderEpoch>,
-    /// High watermark and start of the log that the follower knows. The leader answers if its own are higher
-    /// (KIP-1166).
+    /// High watermark and log start offset known to the follower. The leader can respond without records if its own
+    /// values are higher (KIP-1166).
     pub knows: (Offset, Offset),
 }
 
 /// A leader's response to a fetch.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Fetched {
-    /// The fetch. The response is valid only while the follower's log still ends as it did then.
+    /// The request. The response is valid only while the follower would still send the same request.
     pub fetch: Fetch,
-    /// The answer.
+    /// The result of the fetch.
     pub answer: Answer,
 }
 
-/// The leader's verdict on a fetch.
+/// The result of a fetch.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub enum Answer {
-    /// The follower's log is a prefix of the leader's. The next records come with this answer, if there are any.
+    /// The follower's log is a prefix of the leader's. The response carries the next records, if there are any.
     Matches {
         /// High watermark of the leader.
         high_watermark: Offset,
         /// Start of the leader's log.
         start: Offset,
     },
-    /// The follower's log is not a prefix of the leader's. The follower truncates its log to where both agree (KIP-101,
-    /// KIP-595).
+    /// The follower's log has diverged from the leader's, and the follower must truncate it (KIP-101, KIP-595).
     Diverges {
         /// Last epoch in the leader's log that is not after the follower's last epoch.
         epoch: LeaderEpoch,
         /// End of that epoch in the leader's log.
         end: Offset,
     },
-    /// The leader has nothing to compare the follower's log with. Its own log begins later, or ends earlier, or no
-    /// longer has such an early epoch. The follower starts an empty log.
+    /// The fetch offset is outside the leader's log, or the follower's last epoch precedes all epochs in it. The
+    /// follower must discard its log and restart at `start`.
     OutOfRange {
         /// Start of the leader's log.
         start: Offset,
@@ -98,8 +99,7 @@ pub enum Answer {
     Refused(FetchRefusal),
 }
 
-/// Reason why a fetch was rejected. Nothing has changed; the follower retries when its metadata or the leader's is
-/// newer.
+/// The reason why a fetch was rejected. The fetch had no effect, and the follower retries it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum FetchRefusal {
@@ -118,22 +118,22 @@ pub enum FetchRefusal {
         /// Epoch of the leader.
         current: LeaderEpoch,
     },
-    /// In the leader's metadata, the follower has no replica yet. Retry soon.
-    #[error("the leader knows of no replica on this follower")]
+    /// The leader's metadata does not list the follower as a replica. Retry soon.
+    #[error("the leader's metadata does not list this follower as a replica")]
     ReplicaUnknown,
     /// The fetch comes from an earlier process of the follower.
     #[error("the follower's session has ended")]
     SessionEnded,
 }
 
-/// Condition for acknowledging a producer's records.
+/// When the leader acknowledges a producer's records, like Kafka's `acks`.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub enum Acks {
-    /// No acknowledgement.
+    /// The producer does not wait for the records to be written, and they may be lost (`acks=0`).
     None,
-    /// The records are on the leader's disk. They are lost if that disk is.
+    /// The records are durable on the leader (`acks=1`). They may be lost in a failover.
     Leader,
-    /// The records are on the disks of all replicas in sync.
+    /// The records are committed: they are durable on all in-sync replicas (`acks=all`).
     All,
 }
 
@@ -141,7 +141,7 @@ pub enum Acks {
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProduceError {
-    /// Nothing was written: send the records to the leader.
+    /// This node is not the leader, and nothing was written. Send the records to the leader.
     #[error("this node is not the leader of the partition; {} in epoch {epoch}", current_leader(.leader))]
     NotLeader {
         /// Leader of the partition, if there is one.
@@ -149,26 +149,26 @@ pub enum ProduceError {
         /// Current leader epoch.
         epoch: LeaderEpoch,
     },
-    /// Nothing was written: retry when more replicas are in sync.
+    /// The ISR is below its minimum size, and nothing was written. Retry later.
     #[error("only {in_sync} replicas are in sync, but {min_in_sync} are required; retry later")]
     NotEnoughReplicas {
-        /// Number of replicas in sync.
+        /// Current ISR size.
         in_sync: usize,
-        /// Number of replicas that must be in sync.
+        /// Minimum ISR size.
         min_in_sync: usize,
     },
-    /// The records were written here, and may still be committed, but the leader has changed.
-    #[error("the leader has changed: {}; the records may be committed, or not", current_leader(.leader))]
+    /// The leader changed after the records were appended. They may or may not be committed.
+    #[error("the leader has changed: {}; the records may or may not be committed", current_leader(.leader))]
     Deposed {
         /// Leader of the partition, if there is one.
         leader: Option<NodeId>,
         /// Current leader epoch.
         epoch: LeaderEpoch,
     },
-    /// The records were written here, and may still be committed, but too few replicas are in sync now.
-    #[error("too few replicas are in sync now; the records may be committed, or not")]
+    /// The ISR fell below its minimum size after the records were appended. They may or may not be committed.
+    #[error("too few replicas are in sync now; the records may or may not be committed")]
     NotEnoughReplicasAfterAppend,
-    /// The records were written here, and may still be committed, but not in time.
+    /// The request timed out after the records were appended. They may or may not be committed.
     #[error("the records were not committed in time; they may still be committed")]
     TimedOut,
 }
@@ -180,7 +180,7 @@ fn current_leader(leader: &Option<NodeId>) -> String {
     }
 }
 
-/// Reason why a replica cannot report where the committed records end.
+/// The reason why a replica cannot report the latest committed offset.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum OffsetError {
@@ -188,11 +188,11 @@ pub enum OffsetError {
     #[error("this node is not the leader of the partition")]
     NotLeader,
     /// The leader is new, and does not know the offset yet. Retry soon.
-    #[error("the new leader does not know yet where the committed records end; retry soon")]
+    #[error("the new leader does not know the high watermark yet; retry soon")]
     NotAvailable,
 }
 
-/// A task for the driver of a replica. Effects are carried out in order.
+/// An action that a replica requests from its driver. The driver must carry out effects in order.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub enum Effect {
     /// Append these records to the log.
@@ -201,14 +201,14 @@ pub enum Effect {
     Truncate(Offset),
     /// Delete everything before this offset.
     Trim(Offset),
-    /// Drop the whole log, and begin an empty one at this offset.
+    /// Discard the whole log, and start an empty one at this offset.
     Restart(Offset),
-    /// Send a proposal for the in-sync replicas to the controller. The replica learns the outcome from the metadata, or
-    /// from [`Replica::refused`].
+    /// Send an ISR change to the controller. The replica learns the outcome from the metadata, or from
+    /// [`Replica::refused`].
     ///
     /// [`Replica::refused`]: super::Replica::refused
     Propose(Alteration),
-    /// Answer a producer.
+    /// Respond to a producer.
     Reply {
         /// ID of the request.
         request: RequestId,
@@ -217,6 +217,6 @@ pub enum Effect {
     },
     /// The high watermark has advanced to this offset: consumers may read the records before it.
     Committed(Offset),
-    /// The node no longer has a replica of this partition, as of this epoch of the record. The log can be deleted.
+    /// The replica was removed from this node at this partition epoch. The driver can delete the log.
     Removed(PartitionEpoch),
 }

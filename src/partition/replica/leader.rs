@@ -1,4 +1,4 @@
-//! The leader of a partition: it appends records, answers fetches, commits, and proposes changes of the ISR.
+//! The leader of a partition: it appends records, serves fetches, commits, and proposes ISR changes.
 
 use std::collections::VecDeque;
 
@@ -19,17 +19,17 @@ use crate::time::{Instant, WallSeconds};
 pub struct Produce {
     /// ID of the producer's request.
     pub request: RequestId,
-    /// Condition for the acknowledgement.
+    /// When to acknowledge the records.
     pub acks: Acks,
-    /// Time at which the producer gets the error that the outcome is unknown.
+    /// Deadline after which the request fails with [`ProduceError::TimedOut`].
     pub until: Instant,
-    /// Number of records, from 1.
+    /// Number of records, at least 1.
     pub count: u32,
-    /// Identifies the batch, if the producer wants a repeated one to be recognized.
+    /// Producer ID and sequence number, if the producer is idempotent.
     pub stamp: Option<Stamp>,
     /// Timestamp of the batch, from the leader's clock.
     pub time: WallSeconds,
-    /// The records as bytes.
+    /// The encoded records.
     #[serde(serialize_with = "payload::records")]
     pub records: Bytes,
 }
@@ -101,7 +101,10 @@ impl Replica {
         self.role = Role::Leader(Leader::new(epoch, self.log.end, now, waiting));
     }
 
-    /// Appends a producer's records to the log, if this replica leads and enough replicas are in sync.
+    /// Appends a producer's records to the log.
+    ///
+    /// The request fails if this replica is not the leader, or if it uses [`Acks::All`] and the ISR is below its
+    /// minimum size.
     ///
     /// # Panics
     ///
@@ -126,8 +129,9 @@ impl Replica {
         self.effects.push_back(Effect::Append(batch));
     }
 
-    /// Handles a repeated batch that is already in the log. The producer is answered once the batch is as durable as it
-    /// asks.
+    /// Handles a retry of a batch that is already in the log.
+    ///
+    /// The producer gets its response once the original batch satisfies `acks`.
     pub fn produced_before(&mut self, request: RequestId, acks: Acks, until: Instant, written: Written) {
         let is_leader_enough = acks != Acks::All;
         let is_done = written.end() <= if is_leader_enough { self.log.durable } else { self.high_watermark };
@@ -158,8 +162,9 @@ impl Replica {
         Ok(())
     }
 
-    /// Handles a fetch: counts what the follower has, and returns the answer. If the logs match, the caller adds the
-    /// records from the offset of the fetch on.
+    /// Handles a fetch: records the follower's progress, and returns the response.
+    ///
+    /// If the logs match, the caller attaches the records starting at the fetch offset.
     pub fn serve(&mut self, now: Instant, from: NodeId, fetch: Fetch) -> Fetched {
         let answer = self.answer_to(now, from, &fetch).unwrap_or_else(Answer::Refused);
         Fetched { fetch, answer }
@@ -177,7 +182,7 @@ impl Replica {
         Ok(Answer::Matches { high_watermark: self.high_watermark, start: self.log.start })
     }
 
-    /// Answers a fetch that [`serve`](Replica::serve) has counted before, and that has waited for new records.
+    /// Returns the current response to a parked fetch that was already passed to [`serve`](Replica::serve).
     #[must_use]
     pub fn serve_again(&self, from: NodeId, fetch: Fetch) -> Fetched {
         let matches = Answer::Matches { high_watermark: self.high_watermark, start: self.log.start };
@@ -294,12 +299,11 @@ impl Replica {
         }
     }
 
-    /// Handles the controller's rejection of a proposal, which is identified by its leader epoch and the epoch of the
-    /// record.
+    /// Handles the rejection of the ISR change that was proposed at `leader_epoch` and partition epoch `epoch`.
     ///
-    /// Another copy of the proposal may still be accepted. So all proposed replicas continue to count, and the leader
-    /// proposes a change that makes all earlier proposals void. Kafka returns to the current ISR instead, which is safe
-    /// only because no proposal arrives twice there.
+    /// A duplicate of the proposal may still be accepted. All proposed replicas therefore keep counting toward the high
+    /// watermark, and the leader proposes a change that invalidates all earlier proposals. Kafka reverts to the
+    /// committed ISR instead, which is safe only if no proposal is delivered twice.
     pub fn refused(
         &mut self,
         now: Instant,
@@ -318,8 +322,10 @@ impl Replica {
         self.propose(now, self.view.partition.in_sync.clone(), true);
     }
 
-    /// Fires the timers that are due. A leader proposes to remove lagging replicas from the ISR, repeats a proposal
-    /// without an outcome, and answers producers whose time is over.
+    /// Fires the timers that are due.
+    ///
+    /// A leader fails produce requests that have timed out, retries an ISR change whose outcome is unknown, and
+    /// proposes to remove lagging followers from the ISR.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.fail_waiting(|waiting| waiting.until <= now, ProduceError::TimedOut);
         let again = now + self.settings.proposal_timeout;
@@ -348,7 +354,7 @@ impl Replica {
         }
     }
 
-    /// Returns the offset before which each follower has the log, as reported in this leader epoch.
+    /// Returns the log end offset of each follower that has fetched in this leader epoch.
     #[must_use]
     pub fn followers(&self) -> Vec<(NodeId, Offset)> {
         match &self.role {

@@ -1,4 +1,4 @@
-//! What the leader of a partition knows of its followers and its producers.
+//! The state that a partition leader keeps for its followers and pending writes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -39,7 +39,7 @@ pub(super) struct Progress {
     pub(super) caught_up: Option<Instant>,
 }
 
-/// A producer that waits for its acknowledgement.
+/// A producer that waits for its acknowledgment.
 #[derive(Clone, Debug, Deserialize, Hash, Serialize)]
 pub(super) struct PendingWrite {
     pub(super) request: RequestId,

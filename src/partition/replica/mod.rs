@@ -1,57 +1,56 @@
-//! A replica of a partition. It helps to keep one log on several nodes so that no acknowledged record is lost.
+//! ISR-based replication of one partition's log.
 //!
 //! # The problem
 //!
-//! The log of a partition is written by one leader and copied by followers. A record is *committed* when enough
-//! replicas have it. From then on it must never be lost or changed, under any later leader. Uncommitted records may be
-//! lost. All nodes learn who the leader is from the [metadata](super::metadata), but late, at different times, and with
-//! changes skipped. And messages are lost, repeated and reordered.
+//! One leader writes the log of a partition, and followers copy it. A record is *committed* when enough replicas have
+//! it, and from then on no leader may lose or change it. Uncommitted records may be lost. Nodes learn who the leader is
+//! from the [metadata](super::metadata), but they learn it late, at different times, and may skip intermediate states.
+//! Messages can be lost, duplicated and reordered.
 //!
-//! # The idea (Kafka's replication; KIP-101, 279, 497, 903, 966)
+//! # The protocol
 //!
-//! Raft would need a quorum of votes for each log. Here one Raft log, the metadata, records for each partition which
-//! replicas are *in sync*, and only one of those is elected leader. So any single one of them is enough to continue,
-//! and the leader commits a record when *all* replicas in sync have it.
+//! The protocol follows Kafka's replication (KIP-101, KIP-279, KIP-497, KIP-903, KIP-966). Instead of running a Raft
+//! group per partition, one Raft log stores the *in-sync replicas* (ISR) of every partition. The leader commits a
+//! record when *all* ISR members have it, so any single one of them can take over as leader.
 //!
 //! ```text
-//!   producer ─► leader ─► its log          follower ─ Fetch: "my log ends at 7, its last record has epoch 3" ──► leader
-//!                 │                          ▲                                                                 │
-//!                 │ in sync = {1, 2, 3}      ├─ Matches: records from 7 on, high watermark 6 ◄─────────────────┤
-//!                 │                          └─ Diverges: epoch 3 ends at 5 in the log of the leader ◄─────────┘
-//!                 └─► Alteration: in sync = {1, 2}, since 3 lags ─► controller ─► metadata ─► all nodes
+//!   producer ─► leader ─► its log      follower ─ Fetch: "my log ends at 7, its last record has epoch 3" ──► leader
+//!                 │                      ▲                                                                 │
+//!                 │ ISR = {1, 2, 3}      ├─ Matches: records from 7 on, high watermark 6 ◄─────────────────┤
+//!                 │                      └─ Diverges: epoch 3 ends at 5 in the leader's log ◄──────────────┘
+//!                 └─► Alteration: ISR = {1, 2}, because 3 lags ─► controller ─► metadata ─► all nodes
 //! ```
 //!
 //! Four rules make this safe:
 //!
-//! * *Each replica that may be in sync holds the high watermark back.* The leader counts the replicas in sync, and also
-//!   each replica that it has proposed as in sync, from the moment of the proposal: the controller may accept a
-//!   proposal at any later time. The leader stops counting a replica only when the metadata shows a changed record. One
-//!   copy of a proposal may be accepted long after another copy was rejected. So a proposed replica counts until the
-//!   partition's record changes. After a rejection the leader proposes a change whose only effect is a new epoch of the
-//!   record (`voids_earlier`).
-//! * *A new leader knows nothing of its followers.* What they reported to an earlier leader, or to this one in an
-//!   earlier epoch, may have been truncated since. The leader counts a follower once it has fetched in the current
-//!   epoch.
-//! * *Logs are compared by epochs*, never by the high watermark, which followers learn late ([`Epochs`]).
-//! * *Everything that a follower reports is on its disk.* So a crash that keeps the disk loses no acknowledged record.
-//!   After a crash that loses the disk the node has a new session, which distinguishes its fetches from earlier ones.
+//! * *Every replica that may be in the ISR holds back the high watermark.* The leader counts a replica from the moment
+//!   that it proposes to add it, because the controller may accept the proposal at any later time, even after it has
+//!   rejected another copy of it. A proposed replica therefore counts until the partition epoch changes. After a
+//!   rejection, the leader proposes a change whose only effect is to increment that epoch (`voids_earlier`).
+//! * *A new leader assumes nothing about its followers.* They may have truncated what they reported in an earlier
+//!   leader epoch, so a follower's progress counts only after it has fetched in the current epoch.
+//! * *Logs are compared by leader epoch* ([`Epochs`]), never by the high watermark, which followers learn late.
+//! * *A follower reports only what it has synced to disk.* A crash that preserves the disk thus loses no committed
+//!   record. A node that loses its disk gets a new session, which distinguishes its fetches from earlier ones.
 //!
-//! While fewer than `min_in_sync` replicas are in sync, nothing is committed. So a replica that drops from the ISR in
-//! that time stays eligible (KIP-966).
+//! While the ISR is smaller than `min_in_sync`, nothing is committed. A replica that drops out of the ISR during that
+//! time therefore remains eligible for election (KIP-966).
 //!
-//! | file | what it is |
+//! # Source files
+//!
+//! | File | Contents |
 //! |---|---|
-//! | [`io`] | messages between replicas, and the effects that a replica asks for |
-//! | [`epochs`] | the offsets at which the leader epochs begin in a log |
-//! | [`producers`] | the batches of each producer in a log |
-//! | `leader` | the leader: appends, answers fetches, commits, proposes changes of the ISR |
-//! | `follower` | the follower: fetches, truncates, appends |
+//! | [`io`] | messages between replicas, and the effects that a replica requests |
+//! | [`epochs`] | the start offset of each leader epoch in a log |
+//! | [`producers`] | producer state for idempotent writes |
+//! | `leader` | the leader: appending, serving fetches, committing, proposing ISR changes |
+//! | `leadership` | the leader's state for its followers and pending writes |
+//! | `follower` | the follower: fetching, truncating, appending |
 //!
-//! # What it does not do
+//! # Scope
 //!
-//! A replica holds no records, only offsets. Its driver keeps the records, and reports up to which offset they are on
-//! the disk. A replica sends no messages either: the node decides when to send a fetch, and how long a fetch waits for
-//! new records.
+//! A replica tracks only offsets. Its driver stores the records, and reports up to which offset they are durable. A
+//! replica sends no messages either: the node decides when to send a fetch, and how long a fetch waits for new records.
 
 pub mod epochs;
 mod follower;
@@ -75,12 +74,13 @@ use super::retention::Retention;
 use crate::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId};
 use crate::time::Instant;
 
-/// Timeouts of the leader of a partition.
+/// Timeouts of a partition leader.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Settings {
-    /// Time after which a follower that lacks records of the leader is removed from the ISR. More than zero.
+    /// How long a follower may lag before it is removed from the ISR, like Kafka's `replica.lag.time.max.ms`. It must
+    /// not be zero.
     pub lag_max: Duration,
-    /// Time after which a proposal with unknown outcome is repeated. More than zero.
+    /// Timeout after which the leader retries an ISR change whose outcome is unknown. It must not be zero.
     pub proposal_timeout: Duration,
 }
 
@@ -92,13 +92,13 @@ impl Default for Settings {
 
 /// The part of the metadata that a replica depends on.
 ///
-/// It holds the partition's record, and the sessions of the nodes with a replica and of the replica's own node, as that
-/// node has applied them. So the view changes with the record, and also when one of those nodes changes.
+/// A view holds the state of the partition, and the sessions of its replicas' nodes and of the local node. It therefore
+/// changes when the partition or one of those nodes changes.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct View {
-    /// Record of the partition.
+    /// State of the partition.
     pub partition: Partition,
-    /// Number of replicas that must be in sync for a record to be committed.
+    /// Minimum ISR size for committing records.
     pub min_in_sync: usize,
     /// Limits on the age and size of the log.
     pub retention: Retention,
@@ -106,7 +106,9 @@ pub struct View {
 }
 
 impl View {
-    /// Returns the view that `nodes` have of a partition, or `None` if there is no such partition.
+    /// Returns the view of a partition, or `None` if it does not exist.
+    ///
+    /// The view includes the sessions of `nodes`, in addition to those of the replicas' nodes.
     #[must_use]
     pub fn of(metadata: &Metadata, id: PartitionId, nodes: &[NodeId]) -> Option<View> {
         let partition = metadata.partition(id)?.clone();
@@ -129,14 +131,14 @@ impl View {
     }
 }
 
-/// Offsets at which a log begins and ends.
+/// The start, end and durable offsets of a log.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Extent {
     /// Offset of the first record.
     pub start: Offset,
     /// Offset after the last record.
     pub end: Offset,
-    /// Offset before which everything is on the disk.
+    /// Offset before which all records are durable.
     pub durable: Offset,
     /// Number of truncations so far. What was read or reported before a truncation may not hold after it.
     truncations: u64,
@@ -150,7 +152,7 @@ impl Extent {
         self.durable == self.end && !self.is_restarted
     }
 
-    /// Returns the extent of a log that is on the disk from `start` to `end`.
+    /// Returns the extent of a log that is durable from `start` to `end`.
     ///
     /// # Panics
     ///
@@ -162,7 +164,7 @@ impl Extent {
     }
 }
 
-/// End of a log at the time at which it was handed to the disk. A mark is valid only for the [`Replica`] that made it.
+/// The end of a log at the time when a write was submitted. It is valid only for the [`Replica`] that created it.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]
 pub struct Mark {
     end: Offset,
@@ -172,25 +174,25 @@ pub struct Mark {
 /// Counters of events in a replica.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Stats {
-    /// Times at which this replica became the leader.
+    /// Number of times that this replica became the leader.
     pub led: u64,
-    /// Truncations of records that the leader did not have.
+    /// Truncations of records that diverged from the leader's log.
     pub cut: u64,
-    /// Restarts of the log, since the leader had nothing to compare it with.
+    /// Resets of the log after an [`OutOfRange`](io::Answer::OutOfRange) response.
     pub restarted: u64,
     /// Proposals to add a replica to the ISR.
     pub admitted: u64,
     /// Proposals to remove replicas from the ISR.
     pub put_out: u64,
-    /// Rejected proposals after which the leader proposed to make all earlier ones void.
+    /// Rejected ISR changes after which the leader proposed to invalidate all earlier proposals.
     pub voided: u64,
-    /// Answers that do not belong to the latest fetch.
+    /// Responses that were ignored because they did not match the current fetch.
     pub answers_stale: u64,
-    /// Answers that do not fit the log: records that do not continue it, or a truncation that removes nothing.
+    /// Invalid responses: records that do not continue the log, or a truncation that removes nothing.
     pub answers_malformed: u64,
 }
 
-/// One node's replica of one partition, in one session of the node.
+/// The replica of one partition on one node, during one session of that node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Replica {
     own: NodeId,
@@ -227,24 +229,24 @@ enum Role {
     Idle,
 }
 
-/// State on the disk with which a replica starts.
+/// The persisted state from which a replica starts.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Stored {
     /// Offsets at which the log begins and ends.
     pub log: Extent,
     /// Leader epochs in the log.
     pub epochs: Epochs,
-    /// High watermark, or an earlier offset. It must not reach the disk before the log to which it belongs: below that
-    /// offset, an older log may have other records than the committed ones.
+    /// The high watermark, or a lower offset. It must not become durable before the log that it refers to, because an
+    /// older log may have different records below that offset.
     pub high_watermark: Offset,
 }
 
 impl Replica {
-    /// Starts the replica of node `own` in its `session`, from the state on the disk.
+    /// Starts the replica of node `own` in `session`, from its persisted state.
     ///
-    /// Call this at most once per session. A leader must not forget its proposals, nor the records that it has sent to
-    /// followers before they were on its own disk. So a process that opens a log again first registers as a new
-    /// process.
+    /// Call this at most once per session. A leader must not forget its proposals, or the records that it sent to
+    /// followers before they were durable locally. A process that reopens a log must therefore register a new session
+    /// first.
     #[must_use]
     pub fn start(
         (own, session): (NodeId, NodeEpoch),
@@ -323,14 +325,16 @@ impl Replica {
         }
     }
 
-    /// Returns a mark of the end of the log. The driver takes it when it hands the log to the disk, after it has
-    /// carried out all effects so far. When the write is durable, it passes the mark to [`written`](Replica::written).
+    /// Returns a mark for the current end of the log.
+    ///
+    /// The driver takes a mark when it submits a write, after it has carried out all pending effects. When the write is
+    /// durable, the driver passes the mark to [`written`](Replica::written).
     #[must_use]
     pub fn mark(&self) -> Mark {
         Mark { end: self.log.end, truncations: self.log.truncations }
     }
 
-    /// Handles the completion of a write: the log is on the disk up to `mark`.
+    /// Reports that the log is durable up to `mark`.
     ///
     /// # Panics
     ///
@@ -349,7 +353,7 @@ impl Replica {
         self.advance();
     }
 
-    /// Deletes the records before `start` that are committed and on the disk. Returns the new start of the log.
+    /// Deletes the committed and durable records before `start`, and returns the new start offset.
     pub fn trim(&mut self, start: Offset) -> Offset {
         let start = start.min(self.high_watermark).min(self.log.durable);
         if start > self.log.start {
@@ -384,7 +388,7 @@ impl Replica {
         }
     }
 
-    /// Returns the epoch in which this replica leads, if it does.
+    /// Returns the leader epoch if this replica is the leader.
     #[must_use]
     pub fn leads(&self) -> Option<LeaderEpoch> {
         match &self.role {
@@ -412,19 +416,20 @@ impl Replica {
         &self.epochs
     }
 
-    /// Returns the high watermark: consumers may read the records before it. At a follower, and at a new leader, it may
-    /// be lower than the offset up to which records are committed.
+    /// Returns the high watermark, below which consumers may read.
+    ///
+    /// On a follower or a new leader, it may lag behind the true committed offset.
     #[must_use]
     pub fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
 
-    /// Returns the offset after the last committed record. A new leader knows it only once it has committed all records
-    /// that were in its log when its epoch began.
+    /// Returns the offset after the last committed record.
     ///
     /// # Errors
     ///
-    /// [`OffsetError`]: retry later, or ask the leader.
+    /// Returns [`OffsetError::NotLeader`] if this replica is not the leader. A new leader returns
+    /// [`OffsetError::NotAvailable`] until it has committed all records that were in its log when its epoch began.
     pub fn latest(&self) -> Result<Offset, OffsetError> {
         match &self.role {
             Role::Leader(leader) if self.high_watermark >= leader.start => Ok(self.high_watermark),

@@ -1,22 +1,23 @@
-//! The batches of each producer in a log. They are used to write a repeated batch only once.
+//! Producer state for idempotent writes: a retried batch is appended exactly once.
 //!
-//! A producer that gets no answer does not know whether its batch was written. It sends the batch again, perhaps to
-//! another leader. The batch carries a [`Stamp`]: the id of its producer, and the number of records that the producer
-//! had sent before. So the log alone shows which batches of a producer it has. Every replica can tell, and a new leader
-//! knows it as well as the previous one.
+//! A producer that gets no response does not know whether its batch was written, so it retries, possibly with a
+//! different leader. The batch carries a [`Stamp`]: the producer ID, and a sequence number that counts the records that
+//! the producer sent before. Every replica derives the producer state from its log, so a new leader detects duplicates
+//! as reliably as the previous one.
 //!
 //! ```text
-//!   log of a partition:   │ 7: 0..3 │ another │ 7: 3..5 │            producer 7 has sent five records, 5 is next
-//!                                                          5 ─► new            3 ─► repeated: already at this offset
-//!                                                          4 ─► invalid        9 ─► gap: an earlier batch is missing
+//!   log of a partition:   │ 7: 0..3 │ another │ 7: 3..5 │      producer 7 has sent five records, so 5 is next
+//!
+//!   sequence number of its next batch:   5 ─► new          3 ─► duplicate: return the original offset
+//!                                        4 ─► invalid      9 ─► gap: an earlier batch is missing
 //! ```
 //!
-//! A producer has one batch in flight, and sends the next one when it knows the outcome. So the last batch of each
-//! producer is enough, as long as the log is not truncated. Uncommitted batches may be truncated, so all of those are
-//! kept.
+//! A producer has one batch in flight per partition, and sends the next one when it knows the outcome. Remembering the
+//! last batch of each producer is therefore enough, unless the log is truncated. Uncommitted batches can be truncated,
+//! so all of those are remembered too.
 //!
-//! Entries of trimmed batches are kept until the process ends. The number of producers is limited. Beyond the limit,
-//! the producer with the oldest last batch is forgotten. Its next batch is accepted with any sequence number.
+//! The state for trimmed batches is kept until the process exits. A partition remembers at most 4096 producers. Beyond
+//! that, it evicts the producer whose last batch is oldest, and accepts its next batch with any sequence number.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -30,7 +31,7 @@ const PRODUCERS_MAX: usize = 4096;
 /// Number of a producer's last batches that a summary on the disk keeps. A producer repeats only its last one.
 const RECENT_BATCHES: usize = 5;
 
-/// The batches of each producer in a log.
+/// The recent batches of each producer in a log, for detecting duplicates.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Producers {
     of: BTreeMap<ProducerId, VecDeque<Written>>,
@@ -41,7 +42,7 @@ pub struct Producers {
 /// A batch in the log.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Written {
-    /// Number of records that its producer had sent before.
+    /// Sequence number of the batch.
     pub sequence: u64,
     /// Offset of its first record.
     pub first: Offset,
@@ -61,22 +62,22 @@ impl Written {
     }
 }
 
-/// Relation of a new batch to those in the log.
+/// The result of checking a batch's sequence number against the log.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Sequel {
-    /// The batch is the next one.
+    /// The batch is the next one in sequence.
     Next,
-    /// The batch is already in the log.
+    /// The batch is a duplicate of this batch in the log.
     Repeats(Written),
-    /// The batch does not follow the last one in the log.
+    /// The batch is out of sequence.
     Gap {
-        /// Sequence number of the next batch.
+        /// Expected sequence number.
         expected: u64,
     },
 }
 
 impl Producers {
-    /// Compares a batch of `count` records with those in the log. Any batch of an unknown producer is the next one.
+    /// Checks the sequence number of a batch of `count` records. An unknown producer may start with any number.
     #[must_use]
     pub fn judge(&self, stamp: Stamp, count: u32) -> Sequel {
         let Some(written) = self.of.get(&stamp.producer) else { return Sequel::Next };

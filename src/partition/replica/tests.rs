@@ -215,7 +215,7 @@ fn errors_name_the_current_leader_in_plain_text() {
     let text = "this node is not the leader of the partition; node 3 leads in epoch 4";
     assert_eq!(not_leader.to_string(), text);
     let deposed = ProduceError::Deposed { leader: None, epoch };
-    let text = "the leader has changed: no node leads; the records may be committed, or not";
+    let text = "the leader has changed: no node leads; the records may or may not be committed";
     assert_eq!(deposed.to_string(), text);
 }
 

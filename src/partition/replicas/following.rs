@@ -1,4 +1,4 @@
-//! Fetches of this node from the leaders of its partitions. An unanswered fetch is repeated.
+//! Sends this node's fetches to the partition leaders, and retries those that get no response.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -14,20 +14,20 @@ use crate::payload;
 /// A message between the replicas of two nodes.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Message {
-    /// Fetches of a follower from a leader: one for each partition whose fetch is new or is repeated.
+    /// Fetches from a follower to a leader, one for each partition whose fetch is new or retried.
     Fetch(Vec<(PartitionId, Fetch)>),
-    /// Answers of a leader to a follower: one for each partition with something to report.
+    /// Responses from a leader to a follower, one for each partition that has something to report.
     Fetched(Vec<Delivery>),
 }
 
-/// The answer to one fetch.
+/// The response to the fetch of one partition, with its records.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Delivery {
     /// Partition that was fetched.
     pub partition: PartitionId,
-    /// The answer.
+    /// The response.
     pub fetched: Fetched,
-    /// Records from the offset of the fetch on.
+    /// Batches starting at the fetch offset.
     pub records: Vec<Batch>,
 }
 
@@ -39,7 +39,7 @@ pub type Ask = PartitionRequest;
 #[deprecated(note = "renamed to `PartitionRequestError`")]
 pub type AskError = PartitionRequestError;
 
-/// A request of a producer or a consumer. The leader of the partition answers it.
+/// A request from a producer or a consumer, normally sent to the leader of the partition.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum PartitionRequest {
     /// Append records.
@@ -53,44 +53,44 @@ pub enum PartitionRequest {
 /// A batch of records to append.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Produce {
-    /// Condition for the acknowledgement.
+    /// When to acknowledge the records.
     pub acks: Acks,
-    /// Time after which the producer gets an error if the records are not acknowledged.
+    /// Timeout for the acknowledgment. The leader clamps it to the range from 1 ms to 300 s.
     pub timeout: Duration,
-    /// Number of records, from 1.
+    /// Number of records, at least 1.
     pub count: u32,
-    /// Identifies the batch, so that a repeated one is written once. Allowed only with [`Acks::All`]: a batch that may
-    /// be lost cannot be counted.
+    /// Producer ID and sequence number, which make retries idempotent. They require [`Acks::All`], because losing an
+    /// acknowledged batch would leave a gap in the sequence.
     pub stamp: Option<Stamp>,
     /// The records in their [encoded form](crate::partition::records).
     #[serde(serialize_with = "payload::records")]
     pub records: bytes::Bytes,
 }
 
-/// A read of committed records.
+/// A request to read committed records.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Consume {
-    /// Offset of the first record to read. The first batch in the answer may begin before it.
+    /// Offset of the first record to read. The first batch in the response may begin before it.
     pub from: Offset,
-    /// Maximum number of bytes of records. One batch is sent in any case.
+    /// Maximum size of the returned records in bytes. The first batch is returned even if it is larger.
     pub bytes: u32,
-    /// Time to wait for new records if there are none.
+    /// How long to wait for new records if none are available (long polling).
     pub wait: Duration,
-    /// Whether a follower may answer, too. It may lag behind the leader, but it never sends uncommitted records.
+    /// Whether a follower may serve the read. A follower may lag, but it never returns uncommitted records.
     pub from_anybody: bool,
 }
 
-/// The successful answer to a [`PartitionRequest`].
+/// The successful response to a [`PartitionRequest`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Answer {
-    /// The records are written.
+    /// The records were accepted, with the durability that [`Produce::acks`] requested.
     Produced {
         /// Offset of the first record. `None` with [`Acks::None`], which does not wait for the write.
         first: Option<Offset>,
     },
     /// Committed records.
     Consumed {
-        /// Consecutive batches; none if no record was committed within the waiting time.
+        /// Consecutive batches. The list is empty if no record was committed within [`Consume::wait`].
         batches: Vec<Batch>,
         /// Offset before which all records are committed.
         high_watermark: Offset,
@@ -99,11 +99,11 @@ pub enum Answer {
     Offsets {
         /// Offset of the first record.
         start: Offset,
-        /// Offset after the last committed record. While too few replicas are in sync, a new leader may report less.
+        /// Offset after the last committed record. A new leader may report a lower one while the ISR is too small.
         high_watermark: Offset,
         /// Offset after the last record in the leader's log.
         end: Offset,
-        /// Offset before which each follower has all records, as last reported to the leader.
+        /// Log end offset of each follower, as last reported to the leader.
         followers: Vec<(NodeId, Offset)>,
     },
 }
@@ -112,7 +112,7 @@ pub enum Answer {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum PartitionRequestError {
-    /// Nothing was written: send the request to the leader.
+    /// This node is not the leader, and nothing was written. Send the request to the leader.
     #[error("this node is not the leader of the partition{}", hint(.leader, .address))]
     NotLeader {
         /// Leader of the partition, if there is one.
@@ -122,53 +122,54 @@ pub enum PartitionRequestError {
         /// Current leader epoch.
         epoch: LeaderEpoch,
     },
-    /// Nothing was written: the partition does not exist, or this node has not learned of it yet.
+    /// The partition does not exist, or this node has not learned of it yet. Nothing was written.
     #[error("there is no partition {} of topic {}", .0.number, .0.topic)]
     PartitionUnknown(PartitionId),
-    /// Nothing was written: retry when more replicas are in sync.
+    /// The ISR is below its minimum size, and nothing was written. Retry later.
     #[error("only {in_sync} replicas are in sync, but {min_in_sync} are required; retry later")]
     NotEnoughReplicas {
-        /// Number of replicas in sync.
+        /// Current ISR size.
         in_sync: usize,
-        /// Number of replicas that must be in sync.
+        /// Minimum ISR size.
         min_in_sync: usize,
     },
-    /// The records were written, but too few replicas are in sync now. They may still be committed: send them again
-    /// with the same stamp.
-    #[error("too few replicas are in sync now; the records may be committed, or not")]
+    /// The ISR fell below its minimum size after the records were appended. They may or may not be committed, so retry
+    /// with the same producer ID and sequence number.
+    #[error("too few replicas are in sync now; the records may or may not be committed")]
     NotEnoughReplicasAfterAppend,
-    /// The records were written, but the leader has changed. They may still be committed: send them again with the same
-    /// stamp.
-    #[error("the leader has changed; the records may be committed, or not")]
+    /// The leader changed after the records were appended. They may or may not be committed, so retry with the same
+    /// producer ID and sequence number.
+    #[error("the leader has changed; the records may or may not be committed")]
     Deposed,
-    /// The records were written, but not committed in time. They may still be committed: send them again with the same
-    /// stamp.
+    /// The request timed out after the records were appended. They may or may not be committed, so retry with the same
+    /// producer ID and sequence number.
     #[error("the records were not committed in time; they may still be committed")]
     TimedOut,
-    /// Nothing was written: an earlier batch of the producer is missing.
-    #[error("an earlier batch of the producer is missing: the next sequence number is {expected}")]
+    /// The sequence number of the batch is not the expected one. Nothing was written.
+    #[error("the batch is out of sequence: the expected sequence number is {expected}")]
     OutOfSequence {
-        /// Sequence number of the next batch: the number of the producer's records in the log.
+        /// Expected sequence number.
         expected: u64,
     },
-    /// Nothing was written: a batch with a stamp needs [`Acks::All`].
-    #[error("a batch with a stamp must be acknowledged by all replicas in sync: use `Acks::All`")]
+    /// The batch has a producer ID and sequence number, which require [`Acks::All`]. Nothing was written.
+    #[error("an idempotent batch must be acknowledged by all in-sync replicas: use `Acks::All`")]
     StampWithoutAll,
-    /// Nothing was written: send smaller batches.
-    #[error("a batch of {length} bytes is larger than the limit of {limit}")]
+    /// The batch is too large, and nothing was written. Send smaller batches.
+    #[error("a batch of {length} bytes is larger than the limit of {limit} bytes; send smaller batches")]
     TooLarge {
         /// Size of the batch in bytes.
         length: u64,
         /// Maximum size in bytes.
         limit: u64,
     },
-    /// Nothing was written: the bytes are not valid records.
+    /// The bytes are not valid records. For a produce request, nothing was written. For a consume request, the node
+    /// could not read the records from its disk.
     #[error("{0}")]
     Malformed(#[from] RecordsError),
-    /// Nothing was written: retry soon.
-    #[error("too many records are in progress on this node; retry soon")]
+    /// The node applies backpressure, because it is overloaded or its disk is full. Nothing was written; retry later.
+    #[error("this node is overloaded or its disk is full; retry later")]
     Busy,
-    /// The offset is outside of the log: its records were deleted, or do not exist yet. Continue at another offset.
+    /// The offset is outside the log: its records were deleted or do not exist yet. Seek to another offset.
     #[error("the offset is out of range: the log has the records from {start} to {end}")]
     OutOfRange {
         /// Offset of the first record.
@@ -176,10 +177,10 @@ pub enum PartitionRequestError {
         /// Offset after the last committed record.
         end: Offset,
     },
-    /// The leader is new, and does not know yet where the committed records end. Retry soon.
-    #[error("the new leader does not know yet where the committed records end; retry soon")]
+    /// The leader is new, and does not know the high watermark yet. Retry soon.
+    #[error("the new leader does not know the high watermark yet; retry soon")]
     NotAvailable,
-    /// Nothing was done: the caller's metadata is older than this node's. Fetch it again.
+    /// The caller's metadata is older than this node's, and the request had no effect. Fetch the metadata and retry.
     #[error(
         "the leader epoch of the request is too old; the current one is {current}: fetch the metadata again"
     )]
@@ -187,7 +188,7 @@ pub enum PartitionRequestError {
         /// Leader epoch that this node knows.
         current: LeaderEpoch,
     },
-    /// Nothing was done: this node's metadata is older than the caller's. Retry soon.
+    /// This node's metadata is older than the caller's, and the request had no effect. Retry soon.
     #[error("this node only knows leader epoch {current}, and the request has a later one; retry soon")]
     EpochUnknown {
         /// Leader epoch that this node knows.
@@ -196,7 +197,7 @@ pub enum PartitionRequestError {
 }
 
 impl PartitionRequestError {
-    /// Returns whether the records may be in the log in spite of the error.
+    /// Returns whether the outcome is unknown: the records may be committed despite the error.
     #[must_use]
     pub fn is_ambiguous(&self) -> bool {
         matches!(
@@ -244,25 +245,25 @@ fn hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
     }
 }
 
-/// A task for the node that owns the replicas.
+/// An action that [`Replicas`](super::Replicas) requests from its node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Output {
-    /// Write this change to the disk, in the same batch as all other changes before the batch is closed.
+    /// Add this change to the open write batch.
     Change(Change),
-    /// Send a message to a node. It may be lost.
+    /// Send a message to a node. Delivery is best effort.
     Send {
         /// ID of the node.
         to: NodeId,
         /// The message.
         message: Message,
     },
-    /// Send proposals for the in-sync replicas of partitions to the controller.
+    /// Send these ISR changes to the controller.
     Propose(Vec<Alteration>),
-    /// Answer a producer or a consumer.
+    /// Respond to a producer or a consumer.
     Reply {
         /// ID of the request.
         request: RequestId,
-        /// The answer.
+        /// The response.
         answer: Result<Answer, PartitionRequestError>,
     },
     /// Read records from the disk.

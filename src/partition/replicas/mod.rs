@@ -1,15 +1,15 @@
-//! The replicas of one node. They share its messages, its disk and its memory.
+//! The replica manager: all replicas of one node, which share its network messages, disk and memory.
 //!
 //! # The problem
 //!
-//! A node has replicas of thousands of partitions, and each [`Replica`] is a state machine of its own. If each of them
-//! sent its own messages, even an idle cluster would be busy. And each of them needs input from the metadata, from
-//! other nodes, from producers and consumers, and from the disk.
+//! A node can host thousands of partitions, and each [`Replica`] runs the replication protocol independently. If each
+//! replica sent its own messages, even an idle cluster would be busy. Each replica also needs input from the metadata,
+//! other nodes, producers, consumers and the disk.
 //!
-//! # The idea
+//! # Batching
 //!
-//! Every input marks the replica that it changes as *touched*. Before the node sleeps, [`settle`](Replicas::settle)
-//! processes each touched replica once, and combines what they send to the same node into one message:
+//! Every input marks the affected replica as *touched*. Before the node goes idle, [`settle`](Replicas::settle)
+//! processes each touched replica once, and batches the messages for the same destination:
 //!
 //! ```text
 //!   metadata ─ observe ─┐                                      ┌─► Change ─► the write batch of the node ─► disk
@@ -19,41 +19,43 @@
 //!   time ───────────────┘                                      └─► Reply, Read
 //! ```
 //!
-//! A follower sends a fetch once. The leader keeps the fetch *parked* until there is something to answer: new records,
-//! or a new leader epoch. So the cost of a busy partition grows with its traffic, and an idle partition costs nothing.
-//! In case a message was lost, a follower repeats its unanswered fetches after [`Settings::wait_max`], in one message
-//! per leader. The leader sends records a second time only after a probe has shown that they were lost.
+//! Fetches are long polls: the leader *parks* a fetch until it has new records or the leader epoch changes. The cost of
+//! a partition thus grows with its traffic, and an idle partition costs very little. To recover from lost messages, a
+//! follower retries its outstanding fetches after [`Settings::wait_max`], in one message per leader. The leader resends
+//! records only after a probe has shown that they were lost.
 //!
-//! A leader sends records to its followers before they are on its own disk. Only copies on disk count towards the
-//! commit. The `tail` of each log stays in memory: always the part that is not on the disk yet, and more while there is
-//! room. Older records are read from the disk.
+//! A leader sends records to its followers before they are durable locally, but only durable copies count toward a
+//! commit. The tail of each log is cached in memory. The cache always holds the records that are not yet durable, and
+//! more up to [`Settings::tail_bytes`]. Older records are read from disk.
 //!
-//! | file | what it is |
-//! |---|---|
-//! | [`io`] | messages between replicas, requests of producers and consumers, and the outputs |
-//! | `hosted` | one replica, with the followers and consumers that wait for it |
-//! | `following` | fetches from leaders, and their repetition |
-//! | `serving` | answers to followers and consumers |
-//! | `producing` | requests of producers; a repeated batch is written once |
-//! | `window` | limit on the bytes in flight to a follower, and probes for lost records |
-//! | `tail` | the end of a log, in memory |
-//! | `writing` | write batches, from closing to durable |
-//! | `wall` | a wall clock that ignores short errors |
-//!
-//! The leader of a partition deletes the oldest records that the topic's [`retention`](super::retention) does not keep.
-//! It checks this each time the replica is processed, which is at least every few seconds, with each reading of the
-//! wall clock.
+//! The leader of a partition applies the topic's [`retention`](super::retention) policy whenever it processes the
+//! replica. This happens at least every few seconds, with each reading of the wall clock.
 //!
 //! # A full disk
 //!
-//! A node whose disk is [full](super::log::Room) takes no records: producers get the error `Busy`, and followers only
-//! ask where the leader's log starts. So retention frees their disks, too. The node reports when there is room again.
+//! A node whose disk is [full](super::log::Room) accepts no records. Producers get the error `Busy`, and followers ask
+//! only for the leader's log start offset, so that retention frees their disks too. The node reports when space is
+//! available again.
 //!
-//! # One session
+//! # Sessions
 //!
-//! A replica belongs to one session of the node. Before the process is registered it has logs, but no replicas. After
-//! the registration, each partition that the metadata assigns to this node starts with its log, or with an empty one. A
-//! log without a partition in the metadata is deleted.
+//! A replica belongs to one session of its node. Until the process has registered, it has logs but no replicas. After
+//! the registration, each partition that the metadata assigns to this node starts from its stored log, or from an empty
+//! one. Logs of other partitions are deleted.
+//!
+//! # Source files
+//!
+//! | File | Contents |
+//! |---|---|
+//! | [`io`] | messages between nodes, requests of producers and consumers, and outputs |
+//! | `hosted` | one replica, with the followers and consumers that wait for it |
+//! | `following`, `upstreams` | sending and retrying fetches |
+//! | `serving` | responses to followers and consumers |
+//! | `producing` | produce requests and their deduplication |
+//! | `window` | flow control for each follower, and probes for lost records |
+//! | `tail` | the in-memory cache of recent records |
+//! | `writing` | the life cycle of write batches |
+//! | `wall` | a wall clock that ignores brief jumps |
 
 mod following;
 mod hosted;
@@ -94,7 +96,7 @@ pub use self::writing::Marks;
 /// Number of bytes of records that take about as long to send as one replica takes to process.
 const BYTES_PER_WORK_UNIT: usize = 4096;
 
-/// All replicas of one node. See the [module](self).
+/// All partition replicas of one node. See the [module documentation](self).
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Replicas {
     own: NodeId,
@@ -185,11 +187,13 @@ impl Replicas {
         self.session
     }
 
-    /// Begins a session after the node was registered. Returns the partitions that the caller must pass to
-    /// [`observe`](Replicas::observe) with this metadata: all that have a log here, or a replica in the metadata.
+    /// Starts a session after the node has registered.
     ///
-    /// If the process already had a session, its node was removed from the metadata meanwhile. That is possible only
-    /// without replicas, so all of its old logs are deleted.
+    /// Returns the partitions that the caller must pass to [`observe`](Replicas::observe) with this metadata: those
+    /// that have a local log, or a replica assigned to this node.
+    ///
+    /// If the process already had a session, its node must have been deregistered in the meantime. That is possible
+    /// only for a node without replicas, so all its old logs are deleted.
     pub fn begin(&mut self, session: NodeEpoch, metadata: &Metadata) -> BTreeSet<PartitionId> {
         if self.session.replace(session).is_some() {
             let all: Vec<PartitionId> = self.stored.keys().chain(self.hosted.keys()).copied().collect();
@@ -198,14 +202,14 @@ impl Replicas {
         self.all(metadata)
     }
 
-    /// Returns all partitions of which this node has a replica or a log, or should have one.
+    /// Returns all partitions that have a local replica or log, or that the metadata assigns to this node.
     #[must_use]
     pub fn all(&self, metadata: &Metadata) -> BTreeSet<PartitionId> {
         let logs = self.stored.keys().chain(self.hosted.keys()).copied();
         logs.chain(metadata.partitions_of(self.own)).collect()
     }
 
-    /// Applies changed metadata. `changed` holds the partitions that have changed, or whose nodes have.
+    /// Applies a metadata update. `changed` lists the partitions whose state or whose nodes have changed.
     pub fn observe(&mut self, now: Instant, metadata: &Metadata, changed: &BTreeSet<PartitionId>) {
         let Some(session) = self.session else { return };
         for id in changed {
@@ -348,7 +352,7 @@ impl Replicas {
         }
     }
 
-    /// Handles the controller's rejection of a proposal that a replica has made.
+    /// Handles the rejection of an ISR change that a replica proposed.
     pub fn refused(&mut self, now: Instant, alteration: &Alteration, refusal: &Refusal) {
         let (id, leader_epoch, epoch) = (alteration.partition, alteration.leader_epoch, alteration.epoch);
         if let Some(hosted) = self.hosted.get_mut(&id) {
@@ -430,8 +434,9 @@ impl Replicas {
         !self.touched.is_empty()
     }
 
-    /// Takes a reading of the wall clock. The node calls this every few seconds. Records expire by the clock only after
-    /// it has been steady for [`Settings::retries_within`].
+    /// Supplies the current wall-clock time. The node calls this every few seconds.
+    ///
+    /// Records expire by their timestamps only after the clock has been steady for [`Settings::retries_within`].
     pub fn note_wall_clock(&mut self, now: Instant, wall: WallSeconds) {
         let proves_after = self.settings.retries_within;
         self.wall.get_or_insert_with(|| WallClock::start(now, wall)).note(now, wall, proves_after);
@@ -501,7 +506,7 @@ impl Replicas {
         self.touched.is_empty() && self.proposals.is_empty() && self.outputs.is_empty()
     }
 
-    /// Ends all replicas, since the node stops. Waiting producers and consumers get an error.
+    /// Stops all replicas when the node shuts down. Pending produce and consume requests fail.
     pub fn abandon(&mut self) {
         for (id, mut hosted) in core::mem::take(&mut self.hosted) {
             self.step_down(id, &mut hosted);

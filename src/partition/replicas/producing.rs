@@ -1,4 +1,4 @@
-//! Requests of producers and consumers. A batch that a producer repeats is written only once.
+//! Requests of producers and consumers, and the deduplication of retried batches.
 
 use core::cmp::Ordering;
 use core::time::Duration;
@@ -13,14 +13,14 @@ use crate::partition::replica::producers::Sequel;
 use crate::partition::replica::{self};
 use crate::time::Instant;
 
-/// Minimum and maximum time that a producer waits for an acknowledgement.
+/// Minimum and maximum time that a producer waits for an acknowledgment.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 const TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
 impl Replicas {
-    /// Handles a request of a producer or a consumer. It is answered once, by an [`Output::Reply`].
+    /// Handles a request of a producer or a consumer, which gets exactly one [`Output::Reply`].
     ///
-    /// The request may name the leader epoch of the partition that the client knows (KIP-320).
+    /// If the request carries a leader epoch, it fails unless this node knows the same epoch (KIP-320).
     ///
     /// [`Output::Reply`]: super::io::Output::Reply
     pub fn handle_ask(

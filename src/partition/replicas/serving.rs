@@ -1,4 +1,4 @@
-//! Answers to followers and consumers, with records from memory or from the disk.
+//! Responses to followers and consumers, with records from memory or from disk.
 
 use std::collections::BTreeMap;
 

@@ -9,28 +9,28 @@ use crate::partition::replica;
 /// Limits and timeouts of the replicas of a node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Settings {
-    /// Timeouts of the leader of a partition.
+    /// Timeouts of partition leaders.
     pub replica: replica::Settings,
-    /// Time after which a follower repeats an unanswered fetch. At most a quarter of the lag that a leader tolerates
-    /// ([`lag_max`](replica::Settings::lag_max)) is used. More than zero.
+    /// Timeout after which a follower retries a fetch. It must not be zero, and is capped at a quarter of
+    /// [`lag_max`](replica::Settings::lag_max).
     pub wait_max: Duration,
-    /// Maximum memory for recent records, in bytes, with 256 more for each batch. Records that are not on the disk yet
-    /// stay in memory even beyond it.
+    /// Size of the in-memory cache of recent records in bytes, including 256 bytes of overhead per batch. Records that
+    /// are not yet durable stay in memory even if they exceed this limit.
     pub tail_bytes: usize,
-    /// Maximum number of bytes of records of one partition in an answer, unless a single batch is larger.
+    /// Maximum bytes of records in the response for one partition, unless a single batch is larger.
     pub answer_bytes: usize,
-    /// Maximum number of bytes of records in a message, unless a single answer is larger. Answers share a message only
-    /// up to `answer_bytes`. Twice this many bytes may be in flight to a follower.
+    /// Maximum bytes of records in a message, unless a single response is larger. Responses are combined only up to
+    /// `answer_bytes`. Up to twice `message_bytes` may be in flight to each follower.
     pub message_bytes: usize,
     /// Maximum size of a batch in bytes. A larger one is rejected as `TooLarge`.
     pub batch_bytes_max: usize,
-    /// Maximum number of bytes of records that wait for the disk. Beyond it, producers get the error `Busy`, and
-    /// followers stop fetching.
+    /// Maximum bytes of records that may wait to be written to disk. Above this limit the node applies backpressure:
+    /// producers get the error `Busy`, and followers stop fetching.
     pub unwritten_bytes_max: usize,
-    /// Maximum number of waiting producers, waiting consumers and disk reads together. Beyond it, requests get the
-    /// error `Busy`.
+    /// Maximum total number of pending produce requests, consume requests and disk reads. Above this limit, requests
+    /// fail with `Busy`.
     pub waiting_max: usize,
-    /// Time in which a producer may repeat a batch. Until it has passed, the batch is not deleted.
+    /// Retry window of producers. Retention keeps each batch at least this long, so that retries are deduplicated.
     pub retries_within: Duration,
 }
 

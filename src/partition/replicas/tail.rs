@@ -1,4 +1,4 @@
-//! The ends of the logs, in memory. Followers and consumers that keep up are served from there.
+//! The in-memory cache of the most recent batches, which serves followers and consumers that are caught up.
 //!
 //! ```text
 //!   Tail of a log    batch 4 ─ batch 7 ─ batch 8      each batch has a number in the order of all logs,

@@ -1,4 +1,4 @@
-//! Timers for the answers of the leaders from which this node fetches.
+//! Retry timers for the leaders from which this node fetches.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
-//! A wall clock that ignores short errors of the system's clock.
+//! A wall clock that ignores brief jumps of the system clock.
 //!
-//! Leaders use it to stamp records and to expire them. The system's clock may step, for good or for a moment. So this
-//! clock is trusted once the system's clock has been steady for a while. After a step it continues by the monotonic
-//! clock, until the new time has been steady for as long.
+//! Leaders use it to timestamp records and to expire them. The system clock may jump, permanently or briefly, so this
+//! clock is trusted only once the system clock has been steady for a while. After a jump it follows the monotonic clock
+//! until the new time has been steady for as long.
 
 use core::time::Duration;
 

@@ -1,14 +1,14 @@
-//! Flow control from a leader to its followers: a limit on the bytes that are not acknowledged yet.
+//! Flow control from a leader to its followers: a limit on the unacknowledged bytes.
 //!
-//! A node that comes back lacks records of each of its partitions, and fetches all of them at once. That can be
-//! gigabytes. Records that the link cannot carry soon wait in memory, or are dropped, or are fetched and sent a second
-//! time. So only a limited number of bytes is in flight to each follower. The follower's next fetch of a partition
-//! acknowledges the records of that partition, and makes room for the partitions that wait.
+//! A node that returns after an outage is behind on all its partitions, and fetches them all at once. That can amount
+//! to gigabytes. Records that exceed the capacity of the link would pile up in memory, be dropped, or be sent twice.
+//! The leader therefore limits the bytes in flight to each follower. The follower's next fetch of a partition
+//! acknowledges the records of that partition, and opens the window for waiting partitions.
 //!
 //! # Lost or slow
 //!
-//! A follower repeats a fetch that has no answer yet. The records may be lost, or still be queued on a slow link, and no
-//! timeout is right for every link. So a repeated fetch acknowledges nothing. The leader sends a *probe* instead, which
+//! A follower retries a fetch that has no response yet. The records may be lost or still queued on a slow link, and no
+//! timeout suits every link. A retried fetch therefore acknowledges nothing. The leader sends a *probe* instead, which
 //! travels behind the records, and which the follower echoes:
 //!
 //! ```text

@@ -9,7 +9,7 @@ use crate::id::PartitionId;
 use crate::partition::log::{Change, What};
 use crate::partition::replica::Mark;
 
-/// Ends of the logs in a batch that was handed to the disk.
+/// The end offsets of the logs in a write batch that was submitted to the disk.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub struct Marks {
     marks: Vec<(PartitionId, u64, Mark)>,
@@ -44,8 +44,10 @@ impl Replicas {
         unwritten > self.settings.unwritten_bytes_max || self.is_disk_full
     }
 
-    /// Closes a batch. It consists of all [`Change`]s that were output so far, and of those that are returned. When the
-    /// batch is durable, the caller passes the marks to [`written`](Replicas::written).
+    /// Closes the open write batch.
+    ///
+    /// The batch consists of all [`Change`]s that were output since the last call, followed by the returned ones. When
+    /// it is durable, the caller passes the marks to [`written`](Replicas::written).
     #[must_use]
     pub fn close_batch(&mut self) -> (Vec<Change>, Marks) {
         let mut committed = Vec::new();
@@ -63,7 +65,7 @@ impl Replicas {
         (committed, marks)
     }
 
-    /// Handles that a closed batch is durable.
+    /// Reports that a closed write batch is durable.
     pub fn written(&mut self, marks: Marks) {
         self.written_bytes -= marks.bytes.min(self.written_bytes);
         self.touched.append(&mut self.postponed);

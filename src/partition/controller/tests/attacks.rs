@@ -36,7 +36,7 @@ fn who_submits_a_plan_in_parts_is_given_time_and_then_the_plan_is_cancelled() {
     world.pass(SECOND * 120);
     assert_eq!(world.metadata.plan(), None);
     assert_eq!(world.count(|command| matches!(command, Command::StartReassignment { .. })), 40);
-    // An author that does not go on has lost its chance, and cannot complete what is cancelled.
+    // An author that does not go on has lost its chance, and cannot complete what is canceled.
     let changes = moves(&world);
     let Outcome::Planned(plan) = submit(&mut world, &changes[..20]) else { panic!() };
     world.pass(SECOND * 59);

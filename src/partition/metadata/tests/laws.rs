@@ -171,5 +171,5 @@ fn a_record_whose_epochs_have_run_out_is_no_state() {
     let mut partition = world.partition().clone();
     assert_eq!(partition.check(2, |_| true), Ok(()));
     partition.epoch = PartitionEpoch::new(u64::MAX);
-    assert_eq!(partition.check(2, |_| true), Err("its epochs have run out"));
+    assert_eq!(partition.check(2, |_| true), Err("its epoch exceeds the maximum"));
 }

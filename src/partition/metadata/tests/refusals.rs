@@ -28,11 +28,11 @@ fn refusals_read_as_plain_text() {
     let table = [
         (
             Refusal::NodeEpochStale { node, current: Some(NodeEpoch::new(5)) },
-            "the session of node 7 has changed to 5; read its record again",
+            "the session of node 7 has changed to 5; fetch the metadata and retry",
         ),
         (
             Refusal::NodeEpochStale { node, current: None },
-            "the session of node 7 has changed to none; read its record again",
+            "the session of node 7 has changed to none; fetch the metadata and retry",
         ),
         (
             Refusal::LeaderStale { leader: Some(node), epoch },
@@ -44,15 +44,15 @@ fn refusals_read_as_plain_text() {
         ),
         (
             Refusal::PlanStale(Some(LogIndex::new(120))),
-            "the latest plan has changed to 120; read its id again",
+            "the latest plan has changed to 120; fetch the metadata and retry",
         ),
         (
             Refusal::MinInSync { min_in_sync: 4, replicas: 3 },
-            "a minimum of 4 replicas in sync does not fit 3 replicas: use 1 to 3",
+            "a minimum of 4 in-sync replicas is invalid for a replication factor of 3: use 1 to 3",
         ),
         (
             Refusal::MinInSync { min_in_sync: 1, replicas: 0 },
-            "a minimum of 1 replicas in sync does not fit 0 replicas: use 1 or more replicas",
+            "a minimum of 1 in-sync replicas is invalid for a replication factor of 0: use 1 or more replicas",
         ),
     ];
     for (refusal, text) in table {
