@@ -1,4 +1,4 @@
-//! Connects a command to the cluster of a configuration file, with the certificate of the node or of an operator.
+//! Connects a command to the cluster that a configuration file describes, with a node or operator certificate.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,18 +16,20 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Options that select the cluster and the certificate.
 #[derive(clap::Args)]
 pub struct Access {
-    /// The YAML file of any node: it names the cluster's addresses and authority.
-    #[arg(long, default_value = crate::file::DEFAULT)]
+    /// Configuration file of any node; it supplies the cluster's addresses and CA.
+    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
     pub config: PathBuf,
-    /// An operator's certificate and key, without file extension: `certs/operator` for `certs/operator.pem` and
-    /// `certs/operator.key`. No other key is needed then. By default the node's own certificate, which may list everything,
-    /// and create, extend, configure and delete topics.
-    #[arg(long)]
+    /// Operator certificate and key, as a path without extension.
+    ///
+    /// For example, `certs/operator` selects `certs/operator.pem` and `certs/operator.key`, and the node's key is then
+    /// not needed. A client certificate also works. The default is the node's own certificate, which can use keys,
+    /// locks and topics, but cannot administer the cluster.
+    #[arg(long, value_name = "PATH")]
     pub operator: Option<PathBuf>,
 }
 
 impl Access {
-    /// Opens a client that finds the leader by itself.
+    /// Opens a client that discovers the leader.
     pub fn client(&self) -> Result<Client, Failure> {
         let (settings, runnable) = settings(&self.config)?;
         let files = match &self.operator {
@@ -49,7 +51,7 @@ impl Access {
         let (settings, _) = settings(&self.config)?;
         let given = settings.partitioning.ok_or_else(|| {
             Failure(format!(
-                "{}: cluster.partitioning: missing; add this section to the file: without it, the node holds no partitions",
+                "{}: cluster.partitioning: missing; add this section to the file, because the node hosts no partitions without it",
                 self.config.display()
             ))
         })?;

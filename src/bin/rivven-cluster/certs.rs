@@ -1,4 +1,4 @@
-//! `certs`: creates the certificate authority and the certificates of a cluster, in one folder.
+//! `certs`: creates the CA and the certificates of a cluster in one directory.
 
 use std::path::{Path, PathBuf};
 
@@ -8,17 +8,19 @@ use rivven_cluster::quic::{Authority, Identity};
 
 use crate::Failure;
 
-/// Writes PEM files: `ca.pem`, `node-1.pem`, `node-1.key`, and so on. An authority that is already in the folder is
-/// reused, so that nodes can be added later. Keep `ca.key` secret.
+/// Create a CA and certificates for nodes, clients and operators.
+///
+/// Writes the PEM files `ca.pem`, `ca.key`, `node-1.pem`, `node-1.key` and so on. If the directory already contains a
+/// CA, the command reuses it, so you can add nodes later. Keep `ca.key` secret.
 #[derive(clap::Args)]
 pub struct Options {
-    /// The name of the cluster: 1 to 63 of a-z, 0-9 and '-'.
+    /// Name of the cluster: 1 to 63 characters from a-z, 0-9 and '-'.
     #[arg(long)]
     cluster: ClusterName,
-    /// The folder for the files; created if it does not exist.
-    #[arg(long, value_parser = crate::values::created())]
+    /// Output directory; created if it does not exist.
+    #[arg(long, value_name = "DIR", value_parser = crate::values::created())]
     out: PathBuf,
-    /// The ids of the nodes, separated by commas.
+    /// IDs of the nodes, separated by commas.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 2, 3])]
     nodes: Vec<u64>,
 }
@@ -31,14 +33,14 @@ pub fn make(options: &Options) -> Result<(), Failure> {
         let authority = Authority::read(folder)?;
         if let Some(name) = authority.name().filter(|name| name != options.cluster.as_str()) {
             return Err(Failure(format!(
-                "the authority in {} belongs to cluster {name:?}, whose client and operator certificates would be \
-                 overwritten; use another folder for cluster {:?}",
+                "the CA in {} belongs to cluster {name:?}, whose client and operator certificates would be \
+                 overwritten; use another directory for cluster {:?}",
                 folder.display(),
                 options.cluster.as_str(),
             )));
         }
         Authority::protect(folder)?;
-        println!("using the authority in {}", folder.display());
+        println!("using the CA in {}", folder.display());
         authority
     } else {
         let authority = Authority::generate(options.cluster.as_str())?;

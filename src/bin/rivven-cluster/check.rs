@@ -18,12 +18,14 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// Time after which the answer can only have come from another name server than the first.
 const SLOW: Duration = Duration::from_secs(2);
 
-/// Prints all settings as an equivalent file, and each check with its result to the standard error. Changes nothing,
-/// and contacts no node.
+/// Validate a configuration file and print the effective settings.
+///
+/// Checks the certificates, the listen addresses, the data directory and the DNS names. The settings go to standard
+/// output as YAML, and the result of each check to standard error. The command changes nothing and contacts no node.
 #[derive(clap::Args)]
 pub struct Options {
-    /// The YAML file of the node.
-    #[arg(long, default_value = crate::file::DEFAULT)]
+    /// Configuration file of the node.
+    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
     config: PathBuf,
 }
 
@@ -59,23 +61,23 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
         note(&what, lookup.await?);
     }
     if runnable.advertise_address.is_local() && !settings.peers.iter().all(PeerName::is_local) {
-        let problem = "on other machines, this is another node: use a name or an address of this machine";
+        let problem = "other hosts cannot reach this node at a loopback address: use a name or an address of this host";
         note(&format!("advertise_address {}", runnable.advertise_address), Err(problem.to_owned()));
     }
     match problems {
         0 => Ok(()),
-        1 => Err(Failure("there is a problem, see above".to_owned())),
-        problems => Err(Failure(format!("there are {problems} problems, see above"))),
+        1 => Err(Failure("found 1 problem; see above".to_owned())),
+        problems => Err(Failure(format!("found {problems} problems; see above"))),
     }
 }
 
-/// Checks that this machine has the address. Ignores the port, which the node itself may be using.
+/// Checks that this host has the address. Ignores the port, which the node itself may be using.
 fn can_listen(address: SocketAddr) -> Result<String, String> {
     UdpSocket::bind((address.ip(), 0)).map_err(|error| format!("cannot listen on this address: {error}"))?;
-    Ok("this machine has this address".to_owned())
+    Ok("available on this host".to_owned())
 }
 
-/// Checks that the folder is that of this node, or can become it.
+/// Checks that the data directory belongs to this node, or is still unused.
 fn folder(path: &Path, owner: &Owner) -> Result<String, String> {
     match std::fs::read_dir(path) {
         Ok(mut content) => {
@@ -87,12 +89,12 @@ fn folder(path: &Path, owner: &Owner) -> Result<String, String> {
             return Ok("it will be created".to_owned());
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => {
-            return Err("it is not a folder".to_owned());
+            return Err("it is not a directory".to_owned());
         }
         Err(error) => return Err(error.to_string()),
     }
     match SystemFolder::look(path).and_then(|folder| SegmentStorage::resume(folder, owner, 0, |_| {})) {
-        Ok(_) => Ok(format!("it has the data of node {}", owner.node)),
+        Ok(_) => Ok(format!("it contains the data of node {}", owner.node)),
         // A node that runs is no problem, and neither is damage: the node repairs it when it starts.
         Err(error @ StorageError::InUse { .. }) => Ok(error.to_string()),
         Err(error) if error.needs_correction() => Err(error.to_string()),
@@ -104,10 +106,10 @@ async fn resolve(name: PeerName) -> Result<String, String> {
     let began = Instant::now();
     let found = timeout(PATIENCE, SystemResolver.resolve(&name)).await;
     let found = found.map_err(|_| format!("no name server answers within {} s", PATIENCE.as_secs()))?;
-    let found = found.map_err(|error| format!("cannot resolve it: {error}"))?;
+    let found = found.map_err(|error| format!("DNS lookup failed: {error}"))?;
     let found: Vec<String> = found.iter().map(ToString::to_string).collect();
     if found.is_empty() {
-        return Err("it has no address".to_owned());
+        return Err("DNS returned no address".to_owned());
     }
     let took = began.elapsed();
     let slow = format!(" (after {} s: is the first name server down?)", took.as_secs());

@@ -1,4 +1,4 @@
-//! Runs three node processes in a temporary folder and reads their events, for `demo` and `bench`.
+//! Runs three node processes in a temporary directory and reads their events, for `demo` and `bench`.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -63,7 +63,7 @@ fn describe(event: &Event) -> String {
         Event::Halted { reason } => format!("halted: {reason}"),
         Event::SnapshotUnreadable { reason } => format!("the leader's snapshot cannot be read: {reason}"),
         Event::SnapshotPostponed { .. } => {
-            "the disk is full, so this node only accepts deletions: delete keys or topics, or free some space"
+            "the disk is full, so this node accepts only deletions: delete keys or topics, or free some space"
                 .to_owned()
         }
         Event::AddressConflict(conflict) => format!("operator action required: {conflict}"),
@@ -71,7 +71,7 @@ fn describe(event: &Event) -> String {
         Event::Diverged(difference) => format!("ALARM: {difference}"),
         Event::StateUnreadable { at, reason } => {
             format!(
-                "ALARM: the state at index {at} cannot be decoded again, so the log is not compacted: {reason}"
+                "ALARM: the state at index {at} cannot be decoded, so the log is not compacted: {reason}"
             )
         }
         Event::QueryPanicked { reason } => format!("a query panicked, and was rejected: {reason:?}"),
@@ -92,7 +92,7 @@ fn describe_gossip(event: swim::Event) -> String {
         swim::Event::Cleared(node) => format!("node {node} answers again"),
         swim::Event::Dead(node) => format!("node {node} is dead"),
         swim::Event::Left(node) => format!("node {node} has left"),
-        swim::Event::Isolated => "no member answers any more".to_owned(),
+        swim::Event::Isolated => "this node is isolated: no member answers".to_owned(),
         swim::Event::Reconnected => "members answer again".to_owned(),
         swim::Event::HealthChanged(health) => {
             format!("this node finds itself slow to respond: score {health} of 7 (0 is healthy)")

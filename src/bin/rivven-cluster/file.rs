@@ -7,7 +7,7 @@ use rivven_cluster::quic::{CredentialFiles, Credentials};
 
 use crate::Failure;
 
-/// The file that `init` and `join` write, and that other commands read, by default.
+/// Default path of the configuration file. `init` and `join` write it, and the other commands read it.
 pub const DEFAULT: &str = "rivven/node.yaml";
 
 /// Reads the settings of a file.
@@ -24,8 +24,8 @@ pub fn load(path: &Path) -> Result<(Settings, Runnable, Credentials), Failure> {
     Ok((settings, runnable, credentials))
 }
 
-/// Returns the files of another certificate, such as `certs/operator` for `certs/operator.pem` and `certs/operator.key`. If
-/// the file of the authority is not where the node has it, that beside the certificate is used.
+/// Returns the files of another certificate: `certs/operator` selects `certs/operator.pem` and `certs/operator.key`. If
+/// the node's CA file does not exist, `ca.pem` next to the certificate is used.
 pub fn files_of(holder: &Path, tls: &TlsPaths) -> CredentialFiles {
     let with = |ending: &str| -> PathBuf { holder.with_added_extension(ending) };
     let beside = holder.with_file_name("ca.pem");

@@ -1,4 +1,4 @@
-//! `init`, `join` and `run --join`: make the folder of a node.
+//! `init`, `join` and `run --join`: set up the directory of a node.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -16,8 +16,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(clap::Args)]
 struct Target {
-    /// The folder for the file, the certificates and the data of the node.
-    #[arg(long, default_value = "rivven", value_parser = values::created())]
+    /// Directory for the node's configuration file, certificates and data.
+    #[arg(long, value_name = "DIR", default_value = "rivven", value_parser = values::created())]
     folder: PathBuf,
     /// Serve metrics, /health and /ready at this IP address and port.
     #[arg(long, value_name = "ADDRESS")]
@@ -30,55 +30,62 @@ impl Target {
     }
 }
 
+/// Set up the first node of a new cluster.
+///
+/// Creates a CA, certificates and a configuration file, and prints the `join` command for the other hosts. Start the
+/// node with `run`.
 #[derive(clap::Args)]
 pub struct InitOptions {
     /// Name of the new cluster.
     #[arg(long)]
     cluster: ClusterName,
-    /// Address at which other machines reach this one, as host:port. Gossip uses that UDP port plus 1000.
+    /// Address at which other hosts reach this node, as host:port. Gossip uses this UDP port plus 1000.
     #[arg(long, value_parser = reachable)]
     address: PeerName,
     #[command(flatten)]
     target: Target,
 }
 
+/// Set up another node with a join token, or replace a node that lost its disk.
+///
+/// Obtains a node ID and a certificate from the cluster, and writes a configuration file. Start the node with `run`.
 #[derive(clap::Args)]
 pub struct JoinOptions {
-    /// Addresses of members, as host:port.
+    /// Addresses of running members, as host:port.
     #[arg(required = true, value_delimiter = ',')]
     members: Vec<PeerName>,
-    /// The token, from `init` or `token create`. Other users of this machine can see it here.
+    /// Join token from `init` or `token create`. Other users of this host can see it in the process list.
     #[arg(long, required_unless_present = "token_file", conflicts_with = "token_file")]
     token: Option<String>,
-    /// A file with the token.
+    /// Read the join token from this file.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Address at which the members reach this machine. By default its IP address, with the port of the first member.
+    /// Address at which members reach this node [default: this host's IP address, the first member's port].
     #[arg(long, value_parser = reachable)]
     address: Option<PeerName>,
-    /// The node whose disk is lost, if it had another address.
+    /// ID of the node to replace, if it lost its disk and had another address.
     #[arg(long, value_name = "NODE")]
     replace: Option<u64>,
-    /// Give up after this time.
+    /// Fail if the node has not joined within this time.
     #[arg(long, default_value = "1m", value_parser = values::duration, value_name = "TIME")]
     timeout: Duration,
     #[command(flatten)]
     target: Target,
 }
 
-/// Options of `run` for a machine that no person sets up.
+/// Options of `run` for unattended setup.
 #[derive(clap::Args)]
 pub struct Unattended {
-    /// If the folder of the file has no node that can start, first join through these members, or wait for `init`.
+    /// If the node is not set up yet, first join through these members, or wait for `init`.
     #[arg(long, value_name = "MEMBERS", value_delimiter = ',', requires_all = ["token_file", "address"])]
     join: Vec<PeerName>,
-    /// With --join: the file with the token. It may appear or change later.
+    /// With --join: file that contains the join token. It can appear or change later.
     #[arg(long, value_name = "FILE", requires = "join")]
     token_file: Option<PathBuf>,
-    /// With --join: the address at which the members reach this machine.
+    /// With --join: address at which members reach this node.
     #[arg(long, requires = "join", value_parser = reachable)]
     address: Option<PeerName>,
-    /// With --join: the address for metrics, /health and /ready in a new file.
+    /// With --join: `metrics_address` for a newly written configuration file.
     #[arg(long, value_name = "ADDRESS", requires = "join")]
     metrics: Option<SocketAddr>,
 }
@@ -87,7 +94,7 @@ fn reachable(text: &str) -> Result<PeerName, String> {
     let address = text.parse::<PeerName>().map_err(|error| error.to_string())?;
     let is_wildcard = address.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
     if is_wildcard {
-        Err("others cannot dial a wildcard: use the name or the IP address of this machine".to_owned())
+        Err("peers cannot connect to a wildcard address: use the name or IP address of this host".to_owned())
     } else {
         Ok(address)
     }
@@ -98,10 +105,10 @@ pub fn init(options: &InitOptions) -> Result<(), Failure> {
     let token = folder.found(cluster, address, &node)?;
     println!("this is node 1 of cluster {cluster}. Start it:\n\n  {}\n", run_command(&folder));
     println!(
-        "On up to 10 other machines, within an hour:\n\n  rivven-cluster join {address} --token {token}\n  rivven-cluster run\n"
+        "On up to 10 other hosts, within an hour:\n\n  rivven-cluster join {address} --token {token}\n  rivven-cluster run\n"
     );
     println!(
-        "Keep a copy of {} elsewhere: no machine can join without it.",
+        "Back up {}: no node can join without the CA key in it.",
         target.folder.join("authority").display()
     );
     Ok(())
@@ -117,7 +124,7 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
     let address =
         options.address.clone().or_else(earlier).or_else(|| options.members.iter().find_map(own_address));
     let address = address.ok_or_else(|| {
-        Failure("no route leads to the members: check their names, or use --address".to_owned())
+        Failure("no route to any member: check their names, or use --address".to_owned())
     })?;
     let mut config = JoinConfig::new(token, options.members.clone(), address);
     (config.replaces, config.timeout) = (options.replace.map(access::id).transpose()?, options.timeout);
@@ -131,7 +138,7 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
 }
 
 impl Unattended {
-    /// Returns when the file belongs to a node that can start. Without `--join`, it returns at once.
+    /// Waits until the file belongs to a node that can start. Returns immediately without `--join`.
     pub async fn join(&self, path: &Path) -> Result<(), Failure> {
         let (Some(token_file), Some(address)) = (&self.token_file, &self.address) else { return Ok(()) };
         if !path.ends_with("node.yaml") {
@@ -170,7 +177,7 @@ fn read_token(path: &Path) -> Result<JoinToken, Failure> {
     read().map_err(|Failure(problem)| Failure(format!("{}: {problem}", path.display())))
 }
 
-/// Returns the IP address from which this machine reaches a member, with the port of that member. It sends nothing.
+/// Returns the local IP address that routes to a member, with that member's port. Sends no packet.
 fn own_address(member: &PeerName) -> Option<PeerName> {
     let member = member.as_str().to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6)?;
     let any: IpAddr =

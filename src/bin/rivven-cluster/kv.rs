@@ -1,7 +1,7 @@
-//! `kv`: reads, changes and watches the keys of the cluster's map.
+//! `kv`: reads, writes and watches keys in the cluster's key-value store.
 //!
-//! Keys and values are bytes, as the records of `consume` are. Plain output has exactly these bytes, `--json` replaces what
-//! is not UTF-8, and `--base64` prints JSON in which all bytes survive.
+//! Keys and values are arbitrary bytes. Plain output prints them unchanged, `--json` replaces invalid UTF-8, and
+//! `--base64` prints lossless JSON.
 
 mod json;
 
@@ -37,10 +37,10 @@ pub const ABSENT: u8 = 3;
 const PAUSE: Duration = Duration::from_millis(500);
 
 const HELP: &str = "\
-The first `delete`, `watch` or `txn` raises the cluster's feature level to 3, if all nodes support it. Earlier versions can
-then not start any more.";
+The first `delete`, `watch` or `txn` raises the cluster's feature level to 3 if all nodes support it.
+After that, you cannot roll back to 0.1.0.";
 
-/// Reads, changes and watches the keys of the cluster's map.
+/// Read, write and watch keys in the key-value store.
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 pub struct Options {
@@ -50,83 +50,83 @@ pub struct Options {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// Print the value of a key. Exit code 3: the key does not exist.
+    /// Print the value of a key. Exits with code 3 if the key does not exist.
     Get {
         #[command(flatten)]
         access: Access,
         /// The key.
         key: OsString,
-        /// Print only the bytes of the value, without a newline after them.
+        /// Print the value without a trailing newline.
         #[arg(long, conflicts_with_all = ["json", "base64"])]
         raw: bool,
         #[command(flatten)]
         format: Format,
     },
-    /// Set a key.
+    /// Set the value of a key.
     Put {
         #[command(flatten)]
         access: Access,
         /// The key.
         key: OsString,
-        /// The value; `-` reads it from the standard input, with all its bytes.
+        /// The value, or `-` to read it unchanged from standard input.
         #[arg(allow_negative_numbers = true)]
         value: OsString,
-        /// Print the index of the change as JSON.
+        /// Print the log index of the write as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Delete a key, and print how many existed.
+    /// Delete a key, and print the number of deleted keys.
     Delete {
         #[command(flatten)]
         access: Access,
         /// The key.
         key: OsString,
-        /// Delete all keys that begin with KEY: up to 1,000 at once, and more in several steps.
+        /// Delete all keys that start with KEY. More than 1,000 keys take several transactions.
         #[arg(long)]
         prefix: bool,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// List keys in the order of their bytes, a line each: the key, a tab and the value.
+    /// List keys in byte order, one per line: key, tab, value.
     List {
         #[command(flatten)]
         access: Access,
-        /// Only keys that begin with this text.
+        /// List only keys with this prefix.
         prefix: Option<OsString>,
-        /// Print no values.
+        /// Omit the values.
         #[arg(long)]
         keys_only: bool,
-        /// Print only how many keys there are.
+        /// Print only the number of keys.
         #[arg(long, conflicts_with = "keys_only")]
         count: bool,
         #[command(flatten)]
         format: Format,
     },
-    /// Print each change of a key as a line, until the command is stopped: log index, `put` or `delete`, key and value,
-    /// separated by tabs.
+    /// Print the changes to a key or prefix until interrupted.
+    ///
+    /// Each line has the log index, `put` or `delete`, the key and the value, separated by tabs.
     Watch {
         #[command(flatten)]
         access: Access,
         /// The key.
         #[arg(required_unless_present = "prefix", conflicts_with = "prefix")]
         key: Option<OsString>,
-        /// Watch all keys that begin with this text.
+        /// Watch all keys with this prefix.
         #[arg(long)]
         prefix: Option<OsString>,
-        /// Begin with the changes after this log index; by default with the next change.
+        /// Start after this log index [default: at the next change].
         #[arg(long, value_name = "INDEX")]
         after: Option<u64>,
         #[command(flatten)]
         format: Format,
     },
-    /// Execute several operations at once, if all conditions hold. Exit code 3: a condition does not hold.
+    /// Run an atomic transaction. Exits with code 3 if a condition does not hold.
     #[command(after_help = TRANSACTION_HELP)]
     Txn {
         #[command(flatten)]
         access: Access,
-        /// The file with the transaction, as JSON; `-` reads the standard input. With `--base64`, its keys and values are in
-        /// Base64 as well.
+        /// JSON file with the transaction, or `-` for standard input. With --base64, its keys and values are Base64.
         file: PathBuf,
         #[command(flatten)]
         format: Format,
@@ -152,7 +152,7 @@ struct Format {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Print JSON with keys and values in Base64, so that any bytes survive.
+    /// Print lossless JSON, with keys and values in Base64.
     #[arg(long, conflicts_with = "json")]
     base64: bool,
 }
@@ -264,7 +264,7 @@ fn count_deleted(outcome: &Outcome) -> u64 {
     if let Outcome::Deleted(count) = outcome { *count } else { 0 }
 }
 
-/// Reads a range page by page. All pages show the same moment, unless the keys change too fast for that.
+/// Reads a range page by page. All pages come from one log index, unless that index is compacted first.
 struct Pages<'a> {
     client: &'a Client,
     next: Option<Scan>,
@@ -275,7 +275,7 @@ impl Pages<'_> {
         let Some(scan) = self.next.take() else { return Ok(None) };
         let page = match self.client.scan(scan.clone()).await {
             Err(ClientError::Refused(Refusal::Compacted(_))) => {
-                eprintln!("the keys change too fast to be read at one moment: the rest is more recent");
+                eprintln!("the keys change too fast for a consistent listing; the remaining keys are read at a later index");
                 self.client.scan(Scan { at: None, ..scan.clone() }).await?
             }
             page => page?,
@@ -311,10 +311,10 @@ async fn list(client: &Client, range: Range, keys_only: bool, format: &Format) -
     print_json(&listing)
 }
 
-/// Prints changes until the reader closes the pipe. Continues while the cluster does not answer.
+/// Prints changes until the reader closes the pipe. Retries while the cluster is unavailable.
 ///
-/// If changes are missing, prints the current keys as changes, and a deletion for each key that it has printed and that does not
-/// exist any more. So the reader has the right values again.
+/// If the watch falls behind compaction, this prints the current keys as puts, and a delete for each printed key that
+/// is gone. The reader's view then converges again.
 async fn watch(
     client: &Client,
     range: Range,
@@ -337,14 +337,14 @@ async fn watch(
             Err(ClientError::Refused(Refusal::Compacted(_))) => {
                 if !core::mem::replace(&mut is_behind, true) {
                     eprintln!(
-                        "some changes are missing, so all keys are read again and follow as they are now"
+                        "some changes are missing because the history was compacted; printing the current value of every key"
                     );
                 }
                 continue;
             }
             Err(ClientError::Unavailable(reason)) => {
                 if !core::mem::replace(&mut is_away, true) {
-                    eprintln!("cannot watch at the moment, will retry: {reason}");
+                    eprintln!("cannot watch, retrying: {reason}");
                 }
                 sleep(PAUSE).await;
                 continue;
@@ -419,7 +419,7 @@ async fn transact(client: &Client, file: &Path, format: &Format) -> Result<ExitC
 fn print(done: &Transacted) {
     let Transacted { is_met, at, outcomes } = done;
     let holds = if *is_met { "all conditions hold" } else { "a condition does not hold" };
-    println!("{holds}; executed at index {at}");
+    println!("{holds}; applied at index {at}");
     for outcome in outcomes {
         if let Outcome::Scanned(page) = outcome {
             let lines = page.entries.iter().flat_map(|(key, entry)| line(&[&key[..], &entry.value[..]]));
@@ -463,7 +463,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let one_too_many = u64::try_from(FRAME_BYTES_MAX + 1)?;
     source.take(one_too_many).read_to_end(&mut content).map_err(|error| problem(&error))?;
     if content.len() > FRAME_BYTES_MAX {
-        return Err(problem(&format_args!("more than {FRAME_BYTES_MAX} bytes, which no request can have")));
+        return Err(problem(&format_args!("larger than the request limit of {FRAME_BYTES_MAX} bytes")));
     }
     Ok(content)
 }

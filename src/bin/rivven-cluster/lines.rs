@@ -1,7 +1,8 @@
-//! Output of a node: written by threads of its own, so that a reader that stalls does not stop the node.
+//! Non-blocking output for a node: dedicated threads write it, so that a stalled reader cannot stall the node.
 //!
-//! A write to a terminal waits after Ctrl-S, and a write to a pipe waits when its reader does, such as a log service that is
-//! down. Meanwhile lines wait in a queue. When that is full, new lines are dropped, and their number is logged afterwards.
+//! A write blocks on a terminal after Ctrl-S, and on a pipe whose reader has stalled, such as a log collector that is
+//! down. Lines are queued in the meantime. When the queue is full, new lines are dropped, and their number is logged
+//! later.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -20,7 +21,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 pub static EVENTS: Lines = Lines {
     thread: "rivven events",
     report: |lost| {
-        tracing::warn!("the standard output was blocked: {lost} events are missing there");
+        tracing::warn!("standard output was blocked: {lost} events are missing from it");
         String::new()
     },
     queue: OnceLock::new(),
@@ -29,7 +30,7 @@ pub static EVENTS: Lines = Lines {
 /// Log of the program, on the standard error.
 pub static LOG: Lines = Lines {
     thread: "rivven log",
-    report: |lost| format!("the standard error was blocked: {lost} lines are missing here\n"),
+    report: |lost| format!("standard error was blocked: {lost} lines are missing here\n"),
     queue: OnceLock::new(),
     lost: AtomicU64::new(0),
 };

@@ -1,12 +1,12 @@
-//! `lock` and `elect`: run a command while this program holds a lock, or is the leader.
+//! `lock` and `elect`: run a command while this process holds a lock or is the elected leader.
 //!
 //! ```text
-//!   wait ─► held ─► the command runs ─┬─► it ends, with all that it has started ─► release ─► exit code of the command
-//!                                     └─► lease is lost ─► SIGTERM ─► SIGKILL ─► exit code 124
+//!   wait ─► held ─► command runs ─┬─► command and descendants exit ─► release ─► exit code of the command
+//!                                 └─► lease is lost ─► SIGTERM ─► SIGKILL ─► exit code 124
 //! ```
 //!
-//! The lease reports its loss a tenth of its lifetime before the cluster can end it. The command gets half of that time
-//! between SIGTERM and SIGKILL. The other half is for signals and clocks that are late.
+//! The lease reports its loss a tenth of its TTL before the cluster can expire it. The command gets half of that time
+//! between SIGTERM and SIGKILL. The other half is a margin for late signals and clock drift.
 
 mod command;
 mod guard;
@@ -61,22 +61,24 @@ const PASSED_ON: [SignalKind; 7] = [
 
 /// Part of the help that `lock` and `elect` have in common.
 const HELP: &str = "\
-The command finds the fencing token in the environment variable RIVVEN_FENCING_TOKEN. Each holder has a greater one than
-those before it. The lock is held until the command has ended, and every program that it has started.
+The command receives a fencing token in the environment variable RIVVEN_FENCING_TOKEN.
+Each holder's token is greater than those of all earlier holders.
 
-Signals are passed on to all of them. If this program is killed, so are they.
+The lock is held until the command and all its descendant processes have exited.
+Signals are forwarded to all of them, and they are killed if this process is killed.
+Orphaned descendants are tracked only on Linux.
 
-Exit codes: that of the command, 128 + N after signal N, and
-  123  the lock was not free in the time of --wait, so the command was not started
-  124  the lease was lost: the cluster did not renew it in time. The command was killed, with all that it had started.
-  125  the command was not started; the standard error has the reason
+Exit codes: that of the command, 128 + N after signal N, or
+  123  the lock was not acquired within --wait, so the command was not started
+  124  the lease was lost, so the command and its descendants were killed
+  125  the command was not started; standard error has the reason
   126  the command cannot be executed
   127  the command was not found
 
-The first lock raises the cluster's feature level to 3, if all nodes support it. Earlier versions can then not start any
-more.";
+The first lock raises the cluster's feature level to 3 if all nodes support it.
+After that, you cannot roll back to 0.1.0.";
 
-/// Waits for a lock, and runs a command while it holds the lock.
+/// Run a command while holding a distributed lock.
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 pub struct LockOptions {
@@ -84,21 +86,22 @@ pub struct LockOptions {
     access: Access,
     /// Name of the lock.
     name: String,
-    /// Share the lock with all others that use this option.
+    /// Acquire the lock in shared mode, together with other shared holders.
     #[arg(long)]
     shared: bool,
-    /// Only print who has the lock, since when, and who waits for it. Exit code 3: it is free.
+    /// Print the holders and waiters instead. Exits with code 3 if the lock is free.
     #[arg(long, conflicts_with_all = ["shared", "command"])]
     show: bool,
     #[command(flatten)]
     terms: Terms,
-    /// The command, with its arguments.
+    /// Command to run, with its arguments.
     #[arg(last = true, required_unless_present = "show")]
     command: Vec<OsString>,
 }
 
-/// Waits until this program is elected. Then runs a command, or prints the fencing token and stays the leader until it is
-/// interrupted.
+/// Campaign in a leader election, and run a command once elected.
+///
+/// Without a command, prints the fencing token and stays the leader until interrupted.
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 pub struct ElectOptions {
@@ -106,15 +109,15 @@ pub struct ElectOptions {
     access: Access,
     /// Name of the election.
     name: String,
-    /// What others learn about the leader, such as an address; by default the address of the node in the file.
+    /// Value that the leader publishes, such as an address [default: the node's advertise_address].
     #[arg(long, value_name = "TEXT")]
     value: Option<OsString>,
-    /// Only print the value of the current leader. Exit code 3: there is none.
+    /// Print the current leader's value instead. Exits with code 3 if there is no leader.
     #[arg(long, conflicts_with_all = ["value", "command"])]
     show: bool,
     #[command(flatten)]
     terms: Terms,
-    /// The command, with its arguments.
+    /// Command to run, with its arguments.
     #[arg(last = true)]
     command: Vec<OsString>,
 }
@@ -122,15 +125,13 @@ pub struct ElectOptions {
 /// Options for everything that is held under a lease.
 #[derive(clap::Args)]
 struct Terms {
-    /// Time after which others go on if this program has crashed, or does not reach the cluster: `10s`, `5m` or `1h`.
+    /// Lease TTL: time until others take over if this process crashes or is cut off, such as `10s` or `5m`.
     #[arg(long, default_value = "10s", value_parser = lifetime, value_name = "TIME")]
     ttl: Duration,
-    /// Give up if it is not free after this time, and start nothing: `30s`, `5m` or `1h`; `0` does not wait. By default, wait as
-    /// long as it takes.
+    /// Maximum time to wait, such as `30s` or `5m`; `0` fails immediately [default: no limit].
     #[arg(long, value_parser = duration, value_name = "TIME")]
     wait: Option<Duration>,
-    /// Print JSON: an object per line when the lock is held, released or lost. Goes to the standard error if there is a
-    /// command.
+    /// Print a JSON line when the lock is held, released or lost (to standard error if there is a command).
     #[arg(long)]
     json: bool,
 }
@@ -242,7 +243,7 @@ async fn hold(
         }
         Waited::NotFree => {
             client.close();
-            eprintln!("error: {name:?} is not free; `lock {name:?} --show` prints who has the lock");
+            eprintln!("error: {name:?} is not free; `lock {name:?} --show` lists its holders");
             return Ok(NOT_FREE);
         }
     };
@@ -267,7 +268,7 @@ async fn hold(
         (Ok(Err(ClientError::LeaseLost)), _) | (_, None) => {
             terms.report(command, &json!({ "event": "lost" }));
             eprintln!(
-                "error: {name:?} is lost: the cluster did not renew its lease in time, or its key was deleted"
+                "error: {name:?} is lost: its lease expired, or its key was deleted"
             );
             LEASE_LOST
         }
@@ -276,7 +277,7 @@ async fn hold(
             code
         }
         (Ok(Err(_)) | Err(_), Some(code)) => {
-            eprintln!("the cluster did not confirm the release of {name:?}: it is free when the lease ends");
+            eprintln!("the cluster did not confirm the release of {name:?}: it is free once the lease expires");
             code
         }
     };
@@ -328,7 +329,7 @@ impl Wait<'_> {
                 (&failure, has_reached)
             {
                 if !core::mem::replace(&mut is_away, true) {
-                    eprintln!("the cluster does not answer, still waiting for {:?}: {reason}", self.name);
+                    eprintln!("the cluster is unavailable, still waiting for {:?}: {reason}", self.name);
                 }
             } else {
                 return Err(failure.into());
@@ -368,10 +369,10 @@ impl Wait<'_> {
     }
 }
 
-/// Deletes the place in the queue of a wait that was cancelled.
+/// Deletes the queue entry of a canceled wait.
 ///
-/// The library does that in the background, but this program ends now. And if the request that adds the place is still in
-/// progress, nothing else deletes it before the lease ends.
+/// The library does this in the background, but this process is about to exit. If the request that adds the entry is
+/// still in flight, nothing else would delete it before the lease expires.
 async fn leave(lease: &Lease) -> Result<(), ClientError> {
     let session = lease.session();
     // When this is answered, the earlier requests of the session are executed.
@@ -388,7 +389,7 @@ async fn run(command: &[OsString], held: &LockGuard, ttl: Duration, signals: &mu
     let mut running = match Running::start(command, held.token()) {
         Ok(running) => running,
         Err(error) => {
-            eprintln!("error: cannot start this program again, to run the command: {error}");
+            eprintln!("error: cannot start the guard process for the command: {error}");
             return Some(NOT_HELD);
         }
     };

@@ -1,4 +1,4 @@
-//! The command line: creates certificates, runs and operates nodes, and demonstrates and measures a cluster.
+//! The `rivven-cluster` binary: sets up, runs and operates nodes, and demonstrates and benchmarks a cluster.
 #![warn(unused_qualifications)]
 #![expect(
     clippy::disallowed_types,
@@ -26,6 +26,7 @@ mod cluster;
 mod demo;
 mod events;
 mod file;
+mod help;
 mod join;
 mod kv;
 mod lines;
@@ -54,7 +55,7 @@ use std::io::IsTerminal as _;
 use std::process::ExitCode;
 use std::{fmt, io};
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use tokio::runtime::Runtime;
 
 use self::lines::{EVENTS, LOG, Writer};
@@ -62,87 +63,59 @@ use self::lines::{EVENTS, LOG, Writer};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Run and operate clusters: consensus, membership and replicated topics over QUIC.
-///
-/// Exit codes: 0 done, 1 failed, 2 wrong usage. The help of `run`, `kv`, `lock` and `elect` has others.
+/// Run and operate a cluster: Raft consensus, SWIM membership and replicated topics over QUIC.
 #[derive(Parser)]
-#[command(name = "rivven-cluster", version)]
+#[command(name = "rivven-cluster", version, after_help = EXIT_CODES)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
 }
 
+const EXIT_CODES: &str = "\
+Exit codes: 0 success, 1 failure, 2 invalid usage.
+`run`, `kv`, `lock` and `elect` have more: see `rivven-cluster help COMMAND`.";
+
+// The help text of each command is the doc comment of its options. A doc comment on a variant would replace it.
 #[derive(Subcommand)]
 enum Command {
-    /// Set up the first node of a new cluster, and print the command for the others.
     Init(join::InitOptions),
-    /// Set up a further node with a token, or replace one that has lost its disk.
     Join(join::JoinOptions),
-    /// Create, list and revoke the tokens with which machines join.
     Token(token::Options),
-    /// Create a certificate authority, and certificates for nodes, clients and operators.
     Certs(certs::Options),
-    /// Check a configuration file, the names and certificates in it, and print all settings.
     Check(check::Options),
-    /// Run one node until a signal stops it (SIGINT, SIGTERM or SIGHUP).
     Run(run::Options),
-    /// Show the state of a running node.
     Status(status::Options),
-    /// List, add, promote, demote and remove members.
     Member(members::Options),
-    /// Create, list, describe, extend and delete topics; elect leaders where no complete copy is left.
     Topic(topic::Options),
-    /// Write the lines of the standard input to a topic.
     Produce(records::ProduceOptions),
-    /// Print the records of a topic.
     Consume(records::ConsumeOptions),
-    /// List, describe, reset and delete consumer groups.
     Group(records::GroupOptions),
-    /// Read, change and watch the keys of the cluster's map.
     Kv(kv::Options),
-    /// Run a command while holding a lock.
     Lock(lock::LockOptions),
-    /// Run a command, or only stay the leader, once elected.
     Elect(lock::ElectOptions),
     #[command(hide = true)]
     Guard(lock::GuardOptions),
-    /// List, drain and undrain the nodes that hold partitions.
     Node(nodes::Options),
-    /// Show and execute plans that move replicas between nodes.
     Plan(plan::Options),
-    /// Explain what the controller does with a node, and why.
     Explain(nodes::ExplainOptions),
-    /// Transfer leadership to another voter.
     #[command(visible_alias = "transfer-leader")]
     Transfer(members::TransferOptions),
-    /// Remove a node from its cluster permanently, with its own certificate.
     Leave(members::LeaveOptions),
-    /// Continue with one node after the permanent loss of a majority.
     Recover(recover::Options),
-    /// Save the last inputs of a running node to a file, for `rivven-sim replay`.
     #[command(visible_alias = "dump-recording")]
     Record(record::Options),
-    /// Make a running node take a snapshot of its state now.
     Snapshot(snapshot::Options),
-    /// Show what the data folder of a stopped node contains.
     Inspect(offline::InspectOptions),
-    /// Check every record and checksum in the data folder of a stopped node.
     Verify(offline::VerifyOptions),
-    /// Save the data of a stopped node to one file.
     Backup(offline::BackupOptions),
-    /// Start a new cluster from a backup.
     Restore(offline::RestoreOptions),
-    /// Read what is left of a damaged data folder.
     Salvage(records::SalvageOptions),
-    /// Start three nodes, kill the leader under load, and check that no acknowledged write is lost.
     Demo(demo::Options),
-    /// Measure writes, reads and records of three nodes on this machine.
     Bench(bench::Options),
-    /// Print alert rules for Prometheus, or a dashboard for Grafana.
     Monitoring(monitoring::Options),
-    /// Print a completion script for a shell.
+    /// Print a shell completion script.
     Completions {
-        /// The shell.
+        /// Shell to generate the script for.
         shell: clap_complete::Shell,
     },
 }
@@ -164,14 +137,15 @@ impl fmt::Display for Failure {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let matches = help::grouped(Arguments::command()).get_matches();
+    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let filter = tracing_subscriber::EnvFilter::builder()
         .with_default_directive(tracing::level_filters::LevelFilter::WARN.into())
         .from_env_lossy();
     // https://no-color.org
     let is_colourless = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let is_colourful = io::stderr().is_terminal() && !is_colourless;
-    // Without a thread for it, the log is written as well.
+    // If the thread cannot be started, log lines are written synchronously.
     let _ = LOG.start(&io::stderr());
     tracing_subscriber::fmt()
         .with_writer(|| Writer(&LOG))
@@ -191,12 +165,12 @@ fn main() -> ExitCode {
     }
     let done = start().and_then(|runtime| {
         let done = runtime.block_on(carry_out(arguments.command));
-        // Tasks that are left may be waiting for a name server.
+        // The remaining tasks may be blocked in a DNS lookup.
         runtime.shutdown_background();
         done
     });
     let code = done.and_then(|code| output::check().map(|()| code)).unwrap_or_else(|failure| {
-        // The exit code reports the failure, too, if nothing reads the standard error.
+        // The exit code reports the failure even if nothing reads standard error.
         LOG.say(format!("error: {failure}\n").into_bytes());
         ExitCode::FAILURE
     });
@@ -208,7 +182,7 @@ fn main() -> ExitCode {
 /// Maximum number of files that a command has open at its start. A node needs more, for its log and its peers.
 const FILES: usize = 16;
 
-/// Starts the runtime. It panics if it cannot open the files that it needs, so this opens as many files first.
+/// Starts the runtime. Tokio panics if it runs out of file descriptors, so this first checks that enough are free.
 fn start() -> Result<Runtime, Failure> {
     let spare: Result<Vec<File>, io::Error> = (0..FILES).map(|_| File::open("/dev/null")).collect();
     drop(spare.map_err(|error| {

@@ -1,4 +1,4 @@
-//! `member`, `transfer` and `leave`: the members of the cluster, and its leader.
+//! `member`, `transfer` and `leave`: Raft membership changes and leadership transfer.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use crate::access::{Access, id};
 use crate::file::settings;
 use crate::output::print_json;
 
-/// Lists and changes the members of the cluster.
+/// List, add, promote, demote and remove Raft members.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
@@ -20,7 +20,7 @@ pub struct Options {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// List the members: role, address, position in the log, time since the last message.
+    /// List the members with role, address, log position and time since the last message.
     List {
         #[command(flatten)]
         access: Access,
@@ -28,7 +28,9 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Add a node, before or after it starts. A node whose file names a running member adds itself.
+    /// Add a node, before or after it starts. Needs an operator certificate.
+    ///
+    /// A node adds itself if its configuration file lists a running member as a peer.
     Add {
         #[command(flatten)]
         access: Access,
@@ -40,52 +42,57 @@ enum Action {
         #[arg(long)]
         learner: bool,
     },
-    /// Make learners voters, once they are up and have caught up; `--remove` removes voters in the same change.
+    /// Promote learners that have caught up to voters. Needs an operator certificate.
     Promote {
         #[command(flatten)]
         access: Access,
-        /// The learners.
+        /// IDs of the learners.
         #[arg(required = true)]
         nodes: Vec<u64>,
-        /// Voters to remove.
+        /// Voter to remove in the same change. Can be repeated.
         #[arg(long)]
         remove: Vec<u64>,
     },
-    /// Make voters learners, until they are promoted again: by an operator, or in place of a voter
-    /// that was silent for `replace_after_s`.
+    /// Demote voters to standby learners. Needs an operator certificate.
+    ///
+    /// A standby learner stays a learner until an operator promotes it, or until it replaces a voter that has been
+    /// silent for `replace_after_s`.
     Demote {
         #[command(flatten)]
         access: Access,
-        /// The voters.
+        /// IDs of the voters.
         #[arg(required = true)]
         nodes: Vec<u64>,
     },
-    /// Remove members permanently: their ids are never used again.
+    /// Remove members permanently; their IDs cannot be reused. Needs an operator certificate.
     Remove {
         #[command(flatten)]
         access: Access,
-        /// The members.
+        /// IDs of the members.
         #[arg(required = true)]
         nodes: Vec<u64>,
     },
 }
 
-/// Transfers leadership to another voter.
+/// Transfer Raft leadership to another voter.
+///
+/// Needs an operator certificate.
 #[derive(clap::Args)]
 pub struct TransferOptions {
     #[command(flatten)]
     access: Access,
-    /// The next leader; by default the voter with the longest log.
+    /// ID of the new leader [default: the voter with the longest log].
     #[arg(long)]
     to: Option<u64>,
 }
 
-/// Permanently removes the node of the file from its cluster, with the node's own certificate. Its process then exits
-/// by itself.
+/// Remove a node from its cluster permanently, using its own certificate.
+///
+/// Removes the node that the configuration file describes. Its process then exits by itself.
 #[derive(clap::Args)]
 pub struct LeaveOptions {
-    /// The YAML file of the node.
-    #[arg(long, default_value = crate::file::DEFAULT)]
+    /// Configuration file of the node that leaves.
+    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
     config: PathBuf,
 }
 
@@ -165,7 +172,7 @@ fn print(members: &Members) {
         println!("{node:>6}  {part:<9} {address:<24} {matched:>12} {silent:>10}");
     }
     if members.is_joint {
-        println!("a change of several voters is in progress");
+        println!("a joint membership change is in progress");
     }
     for (what, nodes) in
         [("suspended, recovering from a damaged disk", &members.suspended), ("removed", &members.removed)]

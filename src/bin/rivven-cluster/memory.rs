@@ -1,7 +1,7 @@
-//! Setting of the allocator for a node.
+//! Tunes the allocator for a node.
 //!
-//! With each snapshot, a node frees tens of megabytes of log entries, and needs as much for the next ones within seconds.
-//! By default the allocator returns the memory to the system after one second, and each page then costs a page fault.
+//! Each snapshot frees tens of megabytes of log entries, and new entries need that memory again within seconds. By
+//! default, the allocator returns it to the operating system after one second, so that every page costs a page fault.
 
 use std::env;
 use std::os::unix::process::CommandExt as _;
@@ -14,8 +14,8 @@ const DELAY_MS: &str = "10000";
 
 /// Makes the allocator keep free memory for some seconds.
 ///
-/// The allocator reads its settings when the process starts, so the program replaces itself by a new start with the
-/// setting. If the system does not allow that, the node runs without it.
+/// The allocator reads its settings at process start, so the process re-executes itself with the setting. If that
+/// fails, the node runs without it.
 pub fn keep_for_seconds() {
     let Ok(program) = env::current_exe() else { return };
     if env::var_os(DELAY).is_some() {
@@ -27,5 +27,5 @@ pub fn keep_for_seconds() {
         again.arg0(name);
     }
     let error = again.args(arguments).env(DELAY, DELAY_MS).exec();
-    tracing::debug!(%error, "cannot start again with {DELAY}");
+    tracing::debug!(%error, "cannot re-execute with {DELAY}");
 }

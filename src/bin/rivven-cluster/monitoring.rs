@@ -1,4 +1,4 @@
-//! `monitoring`: alert rules for Prometheus and a dashboard for Grafana, made from the list of metrics.
+//! `monitoring`: generates Prometheus alert rules and a Grafana dashboard from the list of metrics.
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,9 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::output::print_json;
 
-/// Prints files for the monitoring of a cluster, whose nodes all have a `metrics_address`.
+/// Print Prometheus alert rules or a Grafana dashboard.
+///
+/// Both need `metrics_address` in the configuration file of every node.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
@@ -17,13 +19,13 @@ pub struct Options {
 
 #[derive(clap::Subcommand)]
 enum What {
-    /// Print alert rules for Prometheus, for `rule_files` in its configuration.
+    /// Print alert rules for the `rule_files` of Prometheus.
     Alerts {
-        /// The job in Prometheus that reads the metrics of the nodes.
+        /// Name of the Prometheus job that scrapes the nodes.
         #[arg(long, default_value = "rivven")]
         job: String,
     },
-    /// Print a dashboard for Grafana, with a panel for each metric.
+    /// Print a Grafana dashboard with a panel for each metric.
     Dashboard,
 }
 
@@ -69,109 +71,109 @@ const ALERTS: &[Alert] = &[
     critical(
         "RivvenNoLeader",
         ("max by (job) (rivven_has_leader) == 0", "30s"),
-        "No node knows a leader, so the cluster executes no commands.",
-        "Start the nodes that are down. `status` names what prevents a new cluster from forming.",
+        "No node knows a leader, so the cluster cannot commit writes.",
+        "Start the nodes that are down. `status` shows what blocks the bootstrap of a new cluster.",
     ),
     critical(
         "RivvenPartitionsWithoutLeader",
         ("max by (job) (rivven_partitions_leaderless) > 0", "1m"),
-        "Partitions can be neither read nor written.",
-        "Start the nodes that hold them: see `topic describe`. If these are lost for good, run `topic elect`.",
+        "Some partitions have no leader, so they cannot be read or written.",
+        "Start the nodes that host them: see `topic describe`. If those are permanently lost, run `topic elect`.",
     ),
     critical(
         "RivvenPartitionsRejectWrites",
         ("rivven_partitions_below_min_in_sync > 0", "1m"),
-        "Partitions have too few replicas in sync to accept records.",
+        "Some partitions reject writes because their ISR is smaller than `min_in_sync`.",
         "Start the nodes of the other replicas.",
     ),
     critical(
         "RivvenDiskDamaged",
         ("rivven_damage_found_total > 0", "0s"),
-        "The disk has changed or lost records.",
+        "The disk has corrupted or lost records.",
         "Drain the node, and replace its disk. Its log names the records.",
     ),
     critical(
         "RivvenDiskFull",
         ("rivven_disk_full == 1", "0s"),
-        "The node only accepts deletions.",
+        "The disk is full, so the node accepts only deletions.",
         "Free some space, or delete topics or keys.",
     ),
     critical(
         "RivvenCertificateExpires",
         ("rivven_certificate_expires_timestamp_seconds - time() < 6 * 3600", "0s"),
-        "The certificate of the node or its authority expires within six hours. Then no peer accepts the node any more.",
-        "Write new certificates over the old ones.",
+        "The certificate of the node or its CA expires within six hours. After that, peers reject the node.",
+        "Replace the certificate files. The node reloads them without a restart.",
     ),
     critical(
         "RivvenDataLost",
         ("increase(rivven_alarms_total[15m]) > 0", "0s"),
         "A member has lost acknowledged entries.",
-        "Find the disk that returned to an older state: the log of the node names the member.",
+        "Find the disk that reverted to an older state. The node's log names the member.",
     ),
     critical(
         "RivvenDuplicateId",
         ("increase(rivven_duplicate_ids_total[15m]) > 0", "0s"),
-        "Two processes have the same id and certificate, and both vote.",
-        "Stop one of them at once.",
+        "Two processes have the same node ID and certificate, and both vote.",
+        "Stop one of them immediately.",
     ),
     critical(
         "RivvenStatesDiffer",
         ("rivven_diverged == 1", "0s"),
-        "The state machine of the node has become different from that of a leader.",
-        "Run the same program on all nodes. `status` names the commands.",
+        "The node's state machine has diverged from that of a leader.",
+        "Run the same binary on all nodes, and check that `apply` is deterministic. `status` names the commands.",
     ),
     critical(
         "RivvenStateUnreadable",
         ("rivven_state_unreadable == 1", "0s"),
         "The state machine cannot decode its own state, so the Raft log grows without limit.",
-        "Correct the encoding of the state. The log of the node has the reason.",
+        "Fix the encoding of the state. The node's log has the reason.",
     ),
     warning(
         "RivvenNodeDown",
         ("up{job=\"JOB\"} == 0", "1m"),
-        "The node does not answer.",
-        "Its log has the reason. Exit code 78 means that something must be corrected before it can start.",
+        "Prometheus cannot scrape the node.",
+        "Its log has the reason. Exit code 78 means that a restart will fail until you fix the cause.",
     ),
     warning(
         "RivvenNodeWithoutLeader",
         ("rivven_has_leader == 0", "1m"),
         "The node has lost the leader, or belongs to no cluster.",
-        "`status` names what it waits for.",
+        "`status` shows what the node is waiting for.",
     ),
     warning(
         "RivvenNodeRefused",
         ("rivven_refused == 1", "1m"),
-        "A problem keeps the node out of its cluster, or there are two clusters of one name.",
-        "`status` names the problem and the correction.",
+        "A problem keeps the node out of its cluster, or two clusters have the same name.",
+        "`status` shows the problem and how to fix it.",
     ),
     warning(
         "RivvenAddressConflict",
         ("max by (job) (rivven_address_conflicts) > 0", "1m"),
-        "The addresses of two members do not fit together, so others cannot reach one of them.",
+        "The addresses of two members conflict, so peers cannot reach one of them.",
         "Correct `advertise_address` in the file that `status` names.",
     ),
     warning(
         "RivvenPartitionsUnderReplicated",
         ("rivven_partitions_under_replicated > 0", "5m"),
-        "Partitions have replicas that are not in sync.",
+        "Some partitions have replicas outside the ISR.",
         "Start the nodes that are down, or replace them.",
     ),
     warning(
         "RivvenDiskSlow",
         ("rate(rivven_messages_stalled_total[5m]) > 0", "1m"),
-        "The disk of the node does not keep up.",
-        "Check the disk, and what else uses it.",
+        "The node's disk cannot keep up with its writes.",
+        "Check the disk, and look for other processes that use it.",
     ),
     warning(
         "RivvenLeaderUnstable",
         ("sum by (job) (increase(rivven_elections_won_total[15m])) > 5", "0s"),
-        "The leader has changed more than five times in 15 minutes. Each time, writes wait.",
-        "Look for nodes that are overloaded or pause, and for a network that loses packets.",
+        "The leader has changed more than five times in 15 minutes. Writes stall during each election.",
+        "Look for overloaded or stalling nodes, and for packet loss.",
     ),
     warning(
         "RivvenConnectionsDown",
         ("rivven_links{state=\"down\"} > 0", "10m"),
-        "The node does not reach some of its peers.",
+        "The node cannot reach some of its peers.",
         "`status` names the reason for each of them.",
     ),
     warning(
@@ -181,20 +183,20 @@ const ALERTS: &[Alert] = &[
              increase(rivven_certificates_renewed_total[7d]) == 0",
             "1h",
         ),
-        "The certificate of the node or its authority expires within seven days, and was not renewed in the last seven.",
-        "Write new certificates over the old ones.",
+        "The certificate of the node or its CA expires within seven days, and was not renewed in the last seven days.",
+        "Replace the certificate files. The node reloads them without a restart.",
     ),
     warning(
         "RivvenCertificatesInvalid",
         ("rivven_certificates_invalid == 1", "5m"),
-        "The certificate files of the node cannot be used, so the earlier ones stay in use until they expire.",
-        "The log of the node names the file and the reason. `check` tries them.",
+        "The node's certificate files are invalid, so the previous certificates stay in use until they expire.",
+        "The node's log names the file and the reason. `check` validates the files.",
     ),
     warning(
         "RivvenPeersTurnedAway",
         ("rate(rivven_turned_away_total{reason!~\"full|crowd\"}[5m]) > 0.1", "5m"),
         "The node rejects connections.",
-        "The log of the node names the addresses and the reasons. Often it is a client with an old certificate.",
+        "The node's log names the addresses and the reasons. A common cause is a client with an old certificate.",
     ),
     warning(
         "RivvenOverloaded",
@@ -202,19 +204,19 @@ const ALERTS: &[Alert] = &[
             "rate(rivven_answers_dropped_total[5m]) > 0 or rate(rivven_turned_away_total{reason=~\"full|crowd\"}[5m]) > 0",
             "5m",
         ),
-        "The node has reached a limit of its section `limits`.",
-        "Send fewer requests at a time, or raise the limit.",
+        "The node has reached a limit from the `limits` section of its configuration.",
+        "Send fewer concurrent requests, or raise the limit.",
     ),
     warning(
         "RivvenNodeSlow",
         ("rivven_member_health >= 4", "5m"),
-        "The node answers others late.",
-        "Look for a lack of processor time, for example a limit of its container.",
+        "The node is slow to answer gossip probes.",
+        "Look for CPU starvation, such as a CPU limit on its container.",
     ),
     warning(
         "RivvenOutputBlocked",
         ("increase(rivven_lines_dropped_total[15m]) > 0", "0s"),
-        "Lines of the log or events are missing, because nothing reads the output of the node fast enough.",
+        "Log lines or events were dropped because the node's output is not read fast enough.",
         "Check the service that collects the log.",
     ),
 ];

@@ -1,4 +1,4 @@
-//! `node` and `explain`: the nodes that hold partitions, and how the controller treats them.
+//! `node` and `explain`: the nodes that host partitions, and the controller's decisions about them.
 
 use rivven_cluster::id::NodeId;
 use rivven_cluster::partition::controller::{Explanation, Life};
@@ -10,7 +10,7 @@ use crate::access::{Access, id};
 use crate::file::settings;
 use crate::output::print_json;
 
-/// Lists the nodes that hold partitions, and drains them.
+/// List and drain the nodes that host partitions; show the feature level.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
@@ -19,7 +19,7 @@ pub struct Options {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// List the nodes: state and reason, rack, weight, replicas, leaderships.
+    /// List the nodes with state, rack, weight, and the number of replicas and leaderships.
     List {
         #[command(flatten)]
         access: Access,
@@ -27,31 +27,31 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Move all replicas away from a node, and assign no new ones. For operators.
+    /// Move all replicas off a node, and assign it no new ones. Needs an operator certificate.
     Drain {
         #[command(flatten)]
         access: Access,
-        /// The node.
+        /// ID of the node.
         node: u64,
     },
-    /// Show the feature level of the cluster, and the one that each node supports.
+    /// Show the cluster's feature level, and the level that each node supports.
     Features {
         #[command(flatten)]
         access: Access,
-        /// Raise the level to the highest one that all nodes support. It cannot be lowered. Levels above 3 are for operators.
+        /// Irreversibly raise the level to the highest that all nodes support. Above 3, needs an operator certificate.
         #[arg(long)]
         raise: bool,
     },
-    /// Allow replicas on a node again. A plan that is being executed continues. For operators.
+    /// Allow replicas on a node again; a running plan continues. Needs an operator certificate.
     Undrain {
         #[command(flatten)]
         access: Access,
-        /// The node.
+        /// ID of the node.
         node: u64,
     },
 }
 
-/// Explains decisions of the controller.
+/// Explain the controller's decisions about a node.
 #[derive(clap::Args)]
 pub struct ExplainOptions {
     #[command(subcommand)]
@@ -60,11 +60,11 @@ pub struct ExplainOptions {
 
 #[derive(clap::Subcommand)]
 enum What {
-    /// A node: its state in the metadata, its heartbeats and gossip, and what the controller will do.
+    /// Show a node's state, heartbeats and gossip status, and what the controller will do next.
     Node {
         #[command(flatten)]
         access: Access,
-        /// The node.
+        /// ID of the node.
         node: u64,
         /// Print JSON.
         #[arg(long)]
@@ -121,7 +121,7 @@ async fn features(access: &Access, raise: bool) -> Result<(), Failure> {
     if raise && to > from {
         client.raise_feature_level_to(to).await?;
         println!(
-            "the cluster is now at feature level {to}; nodes that support only a lower level cannot start any more"
+            "the cluster is now at feature level {to}; nodes that support only a lower level can no longer start"
         );
     } else if raise && from >= FEATURE_LEVEL {
         println!("the level stays the same: it is the highest that this version supports");
@@ -228,7 +228,7 @@ fn print(explanation: &Explanation) {
         println!("flaps      it was fenced {} times recently", explanation.flaps);
     }
     if explanation.is_given_up {
-        println!("replicas   move to other nodes, as far as there are nodes that can hold them");
+        println!("replicas   move to other nodes, if any can host them");
     } else if explanation.fenced_for.is_some() && !explanation.replace_after.is_zero() {
         println!(
             "replicas   stay until the node has been fenced for {} s",

@@ -1,4 +1,4 @@
-//! `inspect`, `verify`, `backup` and `restore`: commands for the data folder of a stopped node.
+//! `inspect`, `verify`, `backup` and `restore`: commands for the data directory of a stopped node.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -20,26 +20,26 @@ use crate::file::load;
 use crate::output::print_json;
 use crate::recover::{NEXT, explain, is_confirmed};
 
-/// Options that select a data folder.
+/// Options that select a data directory.
 #[derive(clap::Args)]
 pub struct Place {
-    /// The YAML file of the node.
-    #[arg(long, required_unless_present = "data_dir")]
+    /// Configuration file of the node.
+    #[arg(long, value_name = "FILE", required_unless_present = "data_dir")]
     config: Option<PathBuf>,
-    /// The data folder, if its YAML file is not on this machine.
-    #[arg(long, conflicts_with = "config", requires_all = ["cluster", "node"])]
+    /// Data directory, if the configuration file is not on this host.
+    #[arg(long, value_name = "DIR", conflicts_with = "config", requires_all = ["cluster", "node"])]
     data_dir: Option<PathBuf>,
-    /// Name of the cluster that the data belongs to.
+    /// With --data-dir: name of the cluster that owns the data.
     #[arg(long, requires = "data_dir")]
     cluster: Option<ClusterName>,
-    /// ID of the node that the data belongs to.
+    /// With --data-dir: ID of the node that owns the data.
     #[arg(long, requires = "data_dir", value_parser = parse_node)]
     node: Option<NodeId>,
 }
 
 fn parse_node(text: &str) -> Result<NodeId, String> {
     let id = text.parse().ok().and_then(NodeId::new);
-    id.ok_or_else(|| format!("{text:?} is not a node id: use a number from 1"))
+    id.ok_or_else(|| format!("{text:?} is not a node id: use 1 or more"))
 }
 
 impl Place {
@@ -66,7 +66,7 @@ fn open(path: &Path, owner: &Owner) -> Result<Store, Failure> {
     })
 }
 
-/// Refuses a data folder in which a quarantine or a restore is unfinished.
+/// Rejects a data directory with an unfinished quarantine or restore.
 pub fn check_whole(folder: &impl Folder) -> Result<(), Failure> {
     if is_being_quarantined(folder)? {
         let place = folder.place();
@@ -77,7 +77,9 @@ pub fn check_whole(folder: &impl Folder) -> Result<(), Failure> {
     Ok(check_restored(folder)?)
 }
 
-/// Shows what the data folder of a stopped node contains. Changes nothing.
+/// Summarize the data directory of a stopped node.
+///
+/// Shows the Raft state, the snapshot, the log and the partition replicas. Changes nothing.
 #[derive(clap::Args)]
 pub struct InspectOptions {
     #[command(flatten)]
@@ -175,7 +177,9 @@ fn print(value: &serde_json::Value, indent: &str) {
     }
 }
 
-/// Reads everything in the data folder of a stopped node, and checks that it is what was written. Changes nothing.
+/// Verify every checksum in the data directory of a stopped node.
+///
+/// Reads the snapshot, the Raft log and all records. Changes nothing.
 #[derive(clap::Args)]
 pub struct VerifyOptions {
     #[command(flatten)]
@@ -222,13 +226,15 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Writes all data of a stopped node to one file: the state of the cluster, up to the end of the node's log, and its
-/// replicas. The other nodes keep running. Changes nothing in the data folder.
+/// Back up the data of a stopped node to one file.
+///
+/// The backup contains the cluster state up to the end of this node's log, and this node's partition replicas. The
+/// other nodes can keep running. The data directory is not changed.
 #[derive(clap::Args)]
 pub struct BackupOptions {
     #[command(flatten)]
     place: Place,
-    /// The file to create; it must not exist.
+    /// File to create; it must not exist.
     #[arg(long, value_name = "FILE", value_parser = crate::values::created())]
     out: PathBuf,
 }
@@ -247,19 +253,19 @@ pub fn backup(options: &BackupOptions) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Starts a new cluster from a backup: the node becomes its only voter, in an empty data folder. The other members in
-/// the backup must never run again. Shows what may be lost, and asks for confirmation.
+/// Restore a backup as a new single-voter cluster.
+///
+/// The node becomes the only voter. The other members in the backup must never run again. The command shows what may be
+/// lost, and asks for confirmation.
 #[derive(clap::Args)]
 pub struct RestoreOptions {
-    /// The YAML file of the node; its data folder must not exist, or be empty. It may be a mount point or a symbolic
-    /// link.
-    #[arg(long)]
+    /// Configuration file of the node. Its data directory must be empty or absent; a mount point or symlink works.
+    #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// A file that `backup` has written.
+    /// File written by `backup`.
     #[arg(long, value_name = "FILE")]
     from: PathBuf,
-    /// Accept that writes acknowledged after the backup are lost, and that there will be two clusters if other members
-    /// still run.
+    /// Accept the loss of writes made after the backup, and split brain if other members still run.
     #[arg(long, required = true)]
     r#unsafe: bool,
     /// Do not ask for confirmation.
@@ -269,7 +275,7 @@ pub struct RestoreOptions {
 
 /// Condition for restoring a backup of a cluster that had other members.
 const ONLY_IF_ALL_ARE_LOST: &str =
-    "Restore a backup only if all nodes are lost. If one is left, run `recover` on it instead.";
+    "Restore a backup only if all nodes are lost. If one survives, run `recover` on it instead.";
 
 pub fn restore(options: &RestoreOptions) -> Result<(), Failure> {
     let (settings, runnable, credentials) = load(&options.config)?;

@@ -10,7 +10,7 @@ use crate::Failure;
 use crate::access::{Access, id, ids};
 use crate::output::print_json;
 
-/// Shows and executes plans that move replicas between nodes.
+/// Preview, start and cancel a rebalance of partition replicas.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
@@ -23,19 +23,19 @@ enum Action {
     Show {
         #[command(flatten)]
         access: Access,
-        /// Plan as if this node existed, too: ID, or ID@RACK. Can be given several times.
-        #[arg(long = "with")]
+        /// Plan as if this node also existed: ID or ID@RACK. Can be repeated.
+        #[arg(long = "with", value_name = "NODE")]
         more: Vec<String>,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Make a plan, and execute it. For operators.
+    /// Compute a plan and execute it. Needs an operator certificate.
     Start {
         #[command(flatten)]
         access: Access,
     },
-    /// Cancel the current plan, and revert moves that are in progress. For operators.
+    /// Cancel the current plan, and revert the moves in progress. Needs an operator certificate.
     Cancel {
         #[command(flatten)]
         access: Access,
@@ -83,14 +83,14 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
             let (client, manager) = access.partitions().await?;
             match manager.start_plan().await? {
                 Some(plan) => println!("plan {plan} is being executed"),
-                None => println!("nothing to move: all replicas are where they should be"),
+                None => println!("nothing to move: a new plan would change no partition"),
             }
             client.close();
         }
         Action::Cancel { access } => {
             let (client, manager) = access.partitions().await?;
             println!(
-                "plan {} is being cancelled; moves in progress are reverted",
+                "plan {} is being canceled; moves in progress are reverted",
                 manager.cancel_plan().await?
             );
             client.close();
@@ -115,9 +115,9 @@ fn describe(plan: ActivePlan, schedule: Schedule) -> Active {
 fn print(active: Option<&Active>, planned: &Plan, metadata: &Metadata) {
     if let Some(Active { plan, done, under_way, waiting, stale, is_paused }) = active {
         let state = match (plan.is_complete, plan.is_cancelled) {
-            (_, true) => "is being cancelled",
+            (_, true) => "is being canceled",
             (true, false) => "is being executed",
-            (false, false) => "is not completely submitted yet",
+            (false, false) => "is not fully submitted yet",
         };
         let (id, changes) = (plan.id, plan.changes.len());
         println!(

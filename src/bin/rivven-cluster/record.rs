@@ -1,4 +1,4 @@
-//! `record`: makes a running node save its last inputs to a file.
+//! `record`: makes a running node write its flight recording to a file.
 
 use rivven_cluster::quic::Recorded;
 
@@ -6,8 +6,10 @@ use crate::Failure;
 use crate::access::Access;
 use crate::file::settings;
 
-/// Makes the node of a configuration file save its last inputs as a flight, for `rivven-sim replay --flight` and
-/// `rivven-sim report --flight`. The node writes the file into the folder `flights` in its data folder.
+/// Save the flight recording of a running node.
+///
+/// The node that the configuration file describes writes its latest inputs to `flights` in its data directory. Read the
+/// file with `rivven-sim replay --flight` or `rivven-sim report --flight`.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(flatten)]

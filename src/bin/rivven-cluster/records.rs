@@ -1,7 +1,7 @@
 //! `produce` and `consume`: write lines to a topic, and print its records as lines.
 //!
-//! A line becomes a record with exactly its bytes, without the newline at its end. Keys, and records that contain
-//! newlines, survive only in the exact form: JSON with key and value in Base64.
+//! Each line, without its newline, becomes the value of one record. Only the exact form, which is JSON with the key and
+//! value in Base64, preserves all keys and values that contain newlines.
 
 mod consume;
 mod group;

@@ -1,4 +1,4 @@
-//! `recover`: continues a cluster with one node after the permanent loss of a majority.
+//! `recover`: continues a cluster with one node after the permanent loss of its quorum.
 
 use std::io::{BufRead, Write};
 use std::path::PathBuf;
@@ -11,14 +11,16 @@ use crate::Failure;
 use crate::file::load;
 use crate::offline::check_whole;
 
-/// Makes one node the only voter, after a majority of the voters is lost PERMANENTLY. The node must be stopped. Shows
-/// what may be lost, and asks for confirmation.
+/// Make a stopped node the only voter after permanent quorum loss.
+///
+/// Use this only if a majority of the voters is permanently lost. The command shows what may be lost, and asks for
+/// confirmation.
 #[derive(clap::Args)]
 pub struct Options {
-    /// The YAML file of the remaining node.
-    #[arg(long)]
+    /// Configuration file of the surviving node.
+    #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// Accept that acknowledged commands may be lost, and that there will be two clusters if other members still run.
+    /// Accept the possible loss of acknowledged writes, and split brain if other members still run.
     #[arg(long, required = true)]
     r#unsafe: bool,
     /// Do not ask for confirmation.
@@ -45,13 +47,13 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
 
 /// Steps that come before the confirmation if the cluster had other members.
 const BEFORE_CONFIRMING: &str = "Before you confirm:
-  1. Stop all nodes that are left, and set their wall clocks right.
+  1. Stop all surviving nodes, and make sure that their wall clocks are correct.
   2. Run `recover` on each of them without confirming. Compare the output, and choose one node.
-  3. Empty the data folders of all other members.
+  3. Empty the data directories of all other members.
   4. Run `recover` on the chosen node again, and confirm.";
 
 /// Next steps for the operator of a node that is the only voter.
-pub const NEXT: &str = "Start it, add nodes with new ids and empty data folders, and copy its partitions to them with `plan start`";
+pub const NEXT: &str = "Start it, add nodes with new IDs and empty data directories, and replicate its partitions with `plan start`";
 
 /// Maximum number of partitions that a message names.
 const NAMED_MAX: usize = 20;
@@ -79,7 +81,7 @@ fn explain_partitions(holdings: &Holdings) {
     }
     if !missing.is_empty() {
         println!(
-            "LOST: all records of {}. `topic elect` starts these partitions again, empty.",
+            "LOST: all records of {}. `topic elect` restarts these partitions empty.",
             named(missing)
         );
     }
@@ -104,8 +106,8 @@ pub fn explain(owner: &Owner, survivor: &ForcedRecovery, advice: &str) -> Result
     println!("LOST: acknowledged commands after index {} in the logs of other nodes.", survivor.last);
     let others = list(&mut others.map(|node| node.to_string()));
     if !others.is_empty() {
-        println!("NEVER START AGAIN: {others}. If one of them still runs and finds a majority, there");
-        println!("will be two clusters.");
+        println!("NEVER START AGAIN: {others}. If one of them still runs and reaches a quorum, there");
+        println!("will be two clusters (split brain).");
         println!("{advice}");
     }
     Ok(())

@@ -18,31 +18,35 @@ use crate::lines::{EVENTS, LOG};
 use crate::signals::Signals;
 use crate::supervisor::Supervisor;
 
-/// Prints each event as a line, and logs to the standard error (RUST_LOG sets the level). SIGINT, SIGTERM and SIGHUP
-/// shut the node down cleanly. An ignored SIGHUP stays ignored, as under `nohup`.
+/// Run a node until it receives SIGINT, SIGTERM or SIGHUP.
 ///
-/// Exit codes: 0 stopped by a signal or removed, 1 failed, 2 wrong usage, 78 useless to start again before you have corrected
-/// what the message names.
+/// Prints each event as a line on standard output, and logs to standard error; RUST_LOG sets the level. The three
+/// signals shut the node down gracefully, but an ignored SIGHUP stays ignored, as under `nohup`. SIGUSR1 saves the
+/// flight recording.
+///
+/// Exit codes: 0 stopped by a signal or removed from the cluster, 1 failure, 2 invalid usage, 78 a restart will fail
+/// until you fix the reported problem.
 #[derive(clap::Args)]
 pub struct Options {
-    /// The YAML file of the node.
-    #[arg(long, default_value = crate::file::DEFAULT)]
+    /// Configuration file of the node.
+    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
     config: PathBuf,
     /// Print events as JSON, one object per line.
     #[arg(long)]
     json: bool,
-    /// Found a new cluster, although others do not reach this node at its address yet. Only for a node without peers, and
-    /// never for one that has lost its disk.
+    /// Bootstrap a new cluster even if the node is not yet reachable at its advertised address.
+    ///
+    /// Use this only for a node without peers, and never for a node that has lost its disk.
     #[arg(long)]
     found: bool,
-    /// Sign the certificates of newcomers with the ca.pem and ca.key in this folder; by default `authority` beside the file.
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory with the ca.pem and ca.key that sign joining nodes [default: `authority` next to the config file].
+    #[arg(long, value_name = "DIR")]
     authority: Option<PathBuf>,
     #[command(flatten)]
     unattended: Unattended,
 }
 
-/// Exit code after which it is useless to start the node again before something is corrected.
+/// Exit code for a failure that a restart does not fix (`EX_CONFIG`).
 const NEEDS_CORRECTION: u8 = 78;
 
 /// Reason why the node does not run, or has stopped by itself.

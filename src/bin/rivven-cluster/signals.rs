@@ -1,4 +1,4 @@
-//! Signals that stop this program, or that it passes on.
+//! Signals that stop this process, or that it forwards.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -13,8 +13,8 @@ pub struct Signals(Vec<(SignalKind, Signal)>);
 impl Signals {
     /// Handles these signals from now on.
     ///
-    /// One that is ignored stays ignored, as SIGHUP under `nohup`. SIGINT and SIGTERM are always handled, because shells
-    /// ignore SIGINT for what scripts start in the background.
+    /// An ignored signal stays ignored, like SIGHUP under `nohup`. SIGINT and SIGTERM are always handled, because
+    /// shells ignore SIGINT in the background jobs of scripts.
     pub fn listen(kinds: &[SignalKind]) -> io::Result<Signals> {
         let always = [SignalKind::interrupt(), SignalKind::terminate()];
         let ignored = ignored();
@@ -40,8 +40,7 @@ impl Signals {
     }
 }
 
-/// Makes signals end this process if it is the first one of a container. The system passes on only those signals to it that it
-/// handles.
+/// Makes signals terminate this process if it is PID 1 of a container, which receives only the signals that it handles.
 pub fn end_as_first_process() {
     if std::process::id() != 1 {
         return;

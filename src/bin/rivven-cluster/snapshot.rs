@@ -4,8 +4,10 @@ use crate::Failure;
 use crate::access::Access;
 use crate::file::settings;
 
-/// Makes the node of a configuration file take a snapshot of its state, and waits until it is on its disk. After that, the node
-/// starts from there, and no longer executes the commands before it again.
+/// Make a running node take a snapshot now.
+///
+/// Waits until the node that the configuration file describes has the snapshot on disk. After a restart, the node
+/// starts from the snapshot and does not replay earlier commands.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(flatten)]

@@ -18,23 +18,25 @@ use crate::output::print_json;
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Asks the node at the file's advertise_address, with the node's own certificate, until it answers or the time is up.
+/// Show the status of a running node.
+///
+/// Queries the node at the advertise_address of the configuration file, and retries until the timeout.
 #[derive(clap::Args)]
 pub struct Options {
-    /// The YAML file of the node.
-    #[arg(long, default_value = crate::file::DEFAULT)]
+    /// Configuration file of the node.
+    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
     config: PathBuf,
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Time limit for the answer, in seconds.
+    /// Time to wait for a response, in seconds.
     #[arg(long, default_value_t = 3, value_parser = crate::values::seconds::<u64, 1, 3600>)]
     timeout: u64,
-    /// Fail unless the node is ready: caught up with the leader, in its intended role, and in sync for its partitions.
+    /// Fail unless the node is ready: caught up, in its intended role, and in sync for its partitions.
     #[arg(long)]
     ready: bool,
-    /// A certificate and key, without file extension, if this machine does not have those of the node.
-    #[arg(long)]
+    /// Certificate and key to use instead of the node's, as a path without extension.
+    #[arg(long, value_name = "PATH")]
     operator: Option<PathBuf>,
 }
 
@@ -139,7 +141,7 @@ fn print_machine(machine: &MachineStatus) {
     };
     if let Some(name) = machine.rules.name() {
         let in_force = machine.in_force.as_ref().map_or(1, |in_force| in_force.version);
-        println!("machine    {name:?}, by version {in_force}; this program supports {supported}");
+        println!("machine    {name:?}, version {in_force} in force; this binary supports {supported}");
     }
     if !machine.waits_for.is_empty() {
         let nodes: Vec<String> = machine.waits_for.iter().map(ToString::to_string).collect();

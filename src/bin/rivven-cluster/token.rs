@@ -1,4 +1,4 @@
-//! `token`: creates, lists and revokes join tokens, and signs for newcomers.
+//! `token`: creates, lists and revokes join tokens, and signs the certificates of joining nodes.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,7 +14,10 @@ use crate::{Failure, values};
 const YEAR: u64 = 366 * 24 * 3600;
 const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Without --operator, these commands use `operator.pem` beside the file, if it is there.
+/// Create, list and revoke join tokens.
+///
+/// These commands need an operator certificate. Without --operator, they use `operator.pem` next to the configuration
+/// file if it exists.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
@@ -23,14 +26,14 @@ pub struct Options {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// Create a token and print it. Its holder can become a full member.
+    /// Create and print a token. Anyone who has it can add a full member.
     Create {
         #[command(flatten)]
         access: Access,
-        /// Number of machines that can join with it.
+        /// Number of nodes that can join with the token.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
         uses: u32,
-        /// Time until it expires, up to `366d`.
+        /// Time until the token expires, at most `366d`.
         #[arg(long, default_value = "1h", value_parser = values::seconds::<u64, 1, YEAR>, value_name = "TIME")]
         ttl: u64,
     },
@@ -42,21 +45,21 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Revoke a token. Machines that have joined with it stay.
+    /// Revoke a token. Nodes that have already joined with it remain members.
     Revoke {
         #[command(flatten)]
         access: Access,
-        /// The ID of the token, from `token list`.
+        /// ID of the token, from `token list`.
         id: String,
     },
-    /// Sign the certificates of the newcomers that wait, if no node has the key of the authority.
+    /// Sign the certificates of waiting nodes, for a cluster in which no node has the CA key.
     Sign {
         #[command(flatten)]
         access: Access,
-        /// The folder with ca.pem and ca.key.
-        #[arg(long, value_name = "FOLDER")]
+        /// Directory that contains ca.pem and ca.key.
+        #[arg(long, value_name = "DIR")]
         authority: PathBuf,
-        /// Go on until the command is stopped.
+        /// Keep signing until interrupted.
         #[arg(long)]
         follow: bool,
     },
@@ -100,9 +103,9 @@ async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Fa
     let authority = Authority::read(authority)?;
     loop {
         match client.sign_pending_joins(&authority).await {
-            Ok(nodes) if nodes.is_empty() && !follows => println!("no newcomer waits for this authority"),
+            Ok(nodes) if nodes.is_empty() && !follows => println!("no joining node is waiting for this CA"),
             Ok(nodes) => nodes.iter().for_each(|node| println!("signed the certificate of node {node}")),
-            Err(error) if follows => eprintln!("cannot sign at the moment, will retry: {error}"),
+            Err(error) if follows => eprintln!("cannot sign, retrying: {error}"),
             Err(error) => return Err(error.into()),
         }
         if !follows {

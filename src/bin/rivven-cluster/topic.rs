@@ -21,8 +21,7 @@ use crate::Failure;
 use crate::access::{Access, ids};
 use crate::output::print_json;
 
-/// Creates, configures, lists, describes, extends and deletes topics, and elects leaders where no complete copy is
-/// left.
+/// Create, configure, list, describe, extend and delete topics.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
@@ -31,41 +30,42 @@ pub struct Options {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// Create a topic on all active nodes. Succeeds if the same topic exists.
+    /// Create a topic on the active nodes. Succeeds if an identical topic exists.
     Create {
         #[command(flatten)]
         access: Access,
-        /// Name of the topic: 1 to 249 of a-z, A-Z, 0-9, '.', '_' and '-'.
+        /// Name of the topic: 1 to 249 characters from a-z, A-Z, 0-9, '.', '_' and '-'.
         name: String,
         /// Number of partitions.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         partitions: u32,
-        /// Number of replicas of each partition; by default `replication_factor` in the file.
+        /// Replicas per partition [default: `replication_factor` in the configuration file].
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
         replicas: Option<u16>,
-        /// How many replicas must be in sync for a write to be acknowledged; by default `min_in_sync` in the file, or else a
-        /// majority.
+        /// Minimum ISR size for writes [default: `min_in_sync` in the configuration file, or else a majority].
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
         min_in_sync: Option<u16>,
-        /// Allow any running replica to become leader when no replica, running or not, is known to be complete. Records
-        /// that the new leader lacks are lost.
+        /// Allow unclean leader election, which can lose acknowledged records.
+        ///
+        /// If no replica, running or not, is known to be complete, any running replica can become leader. Records that
+        /// the new leader lacks are lost.
         #[arg(long)]
         unclean: bool,
         #[command(flatten)]
         keep: Keep,
     },
-    /// Change how many replicas must be in sync, or the retention. Other settings stay.
+    /// Change the minimum ISR size or the retention. Other settings are kept.
     Configure {
         #[command(flatten)]
         access: Access,
-        /// The topic.
+        /// Name of the topic.
         name: String,
-        /// How many replicas must be in sync for a write to be acknowledged.
+        /// Minimum ISR size for writes.
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
         min_in_sync: Option<u16>,
         #[command(flatten)]
         keep: Keep,
-        /// Keep all records.
+        /// Remove the retention limits, and keep all records.
         #[arg(long, conflicts_with_all = ["keep_bytes", "keep_seconds"])]
         keep_all: bool,
     },
@@ -77,21 +77,21 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Show each partition: leader, replicas, those in sync, offsets, and how many records followers lack.
+    /// Show the leader, replicas, ISR, offsets and follower lag of each partition.
     Describe {
         #[command(flatten)]
         access: Access,
-        /// The topic.
+        /// Name of the topic.
         name: String,
         /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Add partitions. Keys move: the partition of a key depends on the number of partitions.
+    /// Add partitions. This changes the partition to which a key maps.
     Extend {
         #[command(flatten)]
         access: Access,
-        /// The topic.
+        /// Name of the topic.
         name: String,
         /// Number of partitions to add.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
@@ -101,22 +101,23 @@ enum Action {
     Delete {
         #[command(flatten)]
         access: Access,
-        /// The topic.
+        /// Name of the topic.
         name: String,
     },
-    /// Elect a replica that may lack acknowledged records, where all complete ones are gone permanently. Lists what may
-    /// be lost, and asks. For operators.
+    /// Force an unclean leader election. Needs an operator certificate.
+    ///
+    /// Elects a replica that may lack acknowledged records, for partitions whose complete replicas are all permanently
+    /// lost. The command lists what may be lost, and asks for confirmation.
     Elect(elect::Options),
 }
 
 /// Retention of each partition. By default all records are kept.
 #[derive(clap::Args)]
 struct Keep {
-    /// Delete the oldest records of a partition beyond this many bytes, 90 seconds after they were written or later.
-    /// It may have a unit: `500MB`, `2GiB`.
+    /// Retention by size for each partition, such as `500MB` or `2GiB`. Records stay for at least 90 seconds.
     #[arg(long, visible_alias = "retention-bytes", value_parser = crate::values::size)]
     keep_bytes: Option<u64>,
-    /// Delete records this many seconds after they were written, and 90 seconds more. It may have a unit: `12h`, `7d`.
+    /// Retention by age, in seconds or such as `12h` or `7d`. Records stay for 90 seconds beyond it.
     #[arg(long, visible_alias = "retention-seconds", value_parser = crate::values::seconds::<u32, 0, 0xffff_ffff>)]
     keep_seconds: Option<u32>,
 }

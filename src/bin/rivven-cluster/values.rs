@@ -1,4 +1,4 @@
-//! Values of options, as people type them for other tools. What would silently mean something else is rejected or reported.
+//! Parsers for option values: durations, sizes and paths. They reject or warn about input that would be misread.
 
 use std::ffi::OsStr;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ fn with_unit(text: &str) -> Option<(u64, &str)> {
     Some((number.parse().ok()?, unit.trim_start()))
 }
 
-/// Parses a time. A number alone is one of seconds.
+/// Parses a duration. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let seconds = with_unit(text).and_then(|(number, unit)| match unit {
         "" | "s" => Some(number),
@@ -53,9 +53,9 @@ pub fn size(text: &str) -> Result<u64, String> {
 pub fn created() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(|path| {
         if path.as_os_str() == "-" {
-            eprintln!("note: `-` is a file of that name here, not the standard output");
+            eprintln!("note: `-` is treated as a file name, not as standard output");
         } else if path.starts_with("~") {
-            eprintln!("note: `~` is a folder of that name here: the shell has not expanded it");
+            eprintln!("note: `~` is treated as a directory name, because the shell did not expand it");
         }
         path
     })

@@ -1,7 +1,7 @@
-//! Attackers for `bench --under-attack`: peers without a certificate, and clients that misbehave.
+//! Hostile load for `bench --under-attack`: unauthenticated peers and misbehaving clients.
 //!
-//! They run in the process of the clients and on the same cores as the nodes, so their cost includes their own work.
-//! Each node has [`ATTACKERS`] of them. Each acts at most once per [`PACE`].
+//! The attackers run in the client process and share the nodes' cores, so the measured slowdown includes their own
+//! work. Each node gets [`ATTACKERS`] of them, and each acts at most once per [`PACE`].
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -34,17 +34,17 @@ const REQUESTS: u64 = 100;
 /// Attack on the nodes during a measurement.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 pub enum Attack {
-    /// Peers without a certificate connect again and again.
+    /// Peers without a certificate reconnect in a loop.
     Strangers,
-    /// Clients send invalid data, are disconnected, and connect again.
+    /// Clients send invalid data, are disconnected, and reconnect.
     Nonsense,
     /// Clients open streams and abandon them.
     Streams,
     /// Clients send a request byte by byte.
     Trickle,
-    /// Clients send requests and do not read the answers.
+    /// Clients send requests and never read the responses.
     Unread,
-    /// Datagrams with invalid data.
+    /// Peers send invalid datagrams.
     Datagrams,
 }
 

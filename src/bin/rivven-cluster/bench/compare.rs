@@ -3,9 +3,9 @@
 //! Each build has its own three nodes, and only one of the two clusters is under load at a time. The client is always
 //! that of this build.
 //!
-//! The speed of a machine changes from minute to minute. So each turn measures both clusters one after the other, and
-//! only rates of the same turn are divided. Every second turn begins with the other cluster, so that a machine that
-//! becomes slower affects both alike.
+//! The speed of a host varies from minute to minute. Each turn therefore measures the two clusters back to back, and
+//! only throughputs from the same turn are compared. The order alternates between turns, so that a host that slows down
+//! affects both builds equally.
 
 use std::path::Path;
 use std::{fmt, fs};
@@ -18,7 +18,8 @@ use super::{Bench, Options, PARTITIONING, measure_disk};
 use crate::Failure;
 use crate::cluster::Cluster;
 
-/// Election timeouts of both builds. Their defaults may differ, and a short one costs a busy machine its leader.
+/// Election timeouts for both builds. Their defaults may differ, and short timeouts cause spurious elections under
+/// load.
 const ELECTIONS: &str = "    election_timeout_min_ms: 500\n    election_timeout_max_ms: 1000\n";
 
 /// Output of a comparison as JSON.

@@ -1,4 +1,4 @@
-//! The callers: closed loops that share a few connections.
+//! The load generator: closed-loop callers that share a few connections.
 
 use std::collections::BTreeMap;
 use std::fmt;

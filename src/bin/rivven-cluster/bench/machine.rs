@@ -1,4 +1,4 @@
-//! Measures the machine: the processor time of processes, and the speed of the disk alone.
+//! Measures the host: the CPU time of processes, and the latency of the raw disk.
 
 use std::fs;
 use std::io;

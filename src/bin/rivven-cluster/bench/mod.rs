@@ -1,14 +1,14 @@
 //! `bench`: measures the throughput and latency of three node processes with one client process.
 //!
-//! The method is the usual one for such systems: a closed loop (each caller sends its next operation when the
-//! last one is answered), at most 16 connections, 100,000 keys drawn uniformly, values of 256 random bytes, each
-//! operation answered on its own. A write is acknowledged when a majority has synced it; a read is linearizable,
-//! confirmed by a majority. A record of 256 bytes is acknowledged when all three replicas of its partition have synced
-//! it; callers of one connection share a producer, which sends waiting records together. Mutual TLS is on, as always.
+//! The benchmark is a closed loop: each caller sends its next operation when the previous one completes. It uses at
+//! most 16 connections with mutual TLS, 100,000 uniformly drawn keys, and values of 256 random bytes. A write is
+//! acknowledged when a quorum has synced it, and a read is linearizable and confirmed by a quorum. A record of 256
+//! bytes is acknowledged when all three replicas of its partition have synced it. The callers of one connection share a
+//! producer, which batches their records.
 //!
-//! Consumers read other topics, with 100,000 records each. Each consumer reads one partition after the other, each from
-//! its start to its end, and then begins again. A record counts as an operation, but a latency is the time of one poll,
-//! which returns up to 1 MiB of records. The nodes still have these records in memory, so the disks are not measured.
+//! Consumers read separate topics of 100,000 records each. A consumer reads the partitions one after the other, from
+//! start to end, and then starts over. Throughput counts records, whereas latency is the time of one poll, which
+//! returns up to 1 MiB. The nodes serve these records from memory, so consumers do not measure the disk.
 
 mod attack;
 mod compare;
@@ -38,14 +38,13 @@ const DISK_SECONDS: Duration = Duration::from_secs(2);
 /// Operation to measure.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 pub enum Operation {
-    /// Set a key.
+    /// Write a key.
     Write,
-    /// Read a key, linearizably.
+    /// Read a key with a linearizable read.
     Read,
-    /// Write a record to a topic, on all its replicas.
+    /// Produce a record, and wait for all replicas.
     Produce,
-    /// Read the records of a topic from the start. The rate counts records; a latency is the time of one poll, which
-    /// returns up to 1 MiB of records.
+    /// Consume a topic from the start. Throughput counts records; latency is per poll of up to 1 MiB.
     Consume,
 }
 
@@ -62,39 +61,45 @@ const PARTITIONING: &str = "  partitioning: {}\n";
 /// Configuration that disables the recorder.
 const NO_RECORDER: &str = "  recorder: {enabled: false}\n";
 
-/// Removes its files at the end. Without --op and --clients it measures all rows.
+/// Measure the throughput and latency of three nodes on this host.
+///
+/// Prints one row for each operation and number of clients; --op, --clients and --partitions select rows. The nodes'
+/// files are deleted afterwards.
 #[derive(clap::Args)]
 pub struct Options {
     /// Measure only this operation.
     #[arg(long)]
     op: Option<Operation>,
-    /// Measure `produce` and `consume` only with topics of this number of partitions.
+    /// Measure `produce` and `consume` only with this number of partitions.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
     partitions: Option<u32>,
-    /// Measure only with this number of concurrent callers.
+    /// Measure only with this number of concurrent clients.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     clients: Option<u64>,
-    /// Duration of the measurement of each row, in seconds.
+    /// Measurement time for each row, in seconds.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Duration of the load before each measurement, in seconds. New nodes write faster after about ten seconds, when
-    /// they have created the files that they need.
+    /// Warm-up time before each measurement, in seconds.
+    ///
+    /// New nodes write faster after about ten seconds, once they have allocated their files.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(0..=3600))]
     warm_up: u64,
-    /// The folder for the nodes' data, and so the disk to measure. By default the system's temporary folder.
+    /// Directory for the nodes' data, which selects the disk [default: the temporary directory].
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Measure each row again during this attack on all nodes, and show the remaining share of the rate.
+    /// Repeat each row while the benchmark's nodes are under this attack, and show the remaining throughput.
     #[arg(long, value_name = "KIND")]
     under_attack: Option<Attack>,
-    /// Compare each row with a cluster without a recorder, measured before and after, and show the share of its rate.
+    /// Compare each row with a cluster that has no flight recorder.
     #[arg(long, conflicts_with = "under_attack")]
     recorder_cost: bool,
-    /// Compare each row with nodes of another build of `rivven-cluster`. Show the ratio of this build's rate to that of
-    /// the other one, and the same ratio of the nodes' processor time per operation.
-    #[arg(long, value_name = "PROGRAM", conflicts_with_all = ["under_attack", "recorder_cost"])]
+    /// Compare each row with another `rivven-cluster` binary.
+    ///
+    /// Shows the ratio of this build's throughput to the other's, and the same ratio for the nodes' CPU time per
+    /// operation.
+    #[arg(long, value_name = "BINARY", conflicts_with_all = ["under_attack", "recorder_cost"])]
     against: Option<PathBuf>,
-    /// Number of turns in which --against measures each row on both clusters.
+    /// With --against: number of times that each row is measured on both clusters.
     #[arg(long, default_value_t = 5, requires = "against", value_parser = clap::value_parser!(u32).range(1..=1000))]
     turns: u32,
     /// Print JSON instead of a table.
@@ -224,7 +229,7 @@ async fn measure_disk(cluster: &Cluster) -> Result<Disk, Failure> {
     tokio::task::spawn_blocking(move || machine::measure_disk(&folder, DISK_SECONDS)).await?
 }
 
-/// Compares a row with the rows before and after it. The mean of both cancels out a machine that becomes slower.
+/// Compares a row with the mean of the rows before and after it, which cancels out a gradual slowdown of the host.
 fn compared(before: Row, mut row: Row, after: Row, against: impl FnOnce(f64) -> Against) -> [Row; 3] {
     row.against = Some(against(row.ops_s / ((before.ops_s + after.ops_s) / 2.0)));
     [before, row, after]

@@ -24,7 +24,7 @@ pub struct Row {
     pub p50_us: u64,
     pub p99_us: u64,
     pub p999_us: u64,
-    /// Processor time of the three nodes together.
+    /// CPU time of the three nodes together.
     pub cpu_s_per_op: f64,
     pub client_cpu_s_per_op: f64,
     /// Number of syncs of the three nodes together.
@@ -109,11 +109,11 @@ impl fmt::Display for Report {
                 None => {}
                 Some(Against::Attack { by, acts, share }) => writeln!(
                     f,
-                    "  under attack ({by}, {acts} actions): {:.0} % of the undisturbed rate",
+                    "  under attack ({by}, {acts} actions): {:.0} % of the baseline throughput",
                     share * 100.0
                 )?,
                 Some(Against::Unrecorded { share }) => {
-                    writeln!(f, "  recorded: {:.1} % of the rate without a recorder", share * 100.0)?;
+                    writeln!(f, "  recorded: {:.1} % of the throughput without a recorder", share * 100.0)?;
                 }
             }
         }

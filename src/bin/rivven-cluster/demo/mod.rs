@@ -1,8 +1,8 @@
 //! `demo`: three node processes, a killed leader, and a check that nothing acknowledged was lost.
 //!
-//! The nodes run as in a real cluster: as separate processes, with QUIC on loopback, new certificates, and stores that
-//! sync. The demo remembers the answer to each command, and compares all answers with the logs of the three nodes at
-//! the end. It does the same for the records of a topic.
+//! The nodes run as they do in production: as separate processes, with QUIC and mutual TLS, and with real syncs. The
+//! demo records the outcome of each command, and finally compares these outcomes with the logs of all three nodes. It
+//! then does the same for the records of a topic.
 
 mod audit;
 mod records;
@@ -35,27 +35,29 @@ const PARTITIONING: &str =
 /// Maximum time that a client waits for one command.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Takes about ten seconds, and removes its files at the end.
+/// Start three nodes, kill the leader, and verify that no write is lost.
+///
+/// Runs three processes on this host under load, and checks every acknowledged write and record against all nodes.
+/// Takes about ten seconds, and deletes its files afterwards.
 #[derive(clap::Args)]
 pub struct Options {
     /// Number of commands to send in each round.
     #[arg(long, default_value_t = 10_000)]
     commands: u64,
-    /// Number of nodes to kill, one per round: first the leader, then a random node.
+    /// Number of rounds. The first kills the leader, and each later one a random node.
     #[arg(long, default_value_t = 1)]
     rounds: u64,
-    /// Number of clients that send commands at the same time.
+    /// Number of concurrent clients.
     #[arg(long, default_value_t = 64)]
     clients: u64,
-    /// Number of records to produce to a topic in each round.
+    /// Number of records to produce in each record round.
     #[arg(long, default_value_t = 50_000)]
     records: u64,
-    /// Number of failures while records are produced: first a leader of some of the topic's partitions is killed, then
-    /// random nodes are killed or paused.
+    /// Number of record rounds. The first kills a partition leader; later ones kill or pause a random node.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1000))]
     record_rounds: u64,
-    /// Save a recording of each node in this folder, as `record` does, even if the demo fails.
-    #[arg(long, value_name = "FOLDER")]
+    /// Save each node's flight recording in this directory, even if the demo fails.
+    #[arg(long, value_name = "DIR")]
     flights: Option<PathBuf>,
 }
 

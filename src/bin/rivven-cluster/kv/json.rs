@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 use crate::Failure;
 
 /// Describes the form of a [`Document`] to users.
-pub const TRANSACTION_HELP: &str = r#"The file is a JSON object. Each of its parts may be missing:
+pub const TRANSACTION_HELP: &str = r#"The file is a JSON object. All three fields are optional:
 
   conditions   keys, with one or more tests: "exists" (true or false), "value", or a log index: "created_at",
-               "modified_at" or "unchanged_after", or "version", which is how often the key was set
+               "modified_at" or "unchanged_after", or "version", the number of writes to the key
   then         operations if all conditions hold: "put", "delete" and "get"
   otherwise    operations if a condition does not hold
 
-"delete" and "get" take a "key", or a "prefix" for all keys that begin with it. For example:
+"delete" and "get" take a "key", or a "prefix" for all keys that start with it. For example:
 
   {
     "conditions": [{"key": "from", "value": "100"}, {"key": "closed", "exists": false}],

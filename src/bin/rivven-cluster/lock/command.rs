@@ -1,7 +1,7 @@
-//! The command that runs while this program holds a lock, with everything that it starts.
+//! The command that runs under a lock, and its descendant processes.
 //!
-//! With a terminal, all of them stay in the process group of this program. So they can read from the terminal, and Ctrl-C and
-//! Ctrl-Z reach them all. Without one they get a group of their own, which a supervisor does not signal twice.
+//! With a terminal, they stay in this process's group, so that they can read from the terminal and receive Ctrl-C and
+//! Ctrl-Z. Without one, they get their own process group, so that a supervisor does not signal them twice.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -90,7 +90,7 @@ impl Running {
         }
         let refusing = signal_below(guard, signal);
         if !refusing.is_empty() {
-            eprintln!("error: this user may not send signals to {}", list(&refusing));
+            eprintln!("error: no permission to signal processes {}", list(&refusing));
         }
     }
 
@@ -108,7 +108,7 @@ impl Running {
             }
             if began.elapsed() >= KILL_TIMEOUT {
                 return eprintln!(
-                    "error: these processes still run, because they cannot be killed: {}",
+                    "error: these processes cannot be killed and are still running: {}",
                     list(&left)
                 );
             }

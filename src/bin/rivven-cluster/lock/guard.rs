@@ -1,24 +1,25 @@
-//! The process between `lock` and its command, which outlives everything that the command starts.
+//! The guard process between `lock` and its command, which outlives all of the command's descendants.
 //!
 //! # The problem
 //!
-//! What a lock protects is often not done by the command itself, but by programs that it starts. They may go on when the
-//! command has ended, or when `lock` itself was killed. If another program then gets the lock, both work at the same time.
+//! The work that a lock protects is often done by child processes of the command. They can keep running after the
+//! command has exited, or after `lock` was killed. If another client then acquires the lock, mutual exclusion is
+//! broken.
 //!
 //! # The idea
 //!
 //! ```text
-//!   lock ─► guard ─► command ─► program ─► …
+//!   lock ─► guard ─► command ─► child ─► …
 //! ```
 //!
-//! On Linux, a process can adopt all orphans below it. The guard does, so it knows when the last of these processes has
-//! ended. Only then it ends itself, with the exit code of the command, and `lock` releases the lock. `lock` also finds them
-//! all below the guard, to send them signals.
+//! On Linux, the guard is a subreaper: it adopts all orphaned descendants, so it knows when the last one has exited.
+//! Only then does it exit, with the command's exit code, and `lock` releases the lock. `lock` also finds all
+//! descendants below the guard in order to signal them.
 //!
-//! If `lock` is killed, the guard kills them at once, because nothing renews the lease any more. If the guard is killed, they
-//! become children of `lock`, which kills them.
+//! If `lock` is killed, the guard kills the descendants immediately, because nothing renews the lease. If the guard is
+//! killed, they become children of `lock`, which kills them.
 //!
-//! On other systems, a program is out of sight when the one that has started it has ended.
+//! On other systems, `lock` cannot track orphaned processes.
 
 use std::ffi::OsString;
 use std::io;
@@ -41,7 +42,7 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Time after which the guard reports for what it waits.
 const LATE: Duration = Duration::from_secs(2);
 
-/// Runs the command of `lock`, and waits for everything that it starts.
+/// Run the command of `lock`, and wait for all its descendants.
 #[derive(clap::Args)]
 pub struct GuardOptions {
     /// Process ID of `lock`.
@@ -88,7 +89,7 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
             is_reported = true;
             let left: Vec<String> = below(own_id).iter().map(ToString::to_string).collect();
             let left = left.join(", ");
-            eprintln!("the command has ended, but processes that it has started hold the lock: {left}");
+            eprintln!("the command has exited, but its child processes still hold the lock: {left}");
         }
         tokio::select! {
             _ = signals.next() => {}

@@ -1,8 +1,8 @@
-//! Who has a lock, since when, and who waits for it: what each program tells the others about itself.
+//! The holders and waiters of a lock, and the description that each publishes about itself.
 //!
 //! ```text
 //!   2026-12-23T08:30:00Z web1, process 4711: ./backup.sh
-//!   since when           who
+//!   since                host, process ID and command
 //! ```
 
 use std::ffi::{OsStr, OsString};
@@ -43,7 +43,7 @@ impl From<LockPlace> for Place {
     }
 }
 
-/// Tells others who holds a lock or waits for it from now on. Does without that if the cluster does not answer.
+/// Publishes this process as a holder or waiter, with the current time. Ignores a failure.
 pub async fn describe(lease: &Lease, command: &[OsString]) {
     let now = OffsetDateTime::from(SystemTime::now()).replace_nanosecond(0);
     let since = now.ok().and_then(|now| now.format(&Rfc3339).ok()).unwrap_or_default();
@@ -54,7 +54,7 @@ pub async fn describe(lease: &Lease, command: &[OsString]) {
     drop(lease.set_description(text).await);
 }
 
-/// Prints the programs that have a lock or wait for it.
+/// Prints the holders and waiters of a lock.
 pub async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, Failure> {
     let client = access.client()?;
     let places: Vec<Place> = client.lock_places(name).await?.into_iter().map(Place::from).collect();
@@ -75,7 +75,7 @@ pub async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, F
             Place { holds: false, .. } => "waits",
         };
         let (since, program) = (place.since.as_deref(), place.program.as_deref());
-        let (since, program) = (since.unwrap_or("?"), program.unwrap_or("a program without a description"));
+        let (since, program) = (since.unwrap_or("?"), program.unwrap_or("no description"));
         println!("{state}\tsince {since}\t{}", program.escape_debug());
     }
     Ok(ExitCode::SUCCESS)

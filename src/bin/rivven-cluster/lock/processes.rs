@@ -1,4 +1,4 @@
-//! The processes that a command has started.
+//! Finds and signals the descendants of a process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -26,47 +26,50 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// How often a position is stored.
 const STORED_EVERY: Duration = Duration::from_secs(1);
 
-/// Prints the committed records of a topic, a line each.
+/// Print the committed records of a topic, one per line.
 #[derive(clap::Args)]
 pub struct ConsumeOptions {
     #[command(flatten)]
     access: Access,
-    /// The topic.
+    /// Name of the topic.
     topic: String,
-    /// Only this partition; by default all of them.
+    /// Read only this partition [default: all].
     #[arg(long)]
     partition: Option<u32>,
-    /// Start here: `earliest`, `latest`, or an offset. With --position and --group it counts only in the first run.
+    /// Where to start: `earliest`, `latest` or an offset. A stored position takes precedence.
     #[arg(long, default_value = "earliest", value_parser = start_at)]
     from: StartAt,
-    /// Wait for new records at the end, until the command is stopped. It also waits while the cluster does not answer.
+    /// Wait for new records until interrupted, and retry while the cluster is unavailable.
     #[arg(long)]
     follow: bool,
-    /// Continue where the last run with this file stopped, and store the new position in it. After a run was killed,
-    /// some records may be printed again, but none is skipped.
+    /// Resume from the position in this file, and update it.
+    ///
+    /// Delivery is at least once: after a crash, some records may be printed again, but none is skipped.
     #[arg(long, value_name = "FILE", value_parser = crate::values::created())]
     position: Option<PathBuf>,
-    /// Store the position in the cluster, under this name. Commands with one name share the partitions, and take over from
-    /// one that fails.
+    /// Join this consumer group, which stores its positions in the cluster.
+    ///
+    /// The members of a group share the partitions, and take over from a member that fails.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["position", "partition"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
     group: Option<String>,
-    /// What to do if records that were printed are not in the log any more: after a restore, an unclean election, or if
-    /// the topic was created again.
+    /// What to do if the log has diverged from the records already printed.
+    ///
+    /// A log can diverge after a restore or an unclean election, or when the topic is recreated.
     #[arg(long, value_name = "ACTION", default_value = "continue")]
     on_difference: OnDifference,
-    /// Print JSON: one object per line, with partition, offset, time (in seconds since 1970, 0 if unknown), key and value.
+    /// Print one JSON object per line: partition, offset, time (Unix seconds, 0 if unknown), key and value.
     #[arg(long)]
     json: bool,
-    /// Print JSON with key and value in Base64, so that any bytes survive: `produce --base64` reads it.
+    /// Print lossless JSON with the key and value in Base64, for `produce --base64`.
     #[arg(long, conflicts_with = "json")]
     base64: bool,
 }
 
 #[derive(Clone, Copy, Eq, PartialEq, clap::ValueEnum)]
 enum OnDifference {
-    /// Report it, and go on with the first record that differs.
+    /// Report the divergence, and continue at the first record that differs.
     Continue,
-    /// Fail, and keep the position.
+    /// Fail, and keep the stored position.
     Stop,
 }
 
@@ -237,10 +240,10 @@ impl Reader {
             Some(deleted @ Discontinuity::Deleted { .. }) => eprintln!("partition {number}: {deleted}"),
             Some(other) if self.on_difference == OnDifference::Stop => {
                 return Err(Failure(format!(
-                    "partition {number}: {other}; `--on-difference continue` goes on"
+                    "partition {number}: {other}; use `--on-difference continue` to resume"
                 )));
             }
-            Some(other) => eprintln!("partition {number}: {other}; going on with the first new record"),
+            Some(other) => eprintln!("partition {number}: {other}; continuing with the first new record"),
         }
         Ok(())
     }
@@ -255,7 +258,7 @@ impl Reader {
             return Err(failure.into());
         }
         if !core::mem::replace(&mut self.is_away, true) {
-            eprintln!("cannot read partition {} at the moment, will retry: {reason}", self.number);
+            eprintln!("cannot read partition {}, retrying: {reason}", self.number);
         }
         sleep(PAUSE).await;
         Ok(())

@@ -18,6 +18,7 @@ use crate::output::print_json;
 /// Time after which a partition is described without its end.
 const END_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// List, describe, reset and delete consumer groups.
 #[derive(clap::Args)]
 pub struct GroupOptions {
     #[command(subcommand)]
@@ -42,14 +43,14 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
-    /// Set the positions, also while members run. Creates the group if it does not exist.
+    /// Set the committed positions, even while members run. Creates the group if it does not exist.
     Reset {
         #[command(flatten)]
         named: Named,
-        /// The new position: `earliest`, `latest`, or an offset.
+        /// New position: `earliest`, `latest` or an offset.
         #[arg(long, value_parser = start_at)]
         to: StartAt,
-        /// Only this partition; by default all of them.
+        /// Reset only this partition [default: all].
         #[arg(long)]
         partition: Option<u32>,
     },
@@ -63,7 +64,7 @@ struct Named {
     access: Access,
     /// Name of the group.
     group: String,
-    /// The topic.
+    /// Name of the topic.
     topic: String,
 }
 

@@ -25,37 +25,39 @@ const QUIET: Duration = Duration::from_secs(5);
 /// Acknowledgement after which a line counts as written.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
 enum Until {
-    /// As soon as it is sent.
+    /// Do not wait for an acknowledgment.
     None,
-    /// When the leader has it on its disk.
+    /// Wait until the leader has synced the record.
     Leader,
-    /// When every replica in sync has it on its disk.
+    /// Wait until every replica in the ISR has synced the record.
     All,
 }
 
-/// Writes each line that it reads to a topic, as one record. It ends when there are no more lines, and all are written.
-/// A line that could not be written is reported at once, by its number; the exit code is then 1.
+/// Write each line of standard input to a topic as a record.
+///
+/// Exits when the input has ended and all lines are written. A line that fails is reported immediately with its number,
+/// and the exit code is then 1.
 #[derive(clap::Args)]
 pub struct ProduceOptions {
     #[command(flatten)]
     access: Access,
-    /// The topic.
+    /// Name of the topic.
     topic: String,
-    /// Write to this partition. By default the key of a line decides; lines without a key go to all partitions in turn.
+    /// Write to this partition [default: chosen by the key, or round-robin without a key].
     #[arg(long)]
     partition: Option<u32>,
-    /// Separator between key and value: the text before its first occurrence in a line is the key. `\t` is a tab, `\0` a zero
-    /// byte, and `\\` a backslash.
+    /// Split each line into key and value at the first occurrence of this text.
+    ///
+    /// `\t` is a tab, `\0` a zero byte, and `\\` a backslash.
     #[arg(long, conflicts_with = "base64", value_parser = separator)]
     key_separator: Option<String>,
-    /// Read lines as `consume --base64` prints them, and write exactly those records, to the same partition if the
-    /// topic has it.
+    /// Read the output of `consume --base64`. Each record keeps its partition if the topic has it.
     #[arg(long)]
     base64: bool,
-    /// When a line counts as written.
+    /// Acknowledgment after which a record counts as written.
     #[arg(long, value_enum, default_value = "all")]
     acks: Until,
-    /// Time limit for each line, in seconds, at most 60. By default lines wait until the cluster can write them.
+    /// Timeout for each line, in seconds, at most 60 [default: no limit].
     #[arg(long, value_parser = crate::values::seconds::<u64, 1, 60>)]
     timeout_s: Option<u64>,
 }
@@ -63,7 +65,7 @@ pub struct ProduceOptions {
 /// Reads a separator as other tools do, whose users type `\t` for a tab.
 fn separator(text: &str) -> Result<String, String> {
     if text.is_empty() {
-        return Err("a separator has at least one character".to_owned());
+        return Err("the separator must not be empty".to_owned());
     }
     let (mut separator, mut letters) = (String::new(), text.chars());
     while let Some(letter) = letters.next() {
@@ -200,7 +202,7 @@ impl Tally {
 
     fn say_that_lines_wait(&mut self, count: usize) {
         self.quiet_until = Instant::now() + QUIET * 6;
-        eprintln!("{count} lines are waiting: the cluster does not acknowledge writes at the moment");
+        eprintln!("{count} lines are waiting: the cluster is not acknowledging writes");
     }
 }
 

@@ -1,4 +1,4 @@
-//! `salvage`: reads what is left of a damaged data folder.
+//! `salvage`: reads the intact parts of a damaged data directory.
 
 use std::path::PathBuf;
 
@@ -16,21 +16,24 @@ use crate::offline::Place;
 /// Approximate number of bytes of records per read.
 const READ_BYTES: usize = 1024 * 1024;
 
-/// Reads around the damage in the data folder of a stopped node, and lists what is left of each partition. Changes nothing.
+/// Extract the intact records from a damaged data directory.
+///
+/// Skips the damaged parts, and lists what is left of each partition. The node must be stopped. The data directory is
+/// not changed.
 #[derive(clap::Args)]
 pub struct SalvageOptions {
     #[command(flatten)]
     place: Place,
-    /// Read the files `damaged.NUMBER.*`. By default the last ones that were set aside, or else the present files.
+    /// Read the quarantined files `damaged.NUMBER.*` [default: the latest quarantine, or else the live files].
     #[arg(long, value_name = "NUMBER")]
     damaged: Option<u64>,
-    /// Read the present files, although some were set aside.
+    /// Read the live files even if quarantined files exist.
     #[arg(long, conflicts_with = "damaged")]
     present: bool,
-    /// Print all records that are left of this topic, for `produce --base64`. The last ones may never have been acknowledged.
+    /// Print this topic's intact records for `produce --base64`. The last ones may be unacknowledged.
     #[arg(long)]
     topic: Option<String>,
-    /// Write a backup for `restore`: keys, topics and records, each up to their first gap.
+    /// Write a backup for `restore`, with keys, topics and records, each up to its first gap.
     #[arg(long, value_name = "FILE", conflicts_with = "topic", value_parser = crate::values::created())]
     out: Option<PathBuf>,
 }
@@ -45,7 +48,7 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
     let prefix = options.damaged.or(last).map(|number| format!("damaged.{number}.")).unwrap_or_default();
     let mut store = Salvage::read(folder, &owner, &prefix)?;
     let metadata = read_metadata(&mut store).unwrap_or_else(|failure| {
-        eprintln!("topics have numbers instead of names: {failure}");
+        eprintln!("showing topic IDs instead of names: {failure}");
         Metadata::default()
     });
     let name = |id: PartitionId| {
@@ -56,7 +59,7 @@ pub fn salvage(options: &SalvageOptions) -> Result<(), Failure> {
         let mut chosen = logs.iter().filter(|(id, _)| name(*id) == *topic).peekable();
         if chosen.peek().is_none() {
             return Err(Failure(format!(
-                "{prefix}log-* has no topic {topic:?}: leave out --topic for a list"
+                "{prefix}log-* has no topic {topic:?}: omit --topic to list the topics"
             )));
         }
         return chosen.try_for_each(|(id, log)| {

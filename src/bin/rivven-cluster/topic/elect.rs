@@ -15,17 +15,15 @@ use crate::recover::is_confirmed;
 pub struct Options {
     #[command(flatten)]
     access: Access,
-    /// The topic.
+    /// Name of the topic.
     name: String,
-    /// Only this partition; by default all partitions without a leader. Can be given several times.
+    /// Elect only for this partition [default: all leaderless partitions]. Can be repeated.
     #[arg(long = "partition", value_name = "NUMBER")]
     partitions: Vec<u32>,
-    /// The new leader; it must be active and hold a replica. By default a replica that was eligible before, if there is
-    /// one, else the first.
+    /// New leader, which must be an active replica [default: a formerly eligible replica, or else the first].
     #[arg(long)]
     node: Option<u64>,
-    /// Accept that acknowledged records that are not on the new leader's disk are lost, even if a node that has them
-    /// comes back.
+    /// Accept the loss of acknowledged records that the new leader lacks, even if a node that has them returns.
     #[arg(long, required = true)]
     r#unsafe: bool,
     /// Do not ask for confirmation.
@@ -60,7 +58,7 @@ pub async fn elect(options: &Options) -> Result<(), Failure> {
 fn choose(metadata: &Metadata, options: &Options) -> Result<Vec<Choice>, Failure> {
     let name = &options.name;
     let (topic, record) =
-        metadata.topic_named(name).ok_or_else(|| Failure(format!("no topic is called {name:?}")))?;
+        metadata.topic_named(name).ok_or_else(|| Failure(format!("topic {name:?} does not exist")))?;
     let wanted = options.node.map(id).transpose()?;
     let mut choices = Vec::new();
     for (number, partition) in (0..).zip(&record.partitions) {

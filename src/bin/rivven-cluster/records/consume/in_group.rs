@@ -1,4 +1,4 @@
-//! `consume --group`: prints the share of one member.
+//! `consume --group`: prints the records of the partitions that are assigned to this member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ pub async fn consume(
 ) -> Result<(), Failure> {
     if let StartAt::Offset(offset) = options.from {
         return Err(Failure(format!(
-            "a group begins at `earliest` or `latest`: use `group reset --to {offset}` first"
+            "a group starts at `earliest` or `latest`: use `group reset --to {offset}` first"
         )));
     }
     let settings = GroupSettings {
@@ -56,7 +56,7 @@ async fn print_all(
             Ok(Some(records)) => records,
             Ok(None) => return Ok(()),
             Err(failure) if options.follow && failure.is_temporary() => {
-                eprintln!("cannot read at the moment, will retry: {failure}");
+                eprintln!("cannot read, retrying: {failure}");
                 continue;
             }
             Err(failure) => return Err(failure.into()),

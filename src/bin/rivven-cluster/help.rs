@@ -1,0 +1,89 @@
+//! Groups the commands under headings in the top-level help, which clap prints as one flat list.
+
+use std::fmt::Write as _;
+
+use clap::Command;
+
+/// Headings and their commands, the most common first. The summaries come from the commands themselves.
+const GROUPS: &[(&str, &[&str])] = &[
+    ("Getting started", &["demo", "init", "join", "run", "status"]),
+    ("Keys and locks", &["kv", "lock", "elect"]),
+    ("Topics and records", &["topic", "produce", "consume", "group"]),
+    (
+        "Cluster administration",
+        &["member", "token", "certs", "transfer", "leave", "node", "plan", "snapshot"],
+    ),
+    ("Offline tools and recovery", &["inspect", "verify", "backup", "restore", "recover", "salvage"]),
+    ("Diagnostics", &["check", "explain", "monitoring", "record", "bench"]),
+    ("Other", &["completions", "help"]),
+];
+
+/// Returns `root` with a help template that lists its commands by group.
+pub fn grouped(root: Command) -> Command {
+    // Building adds the `help` command. A copy is built, because subcommands must get their usage lines from the parse.
+    let mut built = root.clone();
+    built.build();
+    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let width = GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or(0);
+    let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
+    for (heading, names) in GROUPS {
+        let _ = writeln!(template, "\n{header}{heading}:{header:#}");
+        for command in names.iter().filter_map(|name| built.find_subcommand(name)) {
+            let (name, summary) = (command.get_name(), summary(command));
+            let _ = writeln!(template, "  {literal}{name:<width$}{literal:#}  {summary}");
+        }
+    }
+    let _ = write!(template, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+    root.help_template(template)
+}
+
+fn summary(command: &Command) -> String {
+    let mut summary = command.get_about().map(ToString::to_string).unwrap_or_default();
+    for alias in command.get_visible_aliases() {
+        let _ = write!(summary, " [alias: {alias}]");
+    }
+    summary
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+    use clap::error::ErrorKind;
+
+    use super::*;
+    use crate::Arguments;
+
+    #[test]
+    fn every_visible_command_is_in_exactly_one_group() {
+        let mut root = Arguments::command();
+        root.build();
+        let visible = root.get_subcommands().filter(|command| !command.is_hide_set());
+        let mut visible: Vec<&str> = visible.map(Command::get_name).collect();
+        let mut listed: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+        visible.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, visible);
+    }
+
+    fn help(arguments: &[&str]) -> String {
+        let line = ["rivven-cluster"].iter().chain(arguments);
+        let shown = grouped(Arguments::command()).try_get_matches_from(line).unwrap_err();
+        assert_eq!(shown.kind(), ErrorKind::DisplayHelp);
+        shown.to_string()
+    }
+
+    #[test]
+    fn every_form_of_the_top_level_help_is_grouped() {
+        for form in ["-h", "--help", "help"] {
+            let help = help(&[form]);
+            assert!(help.contains("\nKeys and locks:\n  kv           Read, write"), "{form}: {help}");
+        }
+    }
+
+    /// A doc comment on a variant of the command enum would silently replace that of its options.
+    #[test]
+    fn long_help_of_a_command_includes_the_documentation_of_its_options() {
+        let help = help(&["run", "--help"]);
+        assert!(help.contains("Usage: rivven-cluster run") && help.contains("Exit codes"), "{help}");
+    }
+}
