@@ -1,69 +1,16 @@
-//! The YAML file of a node. Beside `cluster`, it may have sections of your own, which are ignored here.
+//! Reads the YAML file of a node, and sets up a node's directory.
 //!
-//! ```yaml
-//! cluster:
-//!   node_id: 1                      # 1 or more; the same as in the certificate
-//!   name: "demo"                    # default: what the certificate says
-//!   bind_address: "0.0.0.0:9093"    # where this node listens, for nodes and clients
-//!   advertise_address: "node1:9093" # what others dial; default: bind_address, unless that is a wildcard
-//!   data_dir: "/var/lib/rivven"     # no default
-//!   rack: "r1"                      # optional; members that gossip prefer helpers of other racks
-//!   tls:                            # no default; `rivven-cluster certs` makes the files
-//!     ca: "ca.pem"
-//!     cert: "node-1.pem"
-//!     key: "node-1.key"
-//!   metrics_address: "127.0.0.1:9100" # default: none; where Prometheus reads the metrics, over plain HTTP
-//!   raft:
-//!     peers: ["node2:9093", "node3:9093"] # all other founding nodes; for a node that joins, some members
-//!     election_timeout_min_ms: 500  # default
-//!     election_timeout_max_ms: 1000 # default
-//!     heartbeat_interval_ms: 50     # default
-//!     snapshot_entries: 1000000     # default; the log is compacted after this number of entries,
-//!     snapshot_bytes: 67108864      # default; or this many bytes of commands and records (or twice the state, if that is more)
-//!     retained_bytes: 33554432      # default; compacted entries kept in memory for followers that lag a little
-//!     learner: false                # default; with `true`, a node that joins does not vote until it is promoted
-//!     replace_after_s: 900          # default; a voter that is silent for this time is replaced by a learner; 0: never
-//!     lease_reads: false            # default; with `true`, a leader answers queries under a lease, which relies on clocks
-//!   gossip:                         # without this section the node does not take part in gossip
-//!     bind_port: 7946               # default; on the IP address of bind_address, at the host of advertise_address
-//!     known_peers: ["node2:7946"]   # default: the hosts of raft.peers, at bind_port
-//!     protocol_period_ms: 1000      # default; from 10
-//!     suspect_timeout_ms: 5000      # default: 0, which derives it from the number of members
-//!   partitioning:                   # without this section the node holds no partitions; all nodes have it, or none
-//!     virtual_nodes: 128            # default; points of a node on the ring
-//!     replication_factor: 3         # default; replicas of each partition of a new topic
-//!     min_in_sync: 2                # default: a majority of them
-//!     weight: 1                     # default; the node's share of the replicas; counts at its first registration
-//!     fence_delay_ms: 3000          # default; time without a heartbeat until a node that SWIM considers dead is fenced
-//!     silence_max_ms: 10000         # default; time without a heartbeat until any node is fenced
-//!     unfence_hold_ms: 2000         # default; time that a node must send heartbeats before it is unfenced; doubles each time
-//!     replace_after_s: 900          # default; after this time without the node its replicas move to others; 0: never
-//!     replica_lag_max_ms: 10000     # default; a follower that lags for this time is removed from the ISR
-//!     fetch_wait_max_ms: 500        # default; a follower without an answer fetches again after this time
-//!     moves_per_node: 2             # default; replicas that are copied to or from one node at a time
-//!     moves_total: 64               # default; in the whole cluster
-//!   limits:                         # limits for callers; beyond them, requests wait or are rejected
-//!     connections_max: 1024         # default; at one time
-//!     client_connections_max: 768   # default, or three quarters of connections_max if less; one address gets at most as many as remain free; the rest is for nodes and operators
-//!     handshakes_max: 64            # default; at one time
-//!     requests_per_stream_max: 1024 # default; in progress on one stream
-//!     requests_max: 8192            # default; in progress; one address gets at most as many as remain free
-//!     callers_bytes_max: 268435456  # default; for all requests and answers in progress; one address gets at most as much as remains free; from 34603008
-//!     frame_timeout_ms: 30000       # default; time to receive a frame, and for a client to read an answer
-//!     command_bytes_max: 1048576    # default; of one command; up to 4194304, and the same on all nodes
-//!     proposals_max: 8192           # default; commands in progress
-//!     reads_max: 8192               # default; reads that wait
-//!     reads_bytes_max: 67108864     # default; of the waiting queries
-//!   recorder:                       # the last inputs of the node, written to data_dir/flights when it fails
-//!     enabled: true                 # default
-//!     memory_bytes: 33554432        # default; memory for the recording; from 1048576
-//!     payloads: "hashed"            # default; or "whole", which includes user data
-//! ```
+//! The guide [lists every key](crate::guide::configuration) with its default.
 //!
-//! `rivven-cluster check` prints all settings of a file. A section whose keys are all omitted or commented out is still
-//! enabled, with its defaults. The file may be UTF-8 or UTF-16. Relative paths are relative to the folder of the file; `~` and
-//! `$HOME` are not expanded.
-//! An error names the path of the key, its line and a valid value. A node does not start with an invalid file.
+//! | To | Use |
+//! |---|---|
+//! | start a node from its file | [`RaftNode::from_file`](crate::quic::RaftNode::from_file) |
+//! | change settings or attach an observer before the node starts | [`NodeFile`] |
+//! | set up a node, as `rivven-cluster init` and `join` do | [`NodeFolder`] |
+//! | parse and validate YAML text | [`Settings::parse`] |
+//!
+//! Only the `cluster` section is read, so an application can keep its own top-level sections in the same file. A
+//! [`ConfigError`] names the key, its line and the problem.
 
 mod effective;
 mod file;
@@ -100,62 +47,64 @@ pub use self::prepare::prepare;
 pub use self::recorder::RecorderSettings;
 pub use self::template::NodeOptions;
 
-/// The settings of a valid file. Some that a node needs may be missing: see [`Settings::runnable`].
+/// The validated settings of a configuration file.
+///
+/// Some settings that a node needs to start are optional here. [`Settings::runnable`] checks that they are present.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
     /// ID of this node.
     pub node_id: NodeId,
-    /// Name of the cluster, if the file has one.
+    /// Name of the cluster, if the file specifies one.
     pub name: Option<ClusterName>,
     /// Address on which this node listens.
     pub bind_address: SocketAddr,
-    /// Address that other nodes and clients dial, if it is known.
+    /// Address that other nodes and clients connect to. `None` if it is not specified and `bind_address` is a wildcard.
     pub advertise_address: Option<PeerName>,
-    /// Folder for the data of the node.
+    /// Data directory of the node.
     pub data_dir: Option<PathBuf>,
-    /// Rack of the node.
+    /// Failure domain of the node.
     pub rack: Option<String>,
     /// Certificate files of the node.
     pub tls: Option<TlsPaths>,
-    /// Addresses of the other founding members.
+    /// Addresses of the other founding nodes or, for a joining node, of running members.
     pub peers: BTreeSet<PeerName>,
     /// Timing of elections and heartbeats.
     pub timing: Timing,
     /// Limits on commands, reads and the log.
     pub limits: Limits,
-    /// Limits on connections, and on the requests of the peers and clients that connect.
+    /// Limits on incoming connections and their requests.
     pub connections: ConnectionLimits,
-    /// Address that serves the metrics, if the file has one.
+    /// Address that serves metrics, `/health` and `/ready`, if any.
     pub metrics_address: Option<SocketAddr>,
     /// Whether the node becomes a voter when it joins a cluster.
     pub votes: bool,
-    /// Gossip settings, if the node gossips.
+    /// Gossip settings, if gossip is enabled.
     pub gossip: Option<GossipSettings>,
-    /// Partition settings, if the node holds partitions.
+    /// Partitioning settings, if the node hosts partitions.
     pub partitioning: Option<PartitioningSettings>,
     /// Settings of the flight recorder, if it is enabled.
     pub recorder: Option<RecorderSettings>,
 }
 
-/// Gossip settings of a file.
+/// The `gossip` section of a configuration file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GossipSettings {
-    /// Port on which the node listens for gossip, and that other members dial.
+    /// UDP port for gossip.
     pub bind_port: u16,
-    /// Members to contact first.
+    /// Seeds: the members to contact first.
     pub known_peers: BTreeSet<PeerName>,
     /// Probe and suspicion timing.
     pub timing: swim::Timing,
-    /// Number of the rack in gossip; 0 if the file has no rack.
+    /// Gossip zone, which is a hash of the rack name, or 0 without a rack.
     pub zone: u16,
 }
 
-/// Settings without which a node cannot start.
+/// The settings that a node needs to start and that have no default.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Runnable {
-    /// Address that other nodes and clients dial.
+    /// Address that other nodes and clients connect to.
     pub advertise_address: PeerName,
-    /// Folder for the data of the node.
+    /// Data directory of the node.
     pub data_dir: PathBuf,
     /// Certificate files of the node.
     pub tls: TlsPaths,
@@ -165,7 +114,7 @@ pub struct Runnable {
 #[derive(Clone, Debug, Deserialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct TlsPaths {
-    /// Certificate authority of the cluster.
+    /// Certificates of the trusted certificate authorities (CAs).
     pub ca: PathBuf,
     /// Certificate of the node.
     pub cert: PathBuf,
@@ -173,14 +122,14 @@ pub struct TlsPaths {
     pub key: PathBuf,
 }
 
-/// An error in a file. No node was started.
+/// An error in a configuration file.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub struct ConfigError {
     /// Path of the key, such as `cluster.raft.peers`.
     pub key: String,
     /// Line of the key, counted from 1, if the key is in the file.
     pub line: Option<u64>,
-    /// Description of the problem, and of a valid value.
+    /// Description of the problem, usually with a hint about valid values.
     pub problem: String,
 }
 
@@ -259,7 +208,7 @@ struct Gossip {
 }
 
 impl Settings {
-    /// Reads the text of a file; relative paths in it are relative to `folder`.
+    /// Parses and validates the text of a configuration file. Relative paths are resolved against `folder`.
     ///
     /// # Errors
     ///
@@ -307,7 +256,7 @@ impl Settings {
         })
     }
 
-    /// Returns the settings without which a node cannot start.
+    /// Returns the settings that a node needs to start and that have no default.
     ///
     /// # Errors
     ///
@@ -319,24 +268,24 @@ impl Settings {
             problem: format!("missing, and there is no safe default: {problem}"),
         };
         let advertise_address = self.advertise_address.clone().ok_or_else(|| {
-            let problem = "bind_address is a wildcard, so write the host:port that others dial";
+            let problem = "bind_address is a wildcard, so specify the host:port that peers connect to";
             missing("cluster.advertise_address", problem)
         })?;
         let data_dir = self.data_dir.clone();
         let data_dir =
-            data_dir.ok_or_else(|| missing("cluster.data_dir", "write the folder for this node's data"))?;
+            data_dir.ok_or_else(|| missing("cluster.data_dir", "specify this node's data directory"))?;
         let tls = self.tls.clone();
-        let problem = "write the PEM files ca, cert and key; `rivven-cluster certs` creates them";
+        let problem = "specify the PEM files ca, cert and key; `rivven-cluster certs` creates them";
         let tls = tls.ok_or_else(|| missing("cluster.tls", problem))?;
         Ok(Runnable { advertise_address, data_dir, tls })
     }
 }
 
-/// Decodes the text of a file from UTF-8 or UTF-16, with or without a byte order mark (YAML 1.2, §5.2).
+/// Decodes a file from UTF-8 or UTF-16, with or without a byte order mark (YAML 1.2, §5.2).
 ///
 /// # Errors
 ///
-/// [`ConfigError`] if the text has another encoding; for UTF-8 with the line.
+/// [`ConfigError`] if the bytes are invalid in the detected encoding. For UTF-8, the error includes the line.
 pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
     let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or(0)]));
@@ -389,7 +338,7 @@ const NO_BREAK_SPACE: char = '\u{a0}';
 fn explain(error: &str, text: &str, line: Option<u64>) -> String {
     let what = error.lines().next().unwrap_or_default();
     let what = what.rsplit_once(" at line ").map_or(what, |(what, _)| what);
-    // The parser advises programmers, and not those who write the file.
+    // The parser's advice is meant for programmers, not for the author of the file.
     let what = what.split_once(", set DuplicateKeyPolicy").map_or(what, |(what, _)| what);
     let what = match what {
         "invalid u64" | "invalid u16" => "expected a whole number, 0 or more",
@@ -501,8 +450,7 @@ fn gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
     Ok(timing)
 }
 
-/// Returns the number of a rack in gossip. If two racks have the same number, gossip treats them as one. It then only
-/// chooses helpers from fewer different racks.
+/// Returns the gossip zone of a rack. If two racks hash to the same zone, indirect probes merely treat them as one.
 fn zone_of(rack: &str) -> u16 {
     let hash = xxhash_rust::xxh3::xxh3_64(rack.as_bytes());
     u16::try_from(hash % 65_535 + 1).expect("at most 65535")
@@ -517,10 +465,10 @@ fn positive(key: &str, value: Option<&Spanned<u64>>) -> Result<(), ConfigError> 
 
 fn listening(key: &str, given: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
     let problem =
-        format!("{:?} is not an address to listen on: write IP:port, such as 0.0.0.0:9093", given.value);
+        format!("{:?} is not an address to listen on: use IP:port, such as 0.0.0.0:9093", given.value);
     let address: SocketAddr = given.value.parse().map_err(|_| wrong(key, given, &problem))?;
     if address.port() == 0 {
-        return Err(wrong(key, given, "other nodes cannot dial port 0: use 1 to 65535"));
+        return Err(wrong(key, given, "peers cannot connect to port 0: use 1 to 65535"));
     }
     Ok(address)
 }
@@ -539,7 +487,7 @@ fn peers(raft: &Raft, own: Option<&PeerName>) -> Result<BTreeSet<PeerName>, Conf
         let key = format!("cluster.raft.peers[{number}]");
         let peer: PeerName = parsed(&key, given)?;
         if own == Some(&peer) {
-            return Err(wrong(&key, given, "this is the node itself: list the other nodes only"));
+            return Err(wrong(&key, given, "this is the node itself: list only the other nodes"));
         }
         if !peers.insert(peer) {
             return Err(wrong(&key, given, "this peer is listed twice: list each once"));

@@ -24,7 +24,7 @@ impl Lines {
     fn line(&mut self, key: &str, value: &dyn Display) {
         let (indent, value) = ("  ".repeat(self.depth), value.to_string());
         let space = if value.is_empty() { "" } else { " " };
-        writeln!(self.text, "{indent}{key}:{space}{value}").expect("memory takes it");
+        writeln!(self.text, "{indent}{key}:{space}{value}").expect("writing to a string cannot fail");
     }
 
     fn quoted(&mut self, key: &str, value: &str) {
@@ -47,8 +47,9 @@ fn quote(text: &str) -> String {
 }
 
 impl Settings {
-    /// Returns all settings, defaults included, as an equivalent file. Relative paths are joined with the file's
-    /// folder.
+    /// Returns an equivalent YAML file that spells out the defaults, as `rivven-cluster check` prints it.
+    ///
+    /// Paths appear as they were resolved against the directory of the original file.
     #[must_use]
     pub fn effective(&self) -> String {
         let mut lines = Lines::default();

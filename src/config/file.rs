@@ -1,4 +1,4 @@
-//! A node that is started from its YAML file, with everything around it: metrics, renewed certificates, and newcomers.
+//! Starts a node from its YAML file, along with its metrics endpoint, certificate reloading and signing of joins.
 #![expect(clippy::disallowed_methods, reason = "this reads the files of a node")]
 
 use core::fmt::Display;
@@ -21,62 +21,67 @@ use crate::quic::{
 };
 use crate::state_machine::StateMachine;
 
-/// Interval at which the files of certificates are read again.
+/// Interval at which certificate files are checked for changes.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
-/// Interval at which a node with the authority's key looks for newcomers.
+/// Interval at which a node that has the CA key checks for joining nodes.
 const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval at which a founder tries to record its first token.
+/// Interval at which the first node retries registering its first join token.
 const FIRST_TOKEN_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Names beside the file: the folder of the authority, the request that records the first token, and the mark of `init` and `join`.
+/// Names next to the file: the CA directory, the request that registers the first token, and the marker of `init` and
+/// `join`.
 pub(super) const AUTHORITY: &str = "authority";
 pub(super) const FIRST_TOKEN: &str = "first-token.pub";
 pub(super) const MARK: &str = "enrolled";
 
-/// The YAML file of a node, read and checked.
+/// The parsed and validated configuration file of a node.
+///
+/// Use it instead of [`RaftNode::from_file`] to change settings before [`NodeFile::start`], or to attach an observer.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct NodeFile {
-    /// Its path.
+    /// Path of the file.
     pub path: PathBuf,
     /// All settings.
     pub settings: Settings,
     /// The settings that have no default.
     pub runnable: Runnable,
-    /// Whether a node without peers founds a cluster although it does not reach itself at its own address.
+    /// Whether a node without peers bootstraps a cluster even if it cannot reach itself at its advertised address.
     pub founds: bool,
-    /// Folder with `ca.pem` and `ca.key`. While it exists, the node signs for newcomers. By default `authority` beside the file.
+    /// Directory that contains `ca.pem` and `ca.key`. Defaults to `authority` next to the file.
+    ///
+    /// While these files exist, the node signs the certificates of joining nodes.
     pub authority: PathBuf,
 }
 
-/// Reason why a node does not start from its file. No stored data is lost.
+/// Reason why a node did not start from its configuration file. No stored data is lost.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeFileError {
-    /// The file cannot be read, or says something wrong.
+    /// The file is unreadable or invalid.
     #[error("{}: {problem}", path.display())]
     File {
-        /// Its path.
+        /// Path of the file.
         path: PathBuf,
-        /// What is wrong, with the line and the key.
+        /// Description of the problem, with the key and its line if they are known.
         problem: String,
     },
-    /// The folder was made by `init` or `join`, and has lost its data.
+    /// The node was set up by `init` or `join`, but its data directory is empty or missing.
     #[error("{} is empty, so this node has lost its data: mount its disk, or `join` again with a token", .0.display())]
     DataLost(PathBuf),
     /// The certificates cannot be read.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// The port for metrics cannot be opened.
+    /// The metrics endpoint cannot be started.
     #[error("cannot serve metrics on {0}: {1}")]
     Metrics(SocketAddr, io::Error),
-    /// The node does not start.
+    /// The node failed to start.
     #[error(transparent)]
     Node(#[from] RaftNodeError),
 }
 
 impl NodeFileError {
-    /// Returns whether starting again fails in the same way until something is corrected.
+    /// Returns whether a restart will keep failing until an operator fixes the cause.
     #[must_use]
     pub fn needs_correction(&self) -> bool {
         match self {
@@ -88,13 +93,15 @@ impl NodeFileError {
 }
 
 impl RaftNode {
-    /// Starts the node of a [YAML file](crate::config) with this state machine, as `rivven-cluster run` does.
+    /// Starts a node from a [YAML file](crate::guide::configuration), as `rivven-cluster run` does.
     ///
-    /// The node logs through `tracing`, so install a subscriber. Signals are left to the program.
+    /// The node serves metrics if the file has a `metrics_address`, and reloads its certificates when they change. It
+    /// logs through `tracing`, so install a subscriber. It installs no signal handlers: call [`RaftNode::shutdown`] to
+    /// shut it down gracefully.
     ///
     /// # Errors
     ///
-    /// [`NodeFileError`]; nothing runs.
+    /// [`NodeFileError`] if the file or the certificates are unusable, or if the node fails to start.
     pub async fn from_file<S: StateMachine + Send + 'static>(
         path: impl Into<PathBuf>,
         state_machine: S,
@@ -105,11 +112,11 @@ impl RaftNode {
 }
 
 impl NodeFile {
-    /// Reads a file. Paths in it are relative to its folder.
+    /// Reads and validates a configuration file. Relative paths in it are resolved against its directory.
     ///
     /// # Errors
     ///
-    /// [`NodeFileError::File`].
+    /// [`NodeFileError::File`] if the file is unreadable or invalid, or lacks a required key.
     pub fn read(path: &Path) -> Result<NodeFile, NodeFileError> {
         let wrong =
             |error: &dyn Display| NodeFileError::File { path: path.to_owned(), problem: error.to_string() };
@@ -126,7 +133,7 @@ impl NodeFile {
         })
     }
 
-    /// Returns whether `init` or `join` has made a data folder that is gone or empty now.
+    /// Returns whether the data directory that `init` or `join` created is missing or empty.
     #[must_use]
     pub fn has_lost_its_data(&self) -> bool {
         let is_empty = match fs::read_dir(&self.runnable.data_dir) {
@@ -139,11 +146,11 @@ impl NodeFile {
         is_empty && is_the_made_one && self.path.with_file_name(MARK).exists()
     }
 
-    /// Starts the node like [`RaftNode::from_file`], and attaches an observer to it.
+    /// Starts the node like [`RaftNode::from_file`], with an observer. Pass `()` if you need none.
     ///
     /// # Errors
     ///
-    /// [`NodeFileError`]; nothing runs.
+    /// [`NodeFileError`] if the data is lost, the certificates are unusable, or the node fails to start.
     pub async fn start<S, O>(self, state_machine: S, observer: O) -> Result<RaftNode, NodeFileError>
     where
         S: StateMachine + Send + 'static,
@@ -186,7 +193,7 @@ impl NodeFile {
         }
         let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
         if let Err(error) = credentials.verify() {
-            // The node starts all the same: it uses new files as soon as they are there.
+            // The node starts anyway, because it reloads the files as soon as they are replaced.
             tracing::error!("no peer accepts the certificate of this node: {error}");
         }
         let query = fs::read(self.path.with_file_name(FIRST_TOKEN)).ok();
@@ -195,11 +202,13 @@ impl NodeFile {
 }
 
 impl Settings {
-    /// Reads certificates, and checks that they are for the cluster that the file at `path` names.
+    /// Reads certificates, and checks that they belong to the cluster that these settings name.
+    ///
+    /// `path` is the path of the configuration file, for the error message.
     ///
     /// # Errors
     ///
-    /// [`NodeFileError`] if they cannot be read, or are for another cluster.
+    /// [`NodeFileError`] if the certificates are unreadable or belong to another cluster.
     pub fn credentials(&self, path: &Path, files: &CredentialFiles) -> Result<Credentials, NodeFileError> {
         let credentials = files.read()?;
         let (certified, file) = (&credentials.identity().cluster, files.certificate.display());
@@ -212,7 +221,7 @@ impl Settings {
 }
 
 impl TlsPaths {
-    /// Returns the files from which credentials are read.
+    /// Returns these paths as [`CredentialFiles`].
     #[must_use]
     pub fn files(&self) -> CredentialFiles {
         CredentialFiles { authority: self.ca.clone(), certificate: self.cert.clone(), key: self.key.clone() }
@@ -225,7 +234,8 @@ async fn blocking<T: Send + 'static>(
     spawn_blocking(work).await.map_err(|_| RaftNodeError::Cancelled)?
 }
 
-/// Signs for newcomers whenever the folder has an authority. It may come and go while the node runs.
+/// Signs the certificates of joining nodes whenever the directory contains a CA, which can appear or vanish at any
+/// time.
 async fn sign(client: Client, folder: PathBuf) {
     let mut is_reported = false;
     loop {
@@ -236,13 +246,13 @@ async fn sign(client: Client, folder: PathBuf) {
         .await
         {
             Ok(Some(authority)) => {
-                // If this fails, the newcomer reports what it waits for.
+                // If this fails, the joining node reports what it is waiting for.
                 for node in client.sign_pending_joins(&authority).await.unwrap_or_default() {
                     tracing::info!("signed the certificate of node {node}");
                 }
             }
             Err(error) if !core::mem::replace(&mut is_reported, true) => {
-                tracing::error!("cannot sign for newcomers: {error}")
+                tracing::error!("cannot sign the certificates of joining nodes: {error}")
             }
             Ok(None) | Err(_) => sleep(RENEWAL_INTERVAL).await,
         }
@@ -255,7 +265,7 @@ async fn record_first_token(node: Handle, request: Request, path: PathBuf) {
         if matches!(reply, Reply::Answer { answer, .. } if extension::decode(&answer) == Some(Answer::Done)) {
             if let Ok(Err(error)) = spawn_blocking(|| fs::remove_file(path)).await {
                 tracing::error!(
-                    "remove {FIRST_TOKEN}, or a later start may make the first token valid again: {error}"
+                    "cannot remove {FIRST_TOKEN}; delete it, or a restart may revive the first token: {error}"
                 );
             }
             return;

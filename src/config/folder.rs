@@ -1,6 +1,7 @@
-//! The folder that `init` and `join` make, so that the key, the ID and the data of a node share one fate.
+//! The directory that `init` and `join` create. It keeps a node's key, ID and data together, so they are lost together.
 //!
-//! Each file is synced before it gets its name, and the data folder is made last. So both can be repeated after an interruption.
+//! Each file is synced before it is renamed into place, and the data directory is created last. Both commands can
+//! therefore be retried after an interruption.
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "this writes the files of a node")]
 
 use core::time::Duration;
@@ -24,67 +25,68 @@ use crate::quic::{
 };
 
 const FILE: &str = "node.yaml";
-/// The key with which this machine asks to join, until it is complete.
+/// The private key of a pending join. It is kept until the join completes, so that a retry uses the same key.
 const NEXT_KEY: &str = "next.key";
 const FIRST_TOKEN_USES: u32 = 10;
 const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// The folder of a node, with its file, its certificates and its data.
+/// The directory of a node, which holds its configuration file, certificates and data.
 ///
-/// Its methods read and write files on the calling thread. They are meant for the time before the node starts.
+/// This is the library form of `rivven-cluster init` and `join`. Its methods do blocking file IO on the calling thread,
+/// so call them before the node starts.
 #[derive(Clone, Debug)]
 pub struct NodeFolder(PathBuf);
 
-/// What a [`NodeFolder`] contains.
+/// The state of a [`NodeFolder`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum FolderState {
-    /// No node yet.
+    /// No node has been set up.
     Empty,
-    /// This node, which can start.
+    /// The node with this ID is set up and can start.
     Ready(NodeId),
-    /// The file of this node, but not its data.
+    /// The node with this ID has its configuration file, but has lost its data.
     DataLost(NodeId),
-    /// This node, which was removed from its cluster.
+    /// The node with this ID was removed from its cluster.
     Removed(NodeId),
 }
 
-/// Reason why a folder was not completed. Repeat the call when the cause is gone.
+/// Reason why a node's directory could not be set up. Fix the cause, and retry the call.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FolderError {
-    /// The folder belongs to something else. Nothing was changed.
+    /// The directory belongs to another node or cluster, or contains unrelated files. Nothing was changed.
     #[error("{} {}", .0.display(), .1)]
     Occupied(PathBuf, String),
     /// A file cannot be written.
     #[error("cannot write to {}: {}", .0.display(), .1)]
     Io(PathBuf, io::Error),
-    /// Another process changes the folder.
+    /// The directory cannot be locked, for example because another process is setting it up.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// Its YAML file cannot be read.
+    /// The configuration file is unreadable or invalid.
     #[error(transparent)]
     File(#[from] NodeFileError),
-    /// A key or a certificate cannot be made or read.
+    /// A key or certificate cannot be created or read.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// The cluster has not admitted this machine.
+    /// The cluster did not admit this node.
     #[error(transparent)]
     Join(#[from] JoinError),
 }
 
 impl NodeFolder {
-    /// Opens a folder, and creates it for this user alone if it does not exist.
+    /// Opens a node's directory. If it does not exist, creates it with access for the current user only.
     ///
     /// # Errors
     ///
-    /// [`FolderError`] if it cannot be created, or has the files of a node that was set up by hand.
+    /// [`FolderError`] if it cannot be created, or contains the files of a node that was set up manually.
     pub fn open(path: impl AsRef<Path>) -> Result<NodeFolder, FolderError> {
         let path = Some(path.as_ref()).filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let folder = NodeFolder(path.to_owned());
         if !path.join(MARK).exists() {
             let names = [FILE, "data", "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
             if let Some(name) = names.into_iter().find(|name| path.join(name).exists()) {
-                return Err(folder.occupied(format!("has other files, such as {name}: use an empty folder")));
+                return Err(folder.occupied(format!("contains other files, such as {name}: use an empty directory")));
             }
             let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
             made.and_then(|()| fs::write(path.join(MARK), "")).map_err(|error| folder.failed(error))?;
@@ -98,7 +100,7 @@ impl NodeFolder {
         self.0.join(FILE)
     }
 
-    /// Finds out what the folder contains.
+    /// Inspects the directory and returns its state.
     ///
     /// # Errors
     ///
@@ -115,20 +117,21 @@ impl NodeFolder {
         let owner = Owner { cluster: self.credentials()?.identity().cluster.clone(), node };
         let store = SystemFolder::look(&file.runnable.data_dir)
             .and_then(|data| SegmentStorage::resume(data, &owner, 0, |_| {}));
-        // A store that is new, in use or damaged is a matter for the node.
+        // A store that is new, in use or damaged counts as ready: the node deals with it at startup.
         let is_removed = store
             .and_then(|mut store| store.recover())
             .is_ok_and(|found| found.standing == FormationState::Removed);
         Ok(if is_removed { FolderState::Removed(node) } else { FolderState::Ready(node) })
     }
 
-    /// Makes the first node of a new cluster, with an authority, and certificates for an operator and a client.
+    /// Sets up the first node of a new cluster, including a CA and certificates for an operator and a client.
     ///
-    /// Returns a token for 10 other machines, which is valid for an hour from the first start.
+    /// Returns a join token for up to 10 nodes, which is valid for one hour from the node's first start.
     ///
     /// # Errors
     ///
-    /// [`FolderError`], also if a node has run in this folder.
+    /// [`FolderError::Occupied`] if a node has already joined or run in this directory, and other variants if the files
+    /// cannot be created.
     pub fn found(
         &self,
         cluster: &ClusterName,
@@ -138,7 +141,7 @@ impl NodeFolder {
         let lock = SystemFolder::claim(&self.0)?;
         if self.file().exists() && (!self.0.join(FIRST_TOKEN).exists() || self.0.join("data/lock").exists()) {
             return Err(self.occupied(
-                "has a node already: `token create` makes another token for its cluster".to_owned(),
+                "already contains a node: `token create` issues another token for its cluster".to_owned(),
             ));
         }
         let (keys, node) = (self.0.join(AUTHORITY), NodeId::new(1).expect("not 0"));
@@ -172,13 +175,15 @@ impl NodeFolder {
         write().map_err(|error| self.failed(error))
     }
 
-    /// Makes a further node of a cluster, unless the folder has one that can start. Returns its ID.
+    /// Joins a cluster and sets up a node in this directory. Returns the node's ID.
     ///
-    /// A node that has lost its data is replaced by a new one. The data of a removed node is renamed.
+    /// If the directory already holds a node that can start, this returns its ID without contacting the cluster. A node
+    /// that has lost its data is replaced by a new one. The data directory of a removed node is renamed.
     ///
     /// # Errors
     ///
-    /// [`FolderError`], also if the folder belongs to another cluster.
+    /// [`FolderError`] if the directory belongs to another cluster, the cluster does not admit the node, or the files
+    /// cannot be written.
     pub async fn join(&self, config: &JoinConfig, options: &NodeOptions) -> Result<NodeId, FolderError> {
         let (state, mut config) = (self.state()?, config.clone());
         self.check_token(&config.token)?;
@@ -207,29 +212,31 @@ impl NodeFolder {
         write().map(|()| welcome.node).map_err(|error| self.failed(error))
     }
 
-    /// Checks that the folder does not belong to another cluster than that of the token.
+    /// Checks that the directory does not belong to a different cluster than the token.
     ///
-    /// The name alone does not identify a cluster: a second `init` makes another one with the same name, and a new authority.
+    /// The name alone does not identify a cluster: a second `init` creates another one with the same name and a new CA.
     ///
     /// # Errors
     ///
-    /// [`FolderError::Occupied`] if its certificate names another cluster, or if it does not trust the authority of the token.
+    /// [`FolderError::Occupied`] if the node's certificate names another cluster, or the node does not trust the
+    /// token's CA.
     pub fn check_token(&self, token: &JoinToken) -> Result<(), FolderError> {
         let Ok(credentials) = self.credentials() else { return Ok(()) };
         let cluster = &credentials.identity().cluster;
         if *cluster != token.cluster {
-            return Err(self.occupied(format!("belongs to cluster {cluster}: use an empty folder")));
+            return Err(self.occupied(format!("belongs to cluster {cluster}: use an empty directory")));
         }
         if !token.is_trusted_by(&credentials) {
             return Err(self.occupied(format!(
-                "belongs to another cluster that is also named {cluster}, whose authority is not that of the token: use an \
-                 empty folder; if you have replaced the authority of this cluster, copy its current ca.pem here instead"
+                "belongs to another cluster that is also named {cluster}, whose CA differs from the token's: use an \
+                 empty directory; if you have replaced the CA of this cluster, copy its current ca.pem here instead"
             )));
         }
         Ok(())
     }
 
-    /// Returns the YAML file of a newcomer. An earlier one is updated if that is enough, and otherwise kept under another name.
+    /// Returns the YAML file of a joining node. An existing file is updated if possible, and otherwise kept as a
+    /// backup.
     fn text_for(&self, welcome: &Welcome, config: &JoinConfig, options: &NodeOptions) -> io::Result<String> {
         let mut peers: Vec<PeerName> =
             welcome.members.iter().filter(|peer| **peer != config.address).cloned().collect();
@@ -244,7 +251,7 @@ impl NodeFolder {
         if essence(&updated) == essence(&new) {
             return Ok(updated);
         }
-        tracing::warn!("{FILE} is written anew; your changes are in {FILE}.earlier");
+        tracing::warn!("{FILE} was regenerated; your previous version is in {FILE}.earlier");
         self.write(&format!("{FILE}.earlier"), earlier).map(|()| new)
     }
 

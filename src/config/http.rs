@@ -1,4 +1,4 @@
-//! The port `metrics_address`: metrics for Prometheus, and checks for supervisors such as Kubernetes.
+//! The HTTP endpoint at `metrics_address`: metrics for Prometheus, and probes for supervisors such as Kubernetes.
 //!
 //! | path | answer |
 //! |---|---|
@@ -6,7 +6,7 @@
 //! | `/ready` | 200 if the node is [ready](Health::ready), else 503 with the reason |
 //! | all others | the metrics |
 //!
-//! It has a thread of its own, so that its callers never delay the node. A connection serves one request.
+//! The endpoint runs on its own thread, so that its clients never delay the node. Each connection serves one request.
 
 use std::convert::Infallible;
 use std::io;
@@ -50,7 +50,7 @@ impl Port {
         listener.set_nonblocking(true)?;
         let metrics = METRICS.get_or_init(|| PrometheusBuilder::new().install_recorder().ok()).clone();
         let metrics = metrics.ok_or_else(|| {
-            io::Error::other("the program has an exporter of its own: remove `metrics_address`")
+            io::Error::other("the application has installed its own metrics exporter: remove `metrics_address`")
         })?;
         meter::describe();
         Ok(Port { listener, metrics })
@@ -62,7 +62,7 @@ impl Port {
         let (alive, dropped) = oneshot::channel();
         runtime.spawn(async move {
             if let Err(error) = self.accept(node).await {
-                tracing::error!("the metrics are not served any more: {error}");
+                tracing::error!("the metrics endpoint has failed: {error}");
             }
         });
         std::thread::Builder::new()

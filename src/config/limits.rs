@@ -66,7 +66,7 @@ pub(super) fn of_connections(given: &Given) -> Result<ConnectionLimits, ConfigEr
     match &given.callers_bytes_max {
         Some(line) if limits.callers_bytes_max < CALLERS_BYTES_LEAST => {
             let problem =
-                format!("two answers of maximum length need {CALLERS_BYTES_LEAST} bytes: use that or more");
+                format!("two responses of maximum size need {CALLERS_BYTES_LEAST} bytes: use at least that");
             Err(wrong("cluster.limits.callers_bytes_max", line, &problem))
         }
         Some(_) | None => Ok(limits),
@@ -78,7 +78,7 @@ pub(super) fn of_requests(given: &Given, limits: Limits) -> Result<Limits, Confi
     let limits = read_requests(given, limits)?;
     if let (Some(line), true) = (&given.command_bytes_max, limits.command_bytes_max > COMMAND_BYTES_MAX) {
         let problem = format!(
-            "a message has no room for a command of more than {COMMAND_BYTES_MAX} bytes: use that or less"
+            "a command must fit into a message: use at most {COMMAND_BYTES_MAX} bytes"
         );
         return Err(wrong("cluster.limits.command_bytes_max", line, &problem));
     }

@@ -12,16 +12,16 @@ use crate::partition::metadata::FEATURE_LEVEL;
 use crate::partition::planner::steps::Limits;
 use crate::partition::{replica, replicas};
 
-/// Partition settings of a file.
+/// The `partitioning` section of a configuration file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PartitioningSettings {
     /// Settings of this node.
     pub node: Partitioning,
-    /// Number of points of a node on the ring.
+    /// Number of points per node on the consistent hash ring.
     pub virtual_nodes: u32,
-    /// Number of replicas of each partition of a new topic.
+    /// Default number of replicas per partition for new topics.
     pub replication_factor: u16,
-    /// Number of replicas that must be in sync for a write; `None` means a majority.
+    /// Default minimum ISR size for new topics. `None` means a majority of the replicas.
     pub min_in_sync: Option<u16>,
 }
 
@@ -56,7 +56,7 @@ pub(super) fn read(given: &Given, rack: Option<&str>) -> Result<PartitioningSett
         && min > replication_factor
     {
         let problem =
-            format!("more than all {replication_factor} replicas can never be in sync: use that or less");
+            format!("this many replicas can never be in sync: use at most replication_factor, which is {replication_factor}");
         return Err(wrong("cluster.partitioning.min_in_sync", line, &problem));
     }
     Ok(PartitioningSettings {

@@ -26,18 +26,18 @@ impl Tls {
     }
 }
 
-/// Returns a path, relative to the folder of the file. Rejects one that only a shell would understand, unless it exists.
+/// Resolves a path against the file's directory. Rejects a path that looks like shell syntax, unless it exists.
 pub(super) fn read(key: &str, given: &Spanned<PathBuf>, folder: &Path) -> Result<PathBuf, ConfigError> {
     let text = given.value.to_string_lossy();
     if text.is_empty() {
-        return Err(wrong(key, given, "the path is empty: for the folder of this file, write \".\""));
+        return Err(wrong(key, given, "the path is empty: for the directory of this file, use \".\""));
     }
     let path = folder.join(&given.value);
     let is_for_a_shell =
         text.starts_with('~') || text.split('/').any(|part| part.starts_with('$') || part.contains("${"));
     if is_for_a_shell && !path.exists() {
         let problem = format!(
-            "{text:?} is used as it is written, and not expanded as in a shell: write the whole path"
+            "{text:?} is taken literally, without shell expansion: use the full path"
         );
         return Err(wrong(key, given, &problem));
     }

@@ -1,4 +1,4 @@
-//! From the settings of a file to the configuration of a node.
+//! Converts the settings of a file into the configuration of a node.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -10,11 +10,13 @@ use crate::node::{Config, Gossip, Limits};
 use crate::quic::{Credentials, DATAGRAM_MAX, NodeBuilder};
 use crate::raft::Flow;
 
-/// Folder for flight recordings, inside the data folder.
+/// Directory for flight recordings, inside the data directory.
 const FLIGHTS: &str = "flights";
 
-/// Returns everything from which the node of a file is started. With `founds`, a node without peers founds a cluster although
-/// it does not reach itself at its own address.
+/// Converts the settings of a configuration file into a [`NodeBuilder`].
+///
+/// If `founds` is set, a node without peers bootstraps a cluster even if it cannot reach itself at its advertised
+/// address.
 #[must_use]
 pub fn prepare(
     settings: Settings,
@@ -59,10 +61,10 @@ fn gossip(given: GossipSettings, address: &PeerName, bind: IpAddr, credentials: 
     Gossip { cluster, address, seeds, zone, timing, datagram_max: DATAGRAM_MAX }
 }
 
-/// Returns the IP address at which other members reach a node, or a wildcard: the node then finds it out while it runs.
+/// Returns the IP address at which other members reach this node, or a wildcard if the node must discover it at
+/// runtime.
 ///
-/// This does not resolve the machine's own name: the result may be an address that only this machine can reach, or the
-/// name may not resolve yet.
+/// This does not resolve the host's own name, which may map to a host-local address or not resolve yet.
 fn gossip_ip(host: &str, bind: IpAddr) -> IpAddr {
     let listens_there = |ip: &IpAddr| !ip.is_unspecified() && (bind.is_ipv6() || ip.is_ipv4());
     match host.parse::<IpAddr>().ok().filter(listens_there) {

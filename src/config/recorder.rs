@@ -6,15 +6,15 @@ use serde_saphyr::Spanned;
 use super::{ConfigError, wrong};
 use crate::flight::Payloads;
 
-/// Minimum size of the ring in bytes. A smaller one holds hardly a second of a busy node.
+/// Minimum size of the ring buffer in bytes. A smaller one holds barely a second of a busy node's inputs.
 const BYTES_LEAST: u64 = 1024 * 1024;
 
 /// Settings of the flight recorder.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct RecorderSettings {
-    /// Approximate size of the ring in bytes.
+    /// Approximate size of the ring buffer in bytes.
     pub bytes: usize,
-    /// Form in which payloads are written.
+    /// Whether user data is recorded as it is, or replaced by hashes.
     pub payloads: Payloads,
 }
 
@@ -33,7 +33,7 @@ pub(super) fn read(given: &Given) -> Result<Option<RecorderSettings>, ConfigErro
         None => 32 * 1024 * 1024,
         Some(line) if line.value < BYTES_LEAST => {
             let problem =
-                format!("less than {BYTES_LEAST} bytes hold too little: use more, or `enabled: false`");
+                format!("too small: use at least {BYTES_LEAST} bytes, or `enabled: false`");
             return Err(wrong("cluster.recorder.memory_bytes", line, &problem));
         }
         Some(line) => line.value,

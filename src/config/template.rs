@@ -6,17 +6,17 @@ use super::Settings;
 use crate::id::{NodeId, PeerName};
 use crate::quic::SharedSettings;
 
-/// Distance between the port of a node and that of its gossip. Nodes on one machine usually have neighbouring ports.
+/// Offset from a node's port to its gossip port. Nodes on one host usually have adjacent ports.
 const GOSSIP_PORT_DISTANCE: u16 = 1000;
 
-/// Optional settings for a new file.
+/// Optional settings for the configuration file that [`NodeFolder`](super::NodeFolder) writes.
 #[derive(Clone, Debug, Default)]
 pub struct NodeOptions {
-    /// Where the node serves metrics, `/health` and `/ready`.
+    /// Address at which the node serves metrics, `/health` and `/ready`.
     pub metrics_address: Option<SocketAddr>,
 }
 
-/// Returns what a member passes on to newcomers.
+/// Returns the settings that joining nodes inherit from this member.
 pub(super) fn shared(settings: &Settings) -> SharedSettings {
     let key = |name: &str, value: &dyn ToString| (name.to_owned(), value.to_string());
     let raft = vec![
@@ -73,7 +73,7 @@ pub(super) fn write(
     lines.join("\n") + "\n"
 }
 
-/// Returns an earlier file with the ID and the peers of a new one, so that the user's changes stay.
+/// Copies the ID and the peers of a new file into an existing one, which preserves the user's changes.
 pub(super) fn update(earlier: &str, new: &str) -> String {
     let updated = |line: &str| {
         let key = ["  node_id:", "    peers: ["].into_iter().find(|key| line.starts_with(key));

@@ -254,3 +254,60 @@ fn a_file_is_read_however_editors_save_it() {
     let no_break = parse(&PUBLISHED.replace("  node_id: 1", "  node_id:\u{a0}1")).unwrap_err();
     assert!(no_break.to_string().contains("no-break space"), "{no_break}");
 }
+
+/// Returns the key and the default of each table row in the configuration chapter of the guide.
+fn rows_in_the_guide() -> impl Iterator<Item = (&'static str, &'static str)> {
+    include_str!("../guide/configuration.md").lines().filter_map(|line| {
+        let (key, cells) = line.strip_prefix("| `")?.split_once("` | ")?;
+        Some((key, cells.split_once(" | ")?.0))
+    })
+}
+
+/// Returns the keys that the parser accepts in a section. Serde lists them in its error for an unknown key.
+fn keys_of<T: serde::de::DeserializeOwned>() -> Vec<String> {
+    let unknown = MapDeserializer::<_, serde::de::value::Error>::new([("unknown", "")].into_iter());
+    let error = T::deserialize(unknown).err().expect("the key is unknown").to_string();
+    let (_, expected) = error.split_once("expected").expect("a list of keys");
+    expected.split('`').skip(1).step_by(2).map(str::to_owned).collect()
+}
+
+#[test]
+fn guide_lists_exactly_the_keys_of_the_parser() {
+    let mut accepted = BTreeSet::from_iter(keys_of::<Cluster>());
+    for (section, keys) in [
+        ("tls", keys_of::<paths::Tls>()),
+        ("raft", keys_of::<Raft>()),
+        ("gossip", keys_of::<Gossip>()),
+        ("partitioning", keys_of::<partitioning::Given>()),
+        ("limits", keys_of::<limits::Given>()),
+        ("recorder", keys_of::<recorder::Given>()),
+    ] {
+        assert!(accepted.remove(section), "{section} is a section");
+        accepted.extend(keys.iter().map(|key| format!("{section}.{key}")));
+    }
+    let listed: BTreeSet<String> = rows_in_the_guide().map(|(key, _)| key.to_owned()).collect();
+    let (missing, unknown) = (&accepted - &listed, &listed - &accepted);
+    assert!(missing.is_empty(), "configuration.md lacks {missing:?}");
+    assert!(unknown.is_empty(), "configuration.md lists the unknown keys {unknown:?}");
+}
+
+/// Setting a key to its documented default must change nothing. Defaults that are described in words are skipped.
+#[test]
+fn guide_states_the_real_defaults() {
+    let empty = "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:9093\"\n  \
+        raft:\n  gossip:\n  partitioning:\n  limits:\n  recorder:\n";
+    let mut compared = 0;
+    for (path, default) in rows_in_the_guide() {
+        let Some((section, key)) = path.split_once('.') else { continue };
+        if !default.starts_with(|first: char| first.is_ascii_digit() || first == '`') {
+            continue;
+        }
+        let value = default.split([' ', ',']).next().unwrap().trim_matches('`');
+        let heading = format!("  {section}:\n");
+        assert!(empty.contains(&heading), "add the section {section} to this test");
+        let explicit = empty.replace(&heading, &format!("{heading}    {key}: {value}\n"));
+        assert_eq!(parse(&explicit).unwrap(), parse(empty).unwrap(), "{path} does not default to {value}");
+        compared += 1;
+    }
+    assert!(compared > 30, "only {compared} defaults were found in the tables");
+}

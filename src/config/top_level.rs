@@ -1,4 +1,4 @@
-//! The top level of the file: the section `cluster`, and sections of the user's own.
+//! The top level of the file: the `cluster` section, and the application's own sections.
 
 use core::fmt;
 use core::marker::PhantomData;
@@ -6,7 +6,7 @@ use core::marker::PhantomData;
 use serde::de::{Error, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-/// Keys that belong into `cluster`. At the top level they have lost their indentation, and must not be ignored.
+/// Keys that belong under `cluster`. At the top level, they are indentation mistakes and must not be ignored.
 const INNER: [&str; 14] = [
     "node_id",
     "name",
