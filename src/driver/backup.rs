@@ -1,28 +1,30 @@
-//! Backups: everything durable of one node, in one file that shows whether it is complete.
+//! Backups: the durable state of one node in a single checksummed file.
 //!
 //! # What a backup contains
 //!
-//! The snapshot and the log of a node contain the state of the whole cluster, as far as this node has received
-//! it: the state machine, sessions, topics, and members. Its partition logs contain its own replicas, and no
-//! others. A backup lacks everything that was acknowledged after it was made.
+//! A node's snapshot and Raft log contain the replicated state as far as that node has received it: the state machine,
+//! sessions, topics and membership. Its partition logs contain only its own replicas. A backup lacks everything that
+//! was acknowledged after it was taken.
 //!
-//! # What a restored node may do
+//! # Restoring
 //!
-//! A restored node must not return to its cluster. It has made promises that it no longer knows, and could
-//! break them (Raft §5.2: one vote in a term). Instead, it starts with everything in the backup as the only
-//! [survivor](crate::node::ForcedRecovery) of a cluster whose other members are lost for ever.
+//! A restored node must not rejoin its old cluster. It has forgotten votes and acknowledgments, and could contradict
+//! them (Raft §5.2: one vote per term). Instead, it starts as the only voter after a [forced
+//! recovery](crate::node::ForcedRecovery), as if all other members were permanently lost.
 //!
-//! It also does not continue at the index where the backup ends. Other nodes have used the indexes and terms
-//! after it for entries that they acknowledged. So has this node itself, if the same backup was restored
-//! before. So the index and the term jump to values that no log has reached, which are derived from the wall
-//! clock. The same applies to the number of the node's starts, which is not in a backup.
+//! It also does not continue at the index where the backup ends. Other nodes have used the subsequent indexes and terms
+//! for acknowledged entries, and so has this node if the same backup was restored before. The index and the term
+//! therefore jump to values, derived from the wall clock, that no log has reached. So does the node's boot number,
+//! which a backup does not contain.
+//!
+//! # File format
 //!
 //! ```text
 //!   magic:8  format:4  │ length:8 checksum:8 Head │ length:8 checksum:8 Part │ … │ length:8 checksum:8 End
 //! ```
 //!
-//! The checksum of each piece covers the piece before it, so that pieces cannot be omitted, repeated or
-//! exchanged. The last piece marks the end.
+//! The checksum of each piece also covers the previous piece, so a missing, repeated or reordered piece is detected.
+//! The last piece marks the end, so truncation is detected too.
 
 mod files;
 
@@ -44,7 +46,7 @@ use crate::wire::codec;
 pub use self::files::{back_up_to, check_restored, check_vacant, write_file};
 
 const MAGIC: [u8; 8] = *b"rivvenbk";
-/// Format of backups. This build reads only this one.
+/// Version of the backup format that this build reads and writes.
 pub const BACKUP_FORMAT: u32 = 1;
 /// Approximate size of the records that are read and written at a time, in bytes.
 const PART_BYTES: usize = 1024 * 1024;
@@ -73,7 +75,7 @@ enum Piece {
 /// Summary of a backup.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Contents {
-    /// Node that the backup is of.
+    /// The node from which the backup was taken.
     pub owner: Owner,
     /// Last index in the log of the node.
     pub last: LogIndex,
@@ -83,23 +85,23 @@ pub struct Contents {
     pub record_bytes: u64,
 }
 
-/// Reason why a backup was not made or not restored.
+/// Reason why a backup could not be written or restored.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {
     /// The store cannot be read or written. Discard the incomplete backup or the incomplete restored store.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The folder does not belong to a member of a cluster, or its state contradicts itself.
+    /// The data does not belong to a cluster member, or is inconsistent.
     #[error(transparent)]
     Start(#[from] StartError),
     /// The file cannot be read or written.
     #[error("the backup cannot be read or written: {0}")]
     Io(#[from] io::Error),
-    /// Use a file that `backup` has written. Nothing was changed.
+    /// The file is not a backup. Nothing was changed.
     #[error("this is not a backup: use a file that `backup` has written")]
     NoBackup,
-    /// Use the build that wrote the backup. Nothing was changed.
+    /// The backup has an unsupported format. Use the build that wrote it. Nothing was changed.
     #[error(
         "the backup has format {found}, but this build reads only format {BACKUP_FORMAT}: use the build that wrote it"
     )]
@@ -107,37 +109,37 @@ pub enum BackupError {
         /// Format of the backup.
         found: u32,
     },
-    /// Use another copy of the backup. Discard what was restored so far.
+    /// The backup is corrupt or truncated. Use another copy, and discard what was restored so far.
     #[error("the backup is damaged: {0}; use another copy")]
     Damaged(String),
-    /// Choose another file name. Nothing was changed.
+    /// The output file already exists. Nothing was changed.
     #[error("{0} already exists: choose another file name")]
     Exists(String),
-    /// Move the existing files away first. Nothing was changed.
+    /// The directory to restore into is not empty. Nothing was changed.
     #[error("{place} is not empty: it contains {name}; move the existing files away first")]
     NotEmpty {
-        /// Path of the folder.
+        /// Path of the directory.
         place: String,
-        /// Name of a file in the folder.
+        /// Name of a file in the directory.
         name: String,
     },
-    /// Restore the backup as the node that it is of. Nothing was changed.
+    /// The backup was taken from another node, and can be restored only as that node. Nothing was changed.
     #[error("the backup is of node {} of cluster {}, not of node {} of cluster {}", found.node, found.cluster, expected.node, expected.cluster)]
     OtherOwner {
-        /// Node that the backup is of.
+        /// The node from which the backup was taken.
         found: Owner,
-        /// Node as which the backup was to be restored.
+        /// The node that tried to restore it.
         expected: Owner,
     },
 }
 
-/// Writes everything that `storage` contains to `out`. The storage is not changed.
+/// Writes a backup of `storage` to `out`, without changing the storage.
 ///
-/// [`Storage::recover`] must not have been called on it before.
+/// This calls [`Storage::recover`], so the caller must not have called it before.
 ///
 /// # Errors
 ///
-/// [`BackupError`]. What was written so far is not a valid backup.
+/// [`BackupError`] if reading or writing fails. The output is then not a valid backup.
 pub fn back_up(
     storage: &mut impl Storage,
     owner: &Owner,
@@ -201,7 +203,7 @@ fn read_some<T>(
     storage.read(&log::Read { partition, from, until: log.end(), bytes: PART_BYTES })
 }
 
-/// A backup that is being read. Its head is valid.
+/// An open backup whose header has been validated.
 pub struct Backup<R> {
     input: R,
     checksum: u64,
@@ -210,11 +212,11 @@ pub struct Backup<R> {
 }
 
 impl<R: Read> Backup<R> {
-    /// Reads the head of a backup, and checks that the backup is of `owner`.
+    /// Reads the header of a backup, and checks that the backup was taken from `owner`.
     ///
     /// # Errors
     ///
-    /// [`BackupError`]. Nothing was changed.
+    /// [`BackupError`] if the input is not a readable backup of that node. Nothing was changed.
     pub fn open(mut input: R, owner: &Owner) -> Result<Backup<R>, BackupError> {
         let mut begin = [0; MAGIC.len() + 4];
         input.read_exact(&mut begin).map_err(|_| BackupError::NoBackup)?;
@@ -236,17 +238,17 @@ impl<R: Read> Backup<R> {
         Ok(Backup { input, checksum, head: *head, wall: TokioClock::start().wall() })
     }
 
-    /// Sets the time of the restore. The default is the time of the system clock.
+    /// Sets the wall-clock time from which the new index and term are derived. The default is the system time.
     #[must_use]
     pub fn at(self, wall: WallSeconds) -> Backup<R> {
         Backup { wall, ..self }
     }
 
-    /// Returns the forced recovery of the cluster that a restore leads to.
+    /// Returns the forced recovery that a restore would perform, without changing anything.
     ///
     /// # Errors
     ///
-    /// [`StartError`] if the backup is not that of a member. Nothing was changed.
+    /// [`StartError`] if the backup was not taken from a cluster member.
     pub fn survivor(&self) -> Result<ForcedRecovery, StartError> {
         let Head { owner, snapshot, entries, hard_state, standing } = self.head.clone();
         let durable =
@@ -254,7 +256,7 @@ impl<R: Read> Backup<R> {
         durable.survive_at(owner.node, self.wall)
     }
 
-    /// Writes the whole backup to an empty storage. The node is then the only voter of its cluster.
+    /// Restores the backup into an empty storage. The node becomes the only voter of its cluster.
     ///
     /// If this fails, discard the storage.
     ///
@@ -321,7 +323,7 @@ impl<W: Write> Pieces<W> {
 
 /// Reads the next piece, and checks its checksum.
 fn take(input: &mut impl Read, checksum: &mut u64) -> Result<Piece, BackupError> {
-    let torn = |_| BackupError::Damaged("it ends too early".to_owned());
+    let torn = |_| BackupError::Damaged("it is truncated".to_owned());
     let (mut length, mut expected) = ([0; 8], [0; 8]);
     input.read_exact(&mut length).map_err(torn)?;
     input.read_exact(&mut expected).map_err(torn)?;
@@ -332,7 +334,7 @@ fn take(input: &mut impl Read, checksum: &mut u64) -> Result<Piece, BackupError>
     let mut bytes = Vec::new();
     let read = input.take(length).read_to_end(&mut bytes)?;
     if u64::try_from(read).ok() != Some(length) {
-        return Err(BackupError::Damaged("it ends too early".to_owned()));
+        return Err(BackupError::Damaged("it is truncated".to_owned()));
     }
     *checksum = xxh3_64_with_seed(&bytes, *checksum);
     if *checksum != u64::from_le_bytes(expected) {

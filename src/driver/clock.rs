@@ -1,32 +1,42 @@
-//! The interface between tokio's clock and the time of a node.
+//! The interface between tokio's clock and a node's time.
 //!
 //! A node's instants count from an origin that the driver chooses. A recorder that outlives a process uses one origin
-//! for all its processes. A simulation lets the clock jump and drift.
+//! for all its processes. A simulation can make the clock jump and drift.
 
 use crate::time::Instant;
 use crate::time::{WALL_ORIGIN_UNIX, WallSeconds};
 
-/// Provides the time to a node. The time of [`Clock::now`] never goes back.
+/// The source of time for a node.
+///
+/// # Contract
+///
+/// - [`now`](Clock::now) is monotonic. The node panics if it decreases.
+/// - Its origin is arbitrary, and need not match that of other nodes or of earlier starts.
+/// - It advances at about the rate of real time. Timeouts and leases are measured with it; see the
+///   [assumptions](crate::guide::limits) about clock drift.
+/// - [`wall`](Clock::wall) may jump in either direction.
 pub trait Clock {
-    /// Returns the current time.
+    /// Returns the current monotonic time.
     fn now(&self) -> Instant;
 
-    /// Returns the time by tokio's clock at which this clock will reach `instant`. An early result is harmless,
-    /// because the driver checks the time again.
+    /// Returns the tokio instant at which this clock will reach `instant`.
+    ///
+    /// The driver sleeps until then. An early result is harmless, because the driver checks the time again. A late
+    /// result delays the node's timers.
     fn wake_at(&self, instant: Instant) -> tokio::time::Instant;
 
-    /// Returns the time of the wall clock, which may step.
+    /// Returns the wall-clock time. The driver passes it to the node at startup and every ten seconds.
     fn wall(&self) -> WallSeconds;
 }
 
-/// The clock for production: tokio's clock, counted from its start.
+/// The production clock: tokio's monotonic clock, and the system's wall clock.
 #[derive(Clone, Copy, Debug)]
 pub struct TokioClock {
     started: tokio::time::Instant,
 }
 
 impl TokioClock {
-    /// Starts a clock whose origin is now.
+    /// Creates a clock whose origin is the current instant.
     #[must_use]
     pub fn start() -> TokioClock {
         TokioClock { started: tokio::time::Instant::now() }

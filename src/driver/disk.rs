@@ -1,11 +1,11 @@
 //! The interface between the node's task and the disk.
 //!
-//! In production a thread owns the [`Storage`], because syncing blocks. A simulation writes inline and reports the
+//! In production, a thread owns the [`Storage`], because syncing blocks. A simulation writes inline and reports the
 //! completion later, on its own clock.
 //!
-//! The node has at most one batch in flight, but hundreds of reads may wait, from consumers that start at the
-//! beginning of a log and from followers that were down. If a batch had to wait for all of them, the node would look
-//! as if its disk was broken. So the thread alternates: a batch waits for one read at most, and a read for one batch.
+//! The node has at most one batch in flight, but hundreds of reads can be queued, from consumers that start at the
+//! beginning of a log and from followers that are catching up. If a batch waited for all of them, the disk would appear
+//! to have stalled. The thread therefore alternates between writes and reads.
 
 use core::future::Future;
 use core::pin::Pin;
@@ -28,58 +28,78 @@ use crate::state_machine::Frozen;
 /// Idle time after which a storage thread starts maintenance, in small steps.
 const IDLE_TIME: Duration = Duration::from_millis(20);
 
-/// Result of a disk operation.
+/// The result of a [`Disk`] operation.
 #[derive(Debug)]
 pub enum Completion {
-    /// Result of writing a batch.
+    /// The result of [`Disk::submit`], with the ID of the batch.
     Written(WriteId, Result<(), StorageError>),
-    /// Result of reading batches from a partition's log.
+    /// The result of [`Disk::read`].
     Read(ReadId, Result<Vec<Batch>, StorageError>),
-    /// Result of saving a snapshot.
+    /// The result of [`Disk::save`].
     Saved(Result<(), StorageError>),
-    /// The encoded state for a snapshot.
+    /// The result of [`Disk::build`].
     Built(Bytes),
 }
 
-/// A running background job; resolves to the input to pass to the node.
+/// A running background job. It resolves to the input that the driver passes to the node.
 pub type PendingInput = Pin<Box<dyn Future<Output = Input> + Send>>;
 
-/// Writes batches and reports when they are durable, in the same order. It also saves snapshots, one at a time, and
-/// encodes the state for them.
+/// The asynchronous interface through which a driver reaches its [`Storage`] and runs slow jobs.
+///
+/// To use your own store, implement [`Storage`] and wrap it in a [`ThreadDisk`]. Implement `Disk` only to control how
+/// operations are scheduled, as the simulator does.
+///
+/// # Contract
+///
+/// - **Never block.** The driver calls these methods on the node's task. They only start an operation.
+/// - **Complete every operation exactly once.** Each call of [`submit`](Disk::submit), [`read`](Disk::read),
+///   [`save`](Disk::save) and [`build`](Disk::build) yields one [`Completion`] from [`completed`](Disk::completed),
+///   even if it fails.
+/// - **Report a write or a save as successful only once it is durable**, with the guarantees of [`Storage`].
+/// - **Reads see all earlier writes.** Apart from that, operations of different kinds may complete in any order.
+///
+/// The node has at most one write and one snapshot save in flight, but it can have many reads.
 pub trait Disk {
-    /// Starts to write a batch.
+    /// Starts writing a batch. See [`Storage::write`].
     fn submit(&mut self, batch: WriteBatch);
 
-    /// Starts to read batches of a partition's log, after all writes that were started before. Later writes may
-    /// overtake the read.
+    /// Starts reading record batches from the log of a partition. See [`Storage::read`].
+    ///
+    /// The read must run after all writes that were submitted before it. Later writes may overtake it.
     fn read(&mut self, id: ReadId, read: Read);
 
-    /// Starts to save a snapshot.
+    /// Starts saving a snapshot. See [`Storage::save`].
     fn save(&mut self, snapshot: Snapshot);
 
-    /// Starts to encode a state for a snapshot, in parallel to everything else.
+    /// Starts a snapshot job, concurrently with all other operations.
+    ///
+    /// Call [`Frozen::write`], which can take seconds, and report its result as [`Completion::Built`]. If the job
+    /// cannot run, report a failed [`Completion::Saved`] instead.
     fn build(&mut self, job: Frozen);
 
-    /// Starts a background job in parallel to everything else. The default implementation runs it inline.
+    /// Starts a background job, concurrently with all other operations.
+    ///
+    /// The default implementation runs the job inline, which blocks the node's task.
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
         Box::pin(core::future::ready(job.run()))
     }
 
-    /// Returns whether an earlier call has found that a full disk has room again, and starts another check: see
-    /// [`Storage::regains_room`]. The default implementation never finds any.
+    /// Returns whether the previous check found free space on a full disk, and starts the next check.
+    ///
+    /// See [`Storage::regains_room`]. The default implementation returns `false`.
     fn regains_room(&mut self) -> bool {
         false
     }
 
-    /// Passes on [`Storage::verify_at_next_start`]. The default implementation does nothing.
+    /// Forwards to [`Storage::verify_at_next_start`]. The default implementation does nothing.
     fn verify_at_next_start(&mut self) {}
 
-    /// Waits until an operation is complete; for ever if none is in progress.
+    /// Waits for the next operation to complete. Stays pending while none is in progress.
     ///
-    /// Cancel safe: no completion is lost.
+    /// The future must be cancel safe: dropping it must not lose a completion.
     fn completed(&mut self) -> impl Future<Output = Completion> + Send;
 
-    /// Closes the files, after the write in flight is complete. Called once, at the end.
+    /// Waits for the write in flight, and closes the store. The driver calls this once, when it stops.
     fn close(&mut self) -> impl Future<Output = ()> + Send {
         core::future::ready(())
     }
@@ -132,9 +152,11 @@ impl Queue {
     }
 }
 
-/// A [`Disk`] that runs its storage on a thread of its own.
+/// A [`Disk`] that runs a [`Storage`] on a dedicated thread.
 ///
-/// The thread ends when the disk is closed or dropped. States for snapshots are encoded on another thread.
+/// The thread alternates between writes and reads, so that a backlog of reads cannot starve writes, and calls
+/// [`Storage::tidy`] while it is idle. It ends when the disk is closed or dropped. Snapshot jobs and background jobs
+/// run on their own threads.
 pub struct ThreadDisk {
     /// `None` once closed.
     orders: Option<orders::Sender<Order>>,
@@ -231,7 +253,7 @@ fn carry_out(
             Err(RecvTimeoutError::Disconnected) => {
                 let finished = tidiness.and_then(|_| storage.finish());
                 return finished
-                    .unwrap_or_else(|error| tracing::warn!("while the store was closed: {error}"));
+                    .unwrap_or_else(|error| tracing::warn!("the store was not closed cleanly: {error}"));
             }
         };
         if outbox.send(completion).is_err() {
@@ -251,7 +273,7 @@ fn start_saver(
         while let Some(snapshot) = inbox.blocking_recv() {
             let saved = catch_unwind(AssertUnwindSafe(|| saver.save(&snapshot)));
             let done =
-                saved.map_or_else(|_| lost("it panicked while it saved a snapshot"), Completion::Saved);
+                saved.map_or_else(|_| lost("it panicked while saving a snapshot"), Completion::Saved);
             if outbox.send(done).is_err() {
                 break;
             }
@@ -294,7 +316,7 @@ impl Disk for ThreadDisk {
         let write = move || {
             let built = catch_unwind(AssertUnwindSafe(|| job.write()));
             let _ = outbox.send(
-                built.map_or_else(|_| lost("it panicked while it built a snapshot"), Completion::Built),
+                built.map_or_else(|_| lost("it panicked while building a snapshot"), Completion::Built),
             );
         };
         if let Err(error) = std::thread::Builder::new().name("rivven snapshot".to_owned()).spawn(write) {

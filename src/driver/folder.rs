@@ -1,8 +1,8 @@
-//! The interface between the segment log and the file system: a folder of files, with only the operations that the
-//! log needs.
+//! The interface between the segment log and the file system: a flat directory, with only the operations that the log
+//! needs.
 //!
-//! In production it is a folder of the operating system. A simulation has its own implementation, in which data that
-//! was not synced may be lost, torn or kept, separately for each file and each name.
+//! Production uses a real directory. The simulator has its own implementation, in which unsynced data can be lost, torn
+//! or kept, independently for each file and each directory entry.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use super::storage::StorageError;
 
-/// A folder of files.
+/// A flat directory of files, in which [`SegmentStorage`](super::SegmentStorage) keeps its log.
 ///
-/// Changes of file names are durable when [`Folder::sync`] returns, and changes of a file's content when
-/// [`Bytes::sync`] returns. Every method returns the error of the system.
+/// Creating, renaming and removing a file is durable once [`Folder::sync`] returns. The content of a file is durable
+/// once [`Bytes::sync`] returns. Methods return the operating system's errors unchanged.
 pub trait Folder: Send + 'static {
     /// An open file.
     type File: Bytes;
@@ -26,54 +26,56 @@ pub trait Folder: Send + 'static {
     /// Opens an existing file.
     fn open(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Creates an empty file. Replaces an existing file of that name.
+    /// Creates an empty file, replacing any existing file with that name.
     fn create(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Renames a file. Replaces an existing file of the new name.
+    /// Renames a file atomically, replacing any existing file with the new name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes all changes of file names durable.
+    /// Syncs the directory, which makes all earlier creations, renames and removals durable.
     fn sync(&self) -> io::Result<()>;
 
-    /// Makes the name of the folder itself durable, and the names of its parent folders.
+    /// Makes the directory's own entry durable, by syncing its ancestors.
     ///
-    /// Called whenever a store is opened, because the process that created the folder may have ended before it did
-    /// so. The default implementation does nothing, which is right for a folder that always existed.
+    /// Called whenever a store is opened, because the process that created the directory may have crashed before it
+    /// synced them. The default implementation does nothing, which is correct for a directory that has always existed.
     fn sync_name(&self) -> io::Result<()> {
         Ok(())
     }
 
-    /// Runs a job that may take long, in parallel to the caller where that is possible. Nothing may depend on it: if it
-    /// cannot be started, it is dropped. The default implementation runs it at once.
+    /// Runs a slow job, concurrently with the caller if possible. The default implementation runs it inline.
+    ///
+    /// A job that cannot be started is dropped, so correctness must not depend on it.
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
         job();
     }
 
-    /// Waits until the jobs of [`Folder::run`] have ended, if the caller has to run them. The default implementation does
-    /// nothing, which is right for jobs that run by themselves.
+    /// Finishes the jobs of [`Folder::run`], in an implementation that does not run them by itself.
+    ///
+    /// The default implementation does nothing.
     fn wait_for_jobs(&self) {}
 
-    /// Returns the location of the folder, for error messages.
+    /// Returns the location of the directory, for error messages.
     fn place(&self) -> String;
 
-    /// Returns another handle to the same folder, for another thread.
+    /// Returns another handle to the same directory, for use on another thread.
     fn share(&self) -> Self
     where
         Self: Sized;
 }
 
-/// An open file.
+/// An open file in a [`Folder`].
 pub trait Bytes: Send + 'static {
     /// Returns the length in bytes.
     fn length(&self) -> io::Result<u64>;
 
-    /// Fills `buffer` with the content from `offset` on.
+    /// Reads exactly `buffer.len()` bytes at `offset`.
     fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
 
-    /// Writes `bytes` at `offset`.
+    /// Writes all of `bytes` at `offset`.
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
     /// Makes the written content durable.
@@ -95,7 +97,7 @@ pub(super) fn failed<F: Folder>(folder: &F, error: &io::Error) -> StorageError {
 /// Name of the lock file, which a process locks while it uses the folder.
 const LOCK: &str = "lock";
 
-/// A folder of the operating system, locked against other processes.
+/// A [`Folder`] in the real file system, locked against other processes.
 #[derive(Clone, Debug)]
 #[expect(clippy::disallowed_types, reason = "the file is locked as long as anybody holds it")]
 pub struct SystemFolder {
@@ -106,11 +108,11 @@ pub struct SystemFolder {
 }
 
 impl SystemFolder {
-    /// Locks a folder for this process, and creates it if it does not exist.
+    /// Locks a directory exclusively, and creates it if it does not exist.
     ///
     /// # Errors
     ///
-    /// [`StorageError::InUse`] if another process uses it, [`StorageError::Open`] with the error of the system.
+    /// [`StorageError::InUse`] if it is already locked, and [`StorageError::Open`] if it cannot be created or opened.
     #[expect(
         clippy::disallowed_methods,
         clippy::disallowed_types,
@@ -122,7 +124,8 @@ impl SystemFolder {
         });
         let lock = opened.map_err(|error| cannot_open(path, &error))?;
         is_free(path, lock.try_lock())?;
-        // Others that want the folder name this process. The lock works without that, for example on a full disk.
+        // The process ID is only for the error messages of other processes. The lock works without it, as on a full
+        // disk.
         let _ = lock.set_len(0).and_then(|()| (&lock).write_all(std::process::id().to_string().as_bytes()));
         Ok(SystemFolder { path: path.to_owned(), _lock: Some(Arc::new(lock)), is_writable: true })
     }

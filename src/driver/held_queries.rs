@@ -1,4 +1,4 @@
-//! Queries that wait until a key changes, for clients that watch keys.
+//! Long polls: holds back the replies to watch queries until a key changes.
 //!
 //! ```text
 //!   query ─► node ─► answer ─► nothing to report? ─► wait ─► a key with its prefix changes ─► answer again
@@ -6,9 +6,9 @@
 //!                                    └─► reply
 //! ```
 //!
-//! The node answers each query at once. The driver then holds the reply back if the state machine
-//! [waits](StateMachine::waits_for) for a change. So waiting clients cost the node nothing, and a write looks only at
-//! those that wait for its key.
+//! The node answers each query immediately. The driver then holds the reply back if the state machine
+//! [waits](StateMachine::waits_for) for a change. Waiting clients therefore cost the node nothing, and a write touches
+//! only the queries that wait for its key.
 //!
 //! As in the node, a panic of the state machine fails only the query that caused it.
 
@@ -22,7 +22,7 @@ use crate::node::{Rejection, Reply, Request};
 use crate::state_machine::{StateMachine, catch_panic};
 use crate::time::Instant;
 
-/// Function that receives the reply to one request, in this process or on the way to a remote caller.
+/// A callback that receives the reply to one request. It runs on the node's task, so it must not block.
 pub type ReplyTo = Box<dyn FnOnce(Reply) + Send>;
 
 /// Maximum number of queries that wait. Further ones are answered at once.

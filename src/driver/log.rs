@@ -1,8 +1,8 @@
 //! Logs the events of a node. Events that need the attention of an operator are warnings or errors; all others have
 //! level debug.
 //!
-//! Each line is in a span with the node's term. That span is inside one with the node's ID, if the program that
-//! started the node created one.
+//! Each line is in a span with the node's term. That span is nested in one with the node's ID, if the code that started
+//! the node created one.
 
 use crate::id::NodeId;
 use crate::node::{Event, Node};
@@ -26,21 +26,21 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
         }
         Event::SnapshotUnreadable { reason } => {
             tracing::error!(
-                "the leader's snapshot cannot be read: {reason}; run the same program on all nodes"
+                "the leader's snapshot cannot be read: {reason}; run the same binary on all nodes"
             );
         }
         Event::SnapshotPostponed { reason } => tracing::warn!(
-            "the disk is full, so this node refuses commands that make its state larger; delete keys or topics, or free \
+            "the disk is full, so this node rejects commands that grow its state; delete keys or topics, or free \
              some space ({reason})"
         ),
         Event::Diverged(difference) => tracing::error!(
-            "{difference}; run the same program on all nodes, and see \"your state machine\" in the guide"
+            "{difference}; run the same binary on all nodes, and check that `apply` is deterministic"
         ),
         Event::QueryPanicked { reason } => {
             tracing::error!(?reason, "a query was rejected, because the state machine panicked on it")
         }
         Event::StateUnreadable { at, reason } => tracing::error!(
-            "the state machine cannot decode its own state at index {at}, so the log is not compacted; correct `save` and \
+            "the state machine cannot decode its own state at index {at}, so the log is not compacted; fix `save` and \
              `load`: {reason}"
         ),
         Event::Halted { reason } => tracing::error!("the node has halted: {reason}"),

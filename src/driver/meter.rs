@@ -1,9 +1,9 @@
 //! Metrics of a node, exported through the [`metrics`] facade.
 //!
-//! A program that embeds a node installs the exporter of its choice, for version 0.25 of the crate
-//! [`metrics`](crate::driver::metrics). Without one, the metrics cost nothing. The state
-//! machines of the node count in plain integers and do not depend on this file. [`Meter`] reads these counters inside
-//! the driver, once a second.
+//! An application that embeds a node installs an exporter of its choice for version 0.25 of the
+//! [`metrics`](crate::driver::metrics) crate. Without an exporter, the metrics are discarded. The sans-IO protocols
+//! count in plain integers and do not depend on this module; [`Meter`] reads their counters once a second. The guide
+//! [lists all metrics](crate::guide::metrics).
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// All states of a member in SWIM.
 const STATES: [State; 4] = [State::Alive, State::Suspect, State::Dead, State::Left];
 
-/// The table of metrics in the module documentation.
+/// The guide's metrics chapter, whose tables are the source of the descriptions.
 const TABLE: &str = include_str!("../guide/metrics.md");
 
 /// Registers the descriptions of all metrics. Call this once, after installing an exporter.
@@ -42,13 +42,13 @@ pub fn describe() {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Metric {
-    /// Its name.
+    /// Name of the metric.
     pub name: &'static str,
-    /// Whether it is a counter; else it is a gauge.
+    /// Whether the metric is a counter. Otherwise it is a gauge.
     pub is_counter: bool,
-    /// What it counts or shows.
+    /// Help text of the metric.
     pub meaning: &'static str,
-    /// The group to which it belongs.
+    /// Heading under which the guide lists the metric.
     pub section: &'static str,
 }
 
@@ -68,7 +68,7 @@ pub fn list() -> Vec<Metric> {
     metrics
 }
 
-/// Updates the metrics of a node once a second, as an observer for [`Driver::new`](super::Driver::new).
+/// An [`Observer`] that updates the metrics of a node once a second.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Meter {
     next: Option<Instant>,

@@ -1,19 +1,19 @@
-//! The driver: one tokio task that connects a node to the clock, the disk and the network.
+//! The tokio task that connects a sans-IO [`Node`] to a clock, a disk and a network.
 //!
-//! The task owns the [`Node`], and nothing else accesses it. It waits for the first of these: a finished disk
-//! operation or background job, an input, or the node's deadline. Then it passes everything that has already arrived
-//! to the node, drains the node, and carries out its outputs:
+//! `RaftNode` sets all of this up for you. Use this module to replace one of the parts, or to work with a node's data
+//! directory:
 //!
-//! ```text
-//!   loop {  receive ─► handle … handle ─► handle_timeout ─► drain ─► write / send / reply ─► sleep  }
-//! ```
+//! | Trait | Responsibility | Built-in implementations |
+//! |---|---|---|
+//! | [`Storage`] | stores the node's state durably, with blocking calls | [`SegmentStorage`], `RedbStorage` |
+//! | [`Disk`] | runs storage operations and jobs off the node's task | [`ThreadDisk`] |
+//! | [`Transport`] | sends messages to peers | `QuicTransport` |
+//! | [`Clock`] | supplies monotonic and wall-clock time | [`TokioClock`] |
+//! | [`Observer`] | watches the node's inputs and outputs | [`Meter`], [`Watcher`], [`recorder::Recorder`] |
 //!
-//! Inputs come before timeouts. So a node that was paused reads the heartbeats that have arrived meanwhile, before it
-//! decides that there were none. A panic inside the node is a bug: it stops this node with an error, and nothing
-//! durable is lost.
-//!
-//! Production and simulation run the same code in this file. They differ only in the implementations of [`Disk`],
-//! [`Transport`] and [`Clock`].
+//! [`Driver`] owns the node and runs the event loop, and other tasks reach it through a [`Handle`]. Production and the
+//! simulator's tokio-based world run the same driver, with different implementations of these traits. To drive a node
+//! without tokio, see [the guide](crate::guide::driving).
 
 pub mod backup;
 mod clock;
@@ -63,81 +63,101 @@ pub use self::redb_store::RedbStorage;
 pub use self::segments::{Progress, Salvage, SegmentStorage};
 pub use self::starting::StartReport;
 pub use self::storage::{Owner, SnapshotSaver, Storage, StorageError};
-/// The crate for which a program installs an exporter, in the version that this one uses.
+/// The version of the `metrics` crate that this library uses. An application's exporter must use the same one.
 pub use ::metrics;
-/// The crate behind [`RedbStorage`], in the version that this one uses.
+/// The version of the `redb` crate that [`RedbStorage`] uses.
 #[cfg(feature = "driver")]
 pub use ::redb;
 
 pub use self::watch::{Leadership, Watched, Watcher, watched};
 
-/// Maximum number of inputs that wait for the node's task. When the queue is full, senders wait.
+/// Capacity of a queue to the node's task. Senders wait while it is full.
 const INBOX_CAPACITY: usize = 1024;
-/// Maximum number of callers that wait for room in the queue. The others wait for them, so that an input in the same queue
-/// waits for this many requests at most.
+/// Maximum number of callers that wait for a slot in the queue. The rest wait for a permit first, which bounds the
+/// number of requests ahead of an input that shares the queue.
 const CALLERS_MAX: usize = 256;
 /// Maximum number of inputs that are passed to the node before it is drained.
 const INPUTS_PER_DRAIN: usize = 1024;
-/// Interval at which the node receives the time of the wall clock.
+/// Interval at which the node receives the wall-clock time.
 const WALL_INTERVAL: Duration = Duration::from_secs(10);
-/// Interval at which a full disk is checked for room.
+/// Interval at which a full disk is checked for free space.
 const ROOM_INTERVAL: Duration = Duration::from_secs(2);
-/// Maximum time that a node takes to leave gossip and its partitions before it stops.
+/// Maximum duration of a graceful shutdown.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Sends messages to peers, without waiting and without a guarantee that they arrive.
+/// The outbound half of a node's network: sends messages to peers on a best-effort basis.
+///
+/// # Contract
+///
+/// - **Never block.** The driver calls these methods on the node's task. Give each connection a bounded queue, and drop
+///   messages when it is full.
+/// - **Delivery is not guaranteed.** Messages may be lost, duplicated or reordered, but must not be corrupted.
+/// - **Deliver inbound traffic through the [`Handle`].** Pass peer messages to [`Handle::input`] as [`Input::Message`],
+///   and client requests to [`Handle::submit`].
+/// - **Authenticate senders.** The node trusts the node ID of each message and the [`Caller`] of each request.
+/// - **Dial the configured [`peers`](crate::node::Config::peers) at startup.** The node calls [`dial`](Transport::dial)
+///   only for other addresses.
 pub trait Transport {
-    /// Queues a message for sending.
+    /// Queues a message for a peer.
     ///
     /// # Errors
     ///
-    /// [`Dropped`] if it is certain that the message will not arrive.
+    /// [`Dropped`] if the message will certainly not arrive. The driver then passes [`Input::Unreachable`] to the node,
+    /// unless the message is partition replication or is addressed by [`Peer::Address`].
     fn send(&mut self, to: &Peer, message: Message) -> Result<(), Dropped>;
 
-    /// Keeps a connection to this address, and passes [`Input::Link`] to the node whenever it comes up or goes down.
+    /// Maintains a connection to this address, and passes [`Input::Link`] to the node whenever it comes up or goes
+    /// down.
+    ///
+    /// The transport must reconnect after failures until [`hang_up`](Transport::hang_up) is called.
     fn dial(&mut self, name: PeerName);
 
-    /// Closes the connection to this address and stops dialling it.
+    /// Closes the connection to this address, and stops reconnecting.
     fn hang_up(&mut self, name: &PeerName);
 
-    /// Carries out an output of SWIM. Results are passed to the node as [`Input::Gossip`].
+    /// Performs an output of SWIM, and passes any result to the node as [`Input::Gossip`].
+    ///
+    /// This is called only if the node has gossip enabled.
     fn gossip(&mut self, output: swim::Output);
 
-    /// Waits until the transport has failed for good, for example because its socket broke, and returns the reason.
-    /// The default implementation waits for ever. Cancel safe.
+    /// Waits until the transport has failed permanently, for example because its socket broke, and returns the reason.
+    ///
+    /// The driver then stops with [`DriverError::Disconnected`]. The future must be cancel safe. The default
+    /// implementation never completes.
     fn failed(&mut self) -> impl Future<Output = String> + Send {
         core::future::pending()
     }
 
-    /// Closes all connections and releases system resources, such as a port. Called once, at the end.
+    /// Closes all connections and releases resources such as the port. The driver calls this once, when it stops.
     fn close(&mut self) -> impl Future<Output = ()> + Send {
         core::future::ready(())
     }
 }
 
-/// A message that was not sent: there is no connection, or its queue is full.
+/// Error of [`Transport::send`]: the message was dropped, because there is no connection or its queue is full.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Dropped;
 
-/// Observes a node from inside its driver, for example to record, check or log what it does.
+/// Observes a node from inside its driver, for example to record, check or log its activity.
 ///
-/// All methods do nothing by default.
+/// The methods run on the node's task, so they must not block. They do nothing by default. `()` observes nothing, and a
+/// pair `(A, B)` combines two observers.
 pub trait Observer<S> {
     /// Called before the node handles an input.
     fn input(&mut self, _now: Instant, _input: &Input) {}
     /// Called before the node handles a timeout.
     fn timeout(&mut self, _now: Instant) {}
-    /// Called before the driver carries out an output of the node.
+    /// Called before the driver performs an output of the node.
     fn output(&mut self, _now: Instant, _output: &Output) {}
-    /// Called when the node has no more outputs for now.
+    /// Called after the driver has drained the node's outputs.
     fn settled(&mut self, _now: Instant, _node: &Node<S>) {}
-    /// Called after the node panicked on its last input, which is a bug. The node receives no further inputs.
+    /// Called after the node has panicked, with the panic message. The node receives no further inputs.
     fn panicked(&mut self, _now: Instant, _text: &str, _node: &Node<S>) {}
 }
 
 impl<S> Observer<S> for () {}
 
-/// Calls both observers, the first one first.
+/// Calls both observers, in order.
 impl<S, A: Observer<S>, B: Observer<S>> Observer<S> for (A, B) {
     fn input(&mut self, now: Instant, input: &Input) {
         self.0.input(now, input);
@@ -180,24 +200,23 @@ impl<S, A: Observer<S>> Observer<S> for Option<A> {
     }
 }
 
-/// Reason why a driver ended without a request to shut down.
+/// Reason why a driver stopped without being asked to shut down.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DriverError {
     /// The node halted itself.
     #[error("the node has halted: {0}")]
     Halted(Halt),
-    /// The transport has failed. Start the node again.
-    #[error("the node has lost its network: {0}; start it again")]
+    /// The transport failed permanently. Restart the node.
+    #[error("the node's transport has failed: {0}; restart the node")]
     Disconnected(String),
-    /// The node panicked, which is a bug. Everything durable is untouched; please report it.
-    #[error("a bug in this program halted the node, nothing durable was lost: {0}")]
+    /// The node or its state machine panicked, which is a bug. The durable state is intact.
+    #[error("a panic halted the node, but nothing durable was lost: {0}")]
     Panicked(String),
 }
 
 impl DriverError {
-    /// Returns whether starting again fails in the same way until something is corrected: a setting, a file, or the version of
-    /// the program.
+    /// Returns whether a restart will keep failing until an operator fixes a setting, a file or the binary's version.
     #[must_use]
     pub fn needs_correction(&self) -> bool {
         match self {
@@ -207,35 +226,36 @@ impl DriverError {
     }
 }
 
-/// Message to the node's task.
+/// A message to a node's task. A [`Handle`] sends these, and the [`Driver`] receives them.
 pub enum Inbound {
     /// An input from the transport.
     Input(Input),
     /// A request from a caller, in this process or another one.
     Request {
-        /// Caller, authenticated by its certificate.
+        /// The authenticated caller.
         from: Caller,
         /// Content of the request.
         request: Request,
-        /// Function that receives the reply.
+        /// Callback that receives the reply.
         reply_to: ReplyTo,
     },
-    /// A request to leave the cluster's gossip and stop the task.
+    /// A request to shut down gracefully.
     Shutdown,
 }
 
-/// Sends inputs and requests to a node's task, from anywhere in the process.
+/// A cloneable handle that sends inputs and requests to a node's task. [`inbox`] creates it.
 #[derive(Clone)]
 pub struct Handle {
     inbox: mpsc::Sender<Inbound>,
-    /// Queue for the inputs of the transport: the same one, or one of their own.
+    /// Queue for the transport's inputs. It is the inbox unless `separate_inputs` was called.
     inputs: mpsc::Sender<Inbound>,
     /// One permit for each caller that may wait for room in the queue.
     callers: Arc<Semaphore>,
 }
 
-/// Creates the input queue of a node's task. One end is for the transport and callers, the other one for
-/// [`Driver::new`].
+/// Creates the queue to a node's task.
+///
+/// Give the handle to the transport and to local callers, and the receiver to [`Driver::new`].
 #[must_use]
 pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
     let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
@@ -246,8 +266,9 @@ pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
 }
 
 impl Handle {
-    /// Gives the inputs of this handle and its later clones a queue of their own, for [`Driver::with_inputs`]. Messages of other
-    /// nodes then never wait behind callers.
+    /// Creates a separate queue for [`Handle::input`], so that peer messages never wait behind client requests.
+    ///
+    /// This affects this handle and its later clones. Pass the receiver to [`Driver::with_inputs`].
     #[must_use]
     pub fn separate_inputs(&mut self) -> mpsc::Receiver<Inbound> {
         let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
@@ -260,7 +281,9 @@ impl Handle {
         let _ = self.inputs.send(Inbound::Input(input)).await;
     }
 
-    /// Sends a request whose reply goes to `reply_to`, which is dropped if the node has stopped.
+    /// Sends a request, and waits while the queue is full.
+    ///
+    /// The driver calls `reply_to` with the reply. If the node stops first, `reply_to` is dropped without being called.
     pub async fn submit(&self, from: Caller, request: Request, reply_to: ReplyTo) {
         let _turn = self.callers.acquire().await;
         let _ = self.inbox.send(Inbound::Request { from, request, reply_to }).await;
@@ -276,14 +299,37 @@ impl Handle {
         receiver.await.ok()
     }
 
-    /// Requests the task to stop. The node first leaves gossip and its partitions, which takes at most two seconds.
-    /// Durable data stays; requests in progress are dropped.
+    /// Asks the node to shut down gracefully, and returns without waiting for it.
+    ///
+    /// The node transfers its leaderships and leaves gossip, which takes at most two seconds. Then [`Driver::run`]
+    /// returns, and requests that are still pending are dropped.
     pub async fn shutdown(&self) {
         let _ = self.inbox.send(Inbound::Shutdown).await;
     }
 }
 
-/// Runs one node.
+/// The event loop that runs one [`Node`].
+///
+/// The driver has exclusive access to the node. It waits for a disk completion, a finished job, an input or the node's
+/// deadline. Then it passes a bounded batch of queued inputs to the node, fires due timers, and performs the node's
+/// outputs:
+///
+/// ```text
+/// loop {  receive ─► handle … handle ─► handle_timeout ─► drain ─► write / send / reply ─► sleep  }
+/// ```
+///
+/// Inputs come before timers, so a node that was paused reads the queued heartbeats before it suspects its leader. The
+/// driver also supplies the wall-clock time, holds back the replies to watches until a key changes, checks a full disk
+/// for free space, and logs the node's events. It catches panics of the node and returns them as
+/// [`DriverError::Panicked`].
+///
+/// # Setting up a driver
+///
+/// 1. Open a [`Storage`], and call [`Storage::recover`].
+/// 2. Start the [`Node`] from the recovered state, at the current time of your [`Clock`].
+/// 3. Call [`inbox`], and give the [`Handle`] to your [`Transport`].
+/// 4. Move the storage into a [`Disk`], usually with [`ThreadDisk::start`].
+/// 5. Pass the parts to [`Driver::new`], and await or spawn [`Driver::run`].
 pub struct Driver<S, C, T, D, O> {
     node: Node<S>,
     transport: T,
@@ -308,7 +354,7 @@ where
     D: Disk,
     O: Observer<S>,
 {
-    /// Creates a driver. `node` must have been started at a time of `clock`.
+    /// Creates a driver. `node` must have been started with a time from `clock`.
     pub fn new(
         node: Node<S>,
         clock: C,
@@ -332,13 +378,15 @@ where
         }
     }
 
-    /// Reads the queue of [`Handle::separate_inputs`] before that of the callers, in each turn.
+    /// Adds the queue from [`Handle::separate_inputs`], which the driver reads before the queue of requests.
     #[must_use]
     pub fn with_inputs(self, inputs: mpsc::Receiver<Inbound>) -> Driver<S, C, T, D, O> {
         Driver { inputs, ..self }
     }
 
-    /// Runs the node until a request to shut down.
+    /// Runs the node until [`Handle::shutdown`] completes a graceful shutdown, or every [`Handle`] is dropped.
+    ///
+    /// The transport and the disk are closed before this returns, even after an error.
     ///
     /// # Errors
     ///
@@ -347,12 +395,13 @@ where
         self.run_until(core::future::pending()).await
     }
 
-    /// Runs the node like [`run`](Driver::run). When `stop` completes, the node stops at once, and the others consider it
-    /// crashed.
+    /// Runs the node like [`run`](Driver::run), but stops immediately when `stop` completes.
+    ///
+    /// This skips the graceful shutdown, so the other nodes treat it as a crash.
     ///
     /// # Errors
     ///
-    /// As [`run`](Driver::run).
+    /// The same as for [`run`](Driver::run).
     pub async fn run_until(mut self, stop: impl Future<Output = ()> + Send) -> Result<(), DriverError> {
         let result = tokio::select! {
             biased;
@@ -362,7 +411,7 @@ where
         if let Err(DriverError::Panicked(text)) = &result {
             let (now, observer, node) = (self.clock.now(), &mut self.observer, &self.node);
             if let Err(again) = catch_panic(|| observer.panicked(now, text, node)) {
-                tracing::error!("an observer of the node panicked, too: {again}");
+                tracing::error!("an observer of the node also panicked: {again}");
             }
         }
         if let Err(DriverError::Halted(Halt::ReadFailed { .. })) = &result {
@@ -418,7 +467,7 @@ where
     fn receive(&mut self, first: Inbound) -> Result<bool, DriverError> {
         let mut stops = false;
         let mut next = Some(first);
-        // Peers get half of a turn at most, so that they cannot keep callers out either.
+        // Peers get at most half of a batch, so that they cannot starve callers.
         let mut inputs = self.inputs.len().min(INPUTS_PER_DRAIN / 2);
         for _ in 0..INPUTS_PER_DRAIN {
             if next.is_none() && inputs > 0 {
@@ -459,7 +508,7 @@ where
         Ok(())
     }
 
-    /// Carries out all outputs of the node.
+    /// Performs all outputs of the node.
     fn drain(&mut self) -> Result<(), DriverError> {
         let mut undelivered = Vec::new();
         loop {

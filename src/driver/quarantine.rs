@@ -1,19 +1,19 @@
-//! Quarantine: a damaged store is set aside, and its node starts again without any memory of its promises.
+//! Quarantine: the files of a damaged store are renamed, and the node restarts without its votes and log.
 //!
 //! # The problem
 //!
-//! A disk may lose or change data that was synced. If the node continued with the rest, it could vote twice in a
-//! term, or count a copy that is gone. If it continued with an *empty* store, it could even found a new cluster with
-//! other nodes that lost theirs, too.
+//! A disk can lose or corrupt synced data. A node that continued with the remainder could vote twice in a term, or
+//! count a copy that is gone. With an *empty* store, it could even bootstrap a new cluster with other nodes that have
+//! lost theirs.
 //!
 //! # The idea
 //!
-//! Nothing is deleted: the files are renamed, so that an operator can examine them. The new store is not marked as
-//! fresh but as [`FormationState::Damaged`]. Such a node founds no cluster, does not vote and acknowledges nothing
-//! until its cluster has added it again (see `node/membership/join.rs`).
+//! Nothing is deleted: the files are renamed, so that an operator can examine them. The new store is marked as
+//! [`FormationState::Damaged`] instead of fresh. Such a node does not bootstrap a cluster, vote or acknowledge entries
+//! until its cluster has readmitted it (see `node/membership/join.rs`).
 //!
 //! ```text
-//!   quarantine.begun   written first: from here on all files are set aside, even after a crash
+//!   quarantine.begun   written first: from here on all files are quarantined, even after a crash
 //!   damaged.<n>.<name> the renamed files
 //!   quarantined        replaces quarantine.begun at the end: a fresh store beside it counts as damaged
 //! ```
@@ -35,12 +35,16 @@ const BEGUN: &str = "quarantine.begun";
 /// Marker file that exists after all files were renamed.
 const DONE: &str = "quarantined";
 
-/// Opens the log in `folder` with `open`, and reads it. If the log is damaged, its files are set aside first, and the
-/// error is logged.
+/// Opens and recovers the segment log in `folder`, and quarantines it if it is damaged.
+///
+/// `open` opens the log, for example with [`SegmentStorage::resume`]. If it reports damage, this function logs the
+/// error, [quarantines](quarantine_store) the files and calls `open` again. The returned state is then
+/// [`FormationState::Damaged`], so the node does not vote until its cluster has readmitted it.
 ///
 /// # Errors
 ///
-/// [`StorageError`] if the folder belongs to another node, has another format, or cannot be used.
+/// [`StorageError`] if the directory belongs to another node, has an unsupported format, contains an incomplete
+/// restore, or cannot be accessed.
 pub fn open_or_quarantine<F: Folder>(
     folder: &F,
     open: impl Fn(F) -> Result<SegmentStorage<F>, StorageError>,
@@ -67,21 +71,22 @@ pub fn open_or_quarantine<F: Folder>(
     Ok((storage, durable))
 }
 
-/// Checks whether a process ended while it was setting a store aside. Half of the files may be renamed then.
+/// Returns whether a quarantine was interrupted, so that only some of the files may have been renamed.
 ///
 /// # Errors
 ///
-/// [`StorageError::Failed`] with the error of the system.
+/// [`StorageError::Failed`] if the directory cannot be listed.
 pub fn is_being_quarantined<F: Folder>(folder: &F) -> Result<bool, StorageError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
     Ok(names.iter().any(|name| name == BEGUN))
 }
 
-/// Sets the files of a store aside, or finishes an earlier attempt.
+/// Quarantines a store by renaming its files to `damaged.<n>.<name>`, or finishes an interrupted quarantine.
 ///
 /// # Errors
 ///
-/// [`StorageError::Failed`] with the error of the system. The next call of [`open_or_quarantine`] finishes the work.
+/// [`StorageError::Failed`] if a file operation fails. Once the quarantine has begun, the next call of
+/// [`open_or_quarantine`] finishes it.
 pub fn quarantine_store<F: Folder>(folder: &F) -> Result<(), StorageError> {
     rename_all(folder).map_err(|error| failed(folder, &error))
 }
@@ -90,7 +95,7 @@ fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {
     let is_new = !folder.list()?.iter().any(|name| name == BEGUN);
     let marked = folder.create(BEGUN).and_then(|mut file| file.sync()).and_then(|()| folder.sync());
     if let Err(error) = marked {
-        // The whole disk may have failed for a moment, and the store may be sound. The mark must not condemn it later.
+        // The failure may be transient, and the store intact. A leftover marker must not quarantine it later.
         if is_new {
             let _ = folder.remove(BEGUN);
         }

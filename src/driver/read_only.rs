@@ -1,7 +1,7 @@
-//! A read-only view of a folder, which rejects every change.
+//! A read-only view of a directory.
 //!
-//! Offline tools read a log with the same code that a node starts with. That code must not be able to change the log
-//! that it examines, whatever it finds there.
+//! Offline tools read a log with the same code that a node runs at startup. That code must not be able to change the
+//! log, whatever it finds there.
 
 use std::io;
 use std::path::Path;
@@ -9,18 +9,18 @@ use std::path::Path;
 use super::folder::{Bytes, Folder, SystemFolder};
 use super::storage::StorageError;
 
-/// A folder that rejects every change.
+/// A [`Folder`] wrapper that rejects every change.
 #[derive(Clone, Debug)]
 pub struct ReadOnly<F>(pub F);
 
-/// A file in a read-only folder.
+/// A file in a [`ReadOnly`] directory.
 #[derive(Debug)]
 pub struct ReadOnlyFile<B>(B);
 
 fn refused() -> io::Error {
     io::Error::new(
         io::ErrorKind::ReadOnlyFilesystem,
-        "a write is necessary, but the folder is open read-only",
+        "a write is necessary, but the directory is open read-only",
     )
 }
 
@@ -83,14 +83,14 @@ impl<B: Bytes> Bytes for ReadOnlyFile<B> {
 }
 
 impl SystemFolder {
-    /// Opens a folder only to read it.
+    /// Opens a directory read-only.
     ///
-    /// Nothing is written, not even a lock file, so the folder may be on a read-only disk. Several processes can read
-    /// it at the same time.
+    /// Nothing is written, not even a lock file, so the directory can be on a read-only file system. Several processes
+    /// can read it concurrently, but not while a node is running in it.
     ///
     /// # Errors
     ///
-    /// As [`SystemFolder::claim`].
+    /// The same as for [`SystemFolder::claim`].
     pub fn look(path: &Path) -> Result<ReadOnly<SystemFolder>, StorageError> {
         SystemFolder::open_to_read(path).map(ReadOnly)
     }

@@ -1,8 +1,8 @@
-//! The flight recorder: keeps a node's last inputs in a [`Ring`], and writes them to a file on request or after a
+//! The flight recorder: keeps a node's latest inputs in a [`Ring`], and writes them to a file on request or after a
 //! fault.
 //!
-//! Such a file is called a flight. It is encoded and written on a separate thread, unless the node has stopped. A
-//! flight takes everything out of the ring, so the next one begins where it ended.
+//! Such a file is a flight recording, which the simulator can replay. It is encoded and written on a separate thread,
+//! unless the node has stopped. Writing a recording empties the ring, so the next one starts where this one ended.
 
 use core::time::Duration;
 use std::io::{self, Write as _};
@@ -28,13 +28,14 @@ const ENDING: &str = ".flight";
 /// Settings of a recorder.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Settings {
-    /// Folder for the flights. It is created with the first one.
+    /// Directory for the recordings. It is created when the first one is written.
     pub folder: PathBuf,
-    /// Approximate size of the recorded steps, and of the snapshots that only the recording still needs, in bytes.
-    /// The two images of the node in the ring come on top, but they share their memory with the node as long as it
-    /// holds the same data.
+    /// Approximate memory limit in bytes, for the recorded steps and for snapshots that only the recording still needs.
+    ///
+    /// The ring also holds two images of the node. They are not counted, and share memory with the node for as long as
+    /// it holds the same data.
     pub bytes: usize,
-    /// How payloads are written: whole or hashed.
+    /// Whether user data is written as it is, or replaced by hashes.
     pub payloads: Payloads,
 }
 
@@ -46,7 +47,7 @@ impl Settings {
     }
 }
 
-/// A flight that was written to a file.
+/// A flight recording that was written to a file.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Written {
     /// Path of the file.
@@ -57,16 +58,16 @@ pub struct Written {
     pub bytes: u64,
 }
 
-/// Reason why no flight was written. The node and the recording continue.
+/// Reason why no flight recording was written. The node and the recorder keep running.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RecorderError {
-    /// The file cannot be written. Free some space, or allow the node to write there.
+    /// The file cannot be written. Free disk space, or fix the permissions.
     #[error("the recording cannot be written to {path}: {error}")]
     System {
-        /// Folder for the flights.
+        /// Directory for the recordings.
         path: PathBuf,
-        /// Error of the system.
+        /// The underlying error.
         error: String,
     },
     /// There is nothing to write: the node has stopped, or has just started.
@@ -77,7 +78,7 @@ pub enum RecorderError {
 /// Sender for the result of a requested flight.
 type Waiting = oneshot::Sender<Result<Written, RecorderError>>;
 
-/// Requests flights from the recorder of a node, from anywhere in the process.
+/// A cloneable handle that requests flight recordings from a [`Recorder`].
 #[derive(Clone)]
 pub struct Trigger {
     wanted: Arc<Wanted>,
@@ -102,7 +103,7 @@ impl Wanted {
 }
 
 impl Trigger {
-    /// Writes a flight with everything recorded until now.
+    /// Writes everything recorded so far to a file.
     ///
     /// # Errors
     ///
@@ -120,7 +121,7 @@ impl Trigger {
     }
 }
 
-/// Records a node's inputs and outputs, and writes them to a file on request or after a fault.
+/// An [`Observer`] that records a node's inputs and outputs, and writes them to a file on request or after a fault.
 pub struct Recorder {
     ring: Ring,
     settings: Settings,
@@ -130,9 +131,10 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Creates a recorder, and the trigger that requests flights from it.
+    /// Creates a recorder, and the trigger that requests recordings from it.
     ///
-    /// Payloads are hashed with `key`, which must be unpredictable. No flight with hashed payloads contains the key.
+    /// Payloads are hashed with `key`, which must be unpredictable. A recording with hashed payloads never contains the
+    /// key.
     #[must_use]
     pub fn new(settings: Settings, node: Handle, key: Key) -> (Recorder, Trigger) {
         let wanted = Arc::<Wanted>::default();

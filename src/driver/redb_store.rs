@@ -75,7 +75,7 @@ fn parts_of(at: Position) -> core::ops::RangeInclusive<(u64, u64, u64)> {
     (index, term, 0)..=(index, term, u64::MAX)
 }
 
-/// A [`Storage`] in a single file.
+/// A [`Storage`] in a single redb database file. Each write batch is one transaction.
 pub struct RedbStorage {
     database: PanicSafeDatabase,
     place: String,
@@ -160,7 +160,7 @@ impl RedbStorage {
     ///
     /// # Errors
     ///
-    /// The same as those of [`RedbStorage::open`].
+    /// The same as for [`RedbStorage::open`].
     pub fn open_backend(
         backend: impl StorageBackend,
         place: &str,
@@ -269,9 +269,9 @@ impl RedbStorage {
 
     /// Begins a transaction that is durable, and known to be so, when its commit returns.
     ///
-    /// With one phase, redb syncs once, and finds out by checksums whether the last commit is complete. After a crash it
-    /// then takes a damaged commit for an unfinished one, and returns to the one before. The node would forget a vote or an
-    /// entry that it has acknowledged.
+    /// With a one-phase commit, redb syncs once and uses checksums to decide whether the last commit is complete. After
+    /// a crash, it would mistake a corrupt commit for an unfinished one and roll it back, so the node would forget an
+    /// acknowledged vote or entry.
     fn begin_write(&self) -> Result<WriteTransaction, StorageError> {
         let mut transaction = self.database.begin_write().map_err(|error| self.failed(error))?;
         transaction.set_two_phase_commit(true);

@@ -1,4 +1,5 @@
-//! Progress of a start that takes long. The node does not answer yet, so it writes to its log, and to a file in its folder.
+//! Progress reports during a slow startup. The node cannot answer requests yet, so it logs them and writes them to a
+//! file.
 
 use core::cell::Cell;
 use core::time::Duration;
@@ -15,20 +16,20 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Age after which the file is taken for that of a process that was killed.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
-/// Reports the progress of a start. Its file is removed when it is dropped.
+/// Reports the progress of a slow startup in the log and in a file, which is removed on drop.
 pub struct StartReport {
     folder: SystemFolder,
     last: Cell<Instant>,
 }
 
 impl StartReport {
-    /// Begins a start in this folder.
+    /// Starts reporting for the node in this data directory.
     #[must_use]
     pub fn begin(folder: &SystemFolder) -> StartReport {
         StartReport { folder: folder.share(), last: Cell::new(Instant::now()) }
     }
 
-    /// Reports this progress, unless the start or the last report was a moment ago.
+    /// Reports progress, at most once every two seconds and not in the first two.
     pub fn note(&self, Progress { read, segments }: Progress) {
         if self.last.get().elapsed() < INTERVAL {
             return;
@@ -40,7 +41,7 @@ impl StartReport {
         let _ = self.folder.create(NAME).and_then(|mut file| file.write(0, text.as_bytes()));
     }
 
-    /// Returns the last report of the node that is starting in this folder, if there is one.
+    /// Returns the latest report if a node is starting in this data directory.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the folder of the system")]
     pub fn read(folder: &Path) -> Option<String> {

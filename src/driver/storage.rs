@@ -6,7 +6,7 @@ use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
 use crate::raft::Snapshot;
 
-/// Owner of the data in a store. Written when the store is created, and checked whenever it is opened.
+/// The node that owns a store. It is recorded when the store is created, and checked whenever the store is opened.
 #[derive(Clone, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
 pub struct Owner {
     /// Name of the cluster.
@@ -15,99 +15,128 @@ pub struct Owner {
     pub node: NodeId,
 }
 
-/// A durable, atomic store for one node.
+/// The durable store of one node: its Raft state, snapshot and partition logs.
 ///
-/// All methods block. In production, a separate thread calls them.
+/// All methods block. [`ThreadDisk`](super::ThreadDisk) calls them one at a time on a dedicated thread.
+///
+/// # Contract
+///
+/// Raft's safety depends on the first four rules.
+///
+/// - **Durability.** Once [`write`](Storage::write) returns `Ok`, the batch survives a crash or power loss.
+/// - **Atomicity.** After a crash, [`recover`](Storage::recover) finds either all of a batch or none of it.
+/// - **Recovered state is durable.** `recover` must not return data that exists only in the page cache, such as a write
+///   that the previous process never synced. Write it again and sync it first.
+/// - **Corruption is an error.** A store may discard an incomplete last batch. If it has lost anything that it
+///   confirmed, it must report [`StorageError::Damaged`] instead of returning an older state.
+/// - **Errors are final.** Never retry a failed write or sync. The node halts, and recovers at its next start.
+///
+/// [`Durable::apply`] is the reference model: `recover` returns the result of applying all written batches in order.
 pub trait Storage: Send {
-    /// Reads everything that is durable. Called once, before the first write.
+    /// Returns the durable state. Called once, before the first write.
     ///
     /// # Errors
     ///
-    /// [`StorageError`]; the node must not start on this store.
+    /// [`StorageError`] if the state is unreadable or damaged. The node must not start on this store.
     fn recover(&mut self) -> Result<Durable, StorageError>;
 
-    /// Makes a batch durable atomically: after a crash, either all of it is there or nothing.
+    /// Writes a batch atomically, and returns once it is durable.
     ///
-    /// The parts are applied in this order: `snapshot` replaces the snapshot and the log; `compact` replaces the
-    /// snapshot and the entries up to its position; `entries` replace the log from the index of the first one on;
-    /// `logs` are changed in their order. The other fields replace their old values if they are set.
+    /// Apply the fields in this order:
+    ///
+    /// 1. `snapshot` replaces the stored snapshot and the whole Raft log.
+    /// 2. `compact` replaces the stored snapshot and the entries up to its position.
+    /// 3. `entries` replace the log from the index of the first entry onward.
+    /// 4. `logs` change the partition logs, in order.
+    ///
+    /// Each other field replaces its stored value if it is set. A snapshot in a batch has usually been passed to
+    /// [`save`](Storage::save) before. If not, as with the first snapshot of a new cluster, this method must store it.
     ///
     /// # Errors
     ///
-    /// [`StorageError::Failed`]: the batch may or may not be durable. It must not be tried again: after a failed sync
-    /// the kernel may have dropped the data and report success the next time. The node halts, and reads what is
-    /// durable at its next start.
+    /// [`StorageError::Failed`] if the batch may or may not be durable. It must not be retried, because after a failed
+    /// sync, the kernel may drop the data and report success for the next sync.
     fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError>;
 
-    /// Reads batches of a partition's log that were written before.
+    /// Reads record batches from the log of a partition, including those of all earlier writes.
     ///
-    /// Returns the same batches as [`Logs::read`], or fewer, but at least one if there is one.
+    /// Returns the same batches as [`Logs::read`], or a prefix of them that is empty only if there are none.
     ///
     /// [`Logs::read`]: crate::partition::log::Logs::read
     ///
     /// # Errors
     ///
-    /// [`StorageError`] if the written data cannot be read. The node continues, and halts when its cluster can rebuild it.
+    /// [`StorageError`] if written data is unreadable. The node keeps running, and halts once its cluster can rebuild
+    /// it.
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError>;
 
-    /// Makes a snapshot durable, so that a later batch can refer to it. Until then, the snapshot that the last batch
-    /// referred to must stay. All others may be deleted.
+    /// Stores a snapshot durably, so that a later batch can refer to it.
+    ///
+    /// The snapshot takes effect only with that batch. Until then, keep the snapshot that the last batch referred to.
+    /// All other snapshots may be deleted.
     ///
     /// # Errors
     ///
-    /// As [`Storage::write`].
+    /// The same as for [`Storage::write`].
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError>;
 
-    /// Does one small step of maintenance, such as releasing the space of deleted data.
+    /// Performs one short step of maintenance, such as reclaiming the space of deleted data.
     ///
-    /// Called when there is nothing else to do, until it returns `false`: then there is no more to do before the next
-    /// write.
+    /// Called while the store is idle. Return `true` if more work remains, or `false` to pause maintenance until the
+    /// next write. The default implementation returns `false`.
     ///
     /// # Errors
     ///
-    /// As [`Storage::write`].
+    /// The same as for [`Storage::write`].
     fn tidy(&mut self) -> Result<bool, StorageError> {
         Ok(false)
     }
 
-    /// Returns `true`, once, when a disk that was [full](crate::partition::log::Room) at the start has room again. Called
-    /// every few seconds until then. With the default implementation, only deletions and a new start end that state.
+    /// Returns `true`, once, when a disk that was [full](crate::partition::log::Room) at startup has free space again.
+    ///
+    /// Called every few seconds until then. The default implementation returns `false`, so only deletions or a restart
+    /// end the disk-full state.
     fn regains_room(&mut self) -> bool {
         false
     }
 
-    /// Makes the next start read and check everything, because the node halts after a failed read. The default implementation
-    /// does nothing, which is right for a store that always does so.
+    /// Requests a full verification at the next start. Called when the node halts after a failed read.
+    ///
+    /// The default implementation does nothing, which is correct for a store that verifies everything at every start.
     fn verify_at_next_start(&mut self) {}
 
-    /// Prepares the store for being closed. Called once, after the last operation, unless one has failed or the process is
-    /// killed. The default implementation does nothing.
+    /// Prepares the store for a clean close. The default implementation does nothing.
+    ///
+    /// Called once after the last operation, but not after a failed write or if the process is killed. Durability must
+    /// not depend on it.
     ///
     /// # Errors
     ///
-    /// As [`Storage::write`]. Everything that was written before stays durable.
+    /// The same as for [`Storage::write`]. Everything that was written before stays durable.
     fn finish(&mut self) -> Result<(), StorageError> {
         Ok(())
     }
 
-    /// Returns an object that saves snapshots on another thread while batches are written, if the store supports
-    /// that. [`Storage::save`] is not called then.
+    /// Returns a saver that stores snapshots on another thread, concurrently with writes.
+    ///
+    /// If this returns a saver, [`ThreadDisk`](super::ThreadDisk) uses it instead of [`Storage::save`]. The default
+    /// implementation returns `None`, so saving a snapshot delays writes.
     fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
         None
     }
 }
 
-/// Saves snapshots in parallel to the batches. See [`Storage::save`].
+/// Saves snapshots concurrently with writes. See [`Storage::detach_saver`].
 pub trait SnapshotSaver: Send {
-    /// Makes a snapshot durable, so that a later batch can refer to it.
+    /// Stores a snapshot durably, with the same contract as [`Storage::save`].
     ///
     /// # Errors
     ///
-    /// As [`Storage::write`].
+    /// The same as for [`Storage::write`].
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError>;
 }
 
-/// Error of a store.
+/// An error from a [`Storage`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageError {
@@ -116,16 +145,16 @@ pub enum StorageError {
     Open {
         /// Location of the store.
         place: String,
-        /// Error of the system.
+        /// The underlying error.
         reason: String,
     },
-    /// Another process uses the store, or another node of this one. Stop that first; nothing was changed.
+    /// Another process, or another node in this process, has the store open. Stop it first. Nothing was changed.
     #[error("{place} is in use: stop the node that uses it first")]
     InUse {
         /// Location of the store.
         place: String,
     },
-    /// The store was written by another version of this program. Nothing was changed.
+    /// The store has an on-disk format that this build cannot read. Nothing was changed.
     #[error("{place} has format {found}, this build reads format {supported}: use the build that wrote it")]
     Format {
         /// Location of the store.
@@ -135,7 +164,7 @@ pub enum StorageError {
         /// Format that this build reads.
         supported: u32,
     },
-    /// The store belongs to another node. Configure this node's own data folder; nothing was changed.
+    /// The store belongs to another node. Configure this node's own data directory. Nothing was changed.
     #[error("{place} belongs to node {} of cluster {:?}, not to node {} of cluster {:?}", found.node, found.cluster.as_str(), expected.node, expected.cluster.as_str())]
     OtherOwner {
         /// Location of the store.
@@ -145,18 +174,17 @@ pub enum StorageError {
         /// Node that opened the store.
         expected: Owner,
     },
-    /// The store belongs to another node or another cluster. Configure this node's own data folder; nothing was
-    /// changed.
-    #[error("{place} belongs to another node or another cluster: point the node at its own data folder")]
+    /// The store belongs to another node or cluster, whose identity is unknown. Nothing was changed.
+    #[error("{place} belongs to another node or another cluster: point the node at its own data directory")]
     Foreign {
         /// Location of the store.
         place: String,
     },
-    /// A record differs from what was written. Nothing was changed.
+    /// Stored data is corrupt. Nothing was changed.
     ///
-    /// Check the disk. Do not replace the store by an older copy while its cluster runs: the copy lacks votes and
-    /// acknowledgements. [`open_or_quarantine`](super::open_or_quarantine) sets a damaged log aside, and the cluster adds
-    /// the node again.
+    /// Check the disk. Do not replace the store with an older copy while its cluster is running, because the copy lacks
+    /// votes and acknowledged entries. [`open_or_quarantine`](super::open_or_quarantine) quarantines a damaged log, and
+    /// the cluster then readmits the node.
     #[error("{place} is damaged: {record}: {reason}; check the disk")]
     Damaged {
         /// Location of the store.
@@ -166,8 +194,7 @@ pub enum StorageError {
         /// Description of the damage.
         reason: String,
     },
-    /// The store holds a part of a backup, because a restore did not finish. Restore the backup again; nothing was
-    /// changed.
+    /// The store contains an incomplete restore. Restore the backup again. Nothing was changed.
     #[error(
         "{place} contains only a part of a backup, because a restore did not finish: restore the backup again"
     )]
@@ -180,14 +207,13 @@ pub enum StorageError {
     Failed {
         /// Location of the store.
         place: String,
-        /// Error of the system.
+        /// The underlying error.
         reason: String,
     },
 }
 
 impl StorageError {
-    /// Returns whether starting again fails in the same way until something is corrected: a setting, a file, or the version of
-    /// the program.
+    /// Returns whether a restart will keep failing until an operator fixes a setting, a file or the binary's version.
     #[must_use]
     pub fn needs_correction(&self) -> bool {
         match self {

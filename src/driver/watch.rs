@@ -1,19 +1,19 @@
-//! Lets a program wait for changes of the leader, the members and the metadata.
+//! Lets an application wait for changes of the leader, the membership and the metadata.
 //!
-//! A program that embeds a node seldom needs every event. It needs the current state, and a notification when that
-//! changes. So each of the three is a value that can be read and awaited. A slow reader gets the latest value, and
-//! not each one in between.
+//! An application that embeds a node rarely needs every event. It needs the current state, and a notification when that
+//! state changes. Each of the three is therefore a tokio `watch` channel, in which a slow reader skips to the latest
+//! value.
 //!
 //! # Fencing
 //!
-//! "This node is the leader" may be outdated before the program acts on it: a process can pause for a minute between
-//! the check and the action. Inside the cluster that is harmless, because the other nodes have a later term. An
-//! external resource, such as a volume or an object store, needs a fencing token: [`Leadership::fencing_token`] is a
-//! number that grows with every leader, and the resource rejects a token that is lower than one that it has seen.
+//! "This node is the leader" can be stale before the application acts on it, because a process can pause between the
+//! check and the action. Inside the cluster this is harmless, because the other nodes have a later term. An external
+//! resource, such as a volume or an object store, needs a fencing token: [`Leadership::fencing_token`] increases with
+//! every leader, and the resource rejects any token lower than the highest it has seen.
 //!
-//! The term can serve as this number, since it has at most one leader (Raft §5.2), but only once it is durable. A
-//! lone voter becomes the leader at once. If it crashes then, it may become the leader in the same term again. So the
-//! token exists only after an entry of the term is committed.
+//! The term serves as the token because it has at most one leader (Raft §5.2), but only once it is durable. A single
+//! voter becomes leader immediately, and if it then crashes, it can become leader in the same term again. The token is
+//! therefore available only after an entry of the term is committed.
 
 use tokio::sync::watch;
 
@@ -27,7 +27,7 @@ use crate::time::Instant;
 /// The current leader, as one node sees it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Leadership {
-    /// Term of the node; 0 before the cluster has formed.
+    /// The node's current term, or 0 before the cluster is bootstrapped.
     pub term: Term,
     /// ID of the leader in this term, if the node knows it.
     pub leader: Option<NodeId>,
@@ -35,32 +35,30 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Returns the term as a fencing token, if this node is the leader and no other node can have been the leader in
-    /// that term.
+    /// Returns the term as a fencing token, if this node is the leader and has committed an entry in its term.
     ///
-    /// External resources must reject a token that is lower than one that they have seen. See the [module](self).
+    /// External resources must reject any token lower than the highest they have seen. See the [module](self).
     #[must_use]
     pub fn fencing_token(&self) -> Option<Term> {
         self.token
     }
 }
 
-/// State of a node's cluster, as that node sees it. Clones receive the same values.
+/// Watch channels for the state of the cluster, as one node sees it. Clones receive the same values.
 #[derive(Clone, Debug)]
 pub struct Watched {
     /// The current leader.
     pub leadership: watch::Receiver<Leadership>,
-    /// Members of the cluster; `None` before this node is one of them. The first half of a joint change is a value of
-    /// its own.
+    /// The membership, or `None` before this node is a member. A joint configuration appears as a separate value.
     pub members: watch::Receiver<Option<Membership>>,
     /// Index of the last applied command that changed topics, partitions or nodes.
     ///
-    /// The metadata itself is available with [`Request::Metadata`](crate::node::Request::Metadata). A copy of many
-    /// partitions for each change would cost more than the change.
+    /// Fetch the metadata itself with [`Request::Metadata`](crate::node::Request::Metadata). Copying it for every
+    /// change would be too expensive in a cluster with many partitions.
     pub metadata: watch::Receiver<LogIndex>,
 }
 
-/// Updates the values of a [`Watched`], as an observer inside the driver.
+/// The [`Observer`] that updates a [`Watched`].
 #[derive(Debug)]
 pub struct Watcher {
     leadership: watch::Sender<Leadership>,
@@ -68,7 +66,7 @@ pub struct Watcher {
     metadata: watch::Sender<LogIndex>,
 }
 
-/// Creates the observer for [`Driver::new`](super::Driver::new), and the values that it updates.
+/// Creates an observer for [`Driver::new`](super::Driver::new), and the channels that it updates.
 #[must_use]
 pub fn watched() -> (Watcher, Watched) {
     let (leadership, leadership_receiver) = watch::channel(Leadership::default());

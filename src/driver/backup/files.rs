@@ -1,16 +1,15 @@
-//! Files of backups, and folders to which they are restored. An incomplete one is never taken for a complete
-//! one.
+//! Backup files and restore directories, written so that an incomplete one is never mistaken for a complete one.
 //!
-//! A backup file gets its name only when all of it is durable. A folder contains a marker file from before the
-//! first write of a restore until after the last:
+//! A backup file is renamed into place only when it is durable. A directory contains a marker file for the whole
+//! duration of a restore:
 //!
 //! ```text
-//!   restore.begun      written first, removed last: no node starts in this folder, and the next restore starts over
+//!   restore.begun      written first, removed last: no node starts here, and the next restore starts over
 //!   log-… snapshot-…   what has been restored so far
 //! ```
 //!
-//! So a backup can be restored directly into any folder: a mount point, a symbolic link, or a new volume with
-//! its `lost+found`.
+//! A backup can therefore be restored directly into any directory, including a mount point, a symbolic link, or a new
+//! volume with its `lost+found`.
 
 use std::io::{self, BufWriter, Read, Write as _};
 use std::path::Path;
@@ -32,18 +31,18 @@ const BUFFER_BYTES: usize = 1024 * 1024;
 ///
 /// # Errors
 ///
-/// The same as those of [`back_up_to`].
+/// The same as for [`back_up_to`].
 pub fn write_file(storage: &mut impl Storage, owner: &Owner, path: &Path) -> Result<Contents, BackupError> {
     let named = path.file_name().and_then(|name| Some((path.parent()?, name.to_str()?)));
     let (folder, name) = named.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidFilename))?;
     back_up_to(storage, owner, &SystemFolder::of_others(folder), name)
 }
 
-/// Writes a backup of `storage` to a new file in `folder`, which gets its name when all of it is durable.
+/// Writes a backup of `storage` to a new file in `folder`. The file gets its final name only when it is durable.
 ///
 /// # Errors
 ///
-/// [`BackupError`]. No backup exists then.
+/// [`BackupError`] if the file already exists, or if reading or writing fails.
 pub fn back_up_to(
     storage: &mut impl Storage,
     owner: &Owner,
@@ -91,9 +90,9 @@ impl<B: Bytes> io::Write for FileWriter<B> {
     }
 }
 
-/// Checks that a backup can be restored to `folder`.
+/// Checks that a backup can be restored into `folder`.
 ///
-/// The folder must be empty, except for files of an earlier restore that was not completed.
+/// The directory must be empty, except for a lock file, `lost+found` and the files of an incomplete restore.
 ///
 /// # Errors
 ///
@@ -112,7 +111,7 @@ pub fn check_vacant<F: Folder>(folder: &F) -> Result<(), BackupError> {
 ///
 /// # Errors
 ///
-/// [`StorageError::Unfinished`] if it does, and [`StorageError::Failed`] if the folder cannot be read.
+/// [`StorageError::Unfinished`] if it does, and [`StorageError::Failed`] if the directory cannot be read.
 pub fn check_restored<F: Folder>(folder: &F) -> Result<(), StorageError> {
     let names = folder.list().map_err(|error| failed(folder, &error))?;
     let is_unfinished = names.iter().any(|name| name == BEGUN);
@@ -120,14 +119,14 @@ pub fn check_restored<F: Folder>(folder: &F) -> Result<(), StorageError> {
 }
 
 impl<R: Read> Backup<R> {
-    /// Restores the backup to a data folder, in which `open` opens the log.
+    /// Restores the backup into a data directory. `open` opens the segment log in it.
     ///
-    /// The node is then the only voter of its cluster. Everything is durable when this returns.
+    /// The node becomes the only voter of its cluster. The restored data is durable when this returns.
     ///
     /// # Errors
     ///
-    /// [`BackupError`]. What was restored so far is removed. If that fails, the marker file stays, and no node
-    /// starts in the folder.
+    /// [`BackupError`] if the restore fails. The partial data is then removed. If that also fails, a marker file
+    /// remains, which prevents a node from starting in the directory.
     pub fn restore_to<F: Folder>(
         self,
         folder: &F,

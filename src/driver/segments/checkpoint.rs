@@ -1,14 +1,14 @@
-//! The checkpoint: the result of replaying all segments up to one of them, so that a start reads only the later ones.
+//! The checkpoint: the cached result of replaying a prefix of the segments, so that startup reads only the rest.
 //!
 //! ```text
 //!   checkpoint:   XXH3-64 of the rest, seeded with the format 8 │ a `Replay`
 //! ```
 //!
-//! It holds nothing that the segments lack. It is valid only if the next segment continues after its last record. One that is
-//! missing, damaged, of another format or out of date is ignored. So it need not be durable, and versions that do not know it
-//! can use the folder.
+//! The checkpoint holds nothing that the segments lack, and is valid only if the next segment continues after its last
+//! record. A checkpoint that is missing, damaged, stale or in another format is ignored. It therefore need not be
+//! durable, and versions without checkpoints can use the same directory.
 //!
-//! A job beside the storage thread brings it forward, by replaying the segments that were filled since. No write waits for it.
+//! A background job advances it by replaying the newly filled segments. No write waits for that job.
 
 use std::io;
 use std::sync::mpsc::{self, TryRecvError};

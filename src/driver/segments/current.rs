@@ -1,4 +1,4 @@
-//! The segments of an open log: the current one, to which new records are written, the full ones, and one that is emptied.
+//! The segments of an open log: the current one that receives new records, the full ones, and the one being emptied.
 
 use std::collections::VecDeque;
 use std::io;

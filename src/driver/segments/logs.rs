@@ -1,17 +1,17 @@
 //! Partition logs in the segments: how their batches are stored, and how they are moved out of old segments.
 //!
-//! The records of the write batches contain the batches of all partitions, next to the entries of Raft. An
-//! [index](super::index) in memory knows which part of a log is in which segment. The records of the producers,
-//! the *payloads*, come last in a record of the segment log, so that each can be read alone:
+//! Log records contain the batches of all partitions, next to the Raft entries. An in-memory [index](super::index) maps
+//! each part of a partition's log to its segment. The producers' data, the *payloads*, come last in a log record, so
+//! that each can be read on its own:
 //!
 //! ```text
 //!   record:  header │ state of Raft, entries, heads of batches │ payload │ payload │ …
 //! ```
 //!
-//! Segments are released in order. So a log with few writes would keep an old segment for ever, and with it all
-//! younger ones. When too much of the other data is deleted, the live batches of the first segment are
-//! therefore *moved*. Each of the next write batches copies a few of them, and so does an idle node, until the
-//! segment can be used again. `room` defines how much is too much.
+//! Segments are released in order, so a rarely written partition would pin an old segment and all newer ones. When
+//! enough of the other data has been deleted, the live batches of the oldest segment are therefore *moved*: each
+//! subsequent write batch copies a few of them, and so does an idle node, until the segment can be recycled. `room`
+//! defines the threshold.
 
 use core::ops::Range;
 

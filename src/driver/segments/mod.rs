@@ -1,18 +1,17 @@
-//! The segment log: write batches one after the other in preallocated files, with one write and one sync for
-//! each batch.
+//! The segment log: a write-ahead log in preallocated files, with one write and one sync per batch.
 //!
 //! # The problem
 //!
-//! Every acknowledged command waits for a sync. A general-purpose store needs two or more of them, and rewrites
-//! pages. A log needs neither, because it only grows at its end.
+//! Every acknowledged command waits for a sync. A general-purpose store needs two or more syncs per commit, and
+//! rewrites pages. An append-only log needs neither.
 //!
 //! # The idea
 //!
-//! A *segment* is a file of zeros that were written and synced before its first use. So a batch changes neither
-//! the length nor the block map of the file, and one `fdatasync` is one write to the disk. Each batch is one
-//! [`record`]. When a segment is full, the next one begins. Its first record is the *state*: everything durable
-//! that is not an entry. So an old segment is needed only for its entries. When a snapshot replaces all of
-//! them, the file is used again under a new number.
+//! A *segment* is a file that is filled with zeros and synced before its first use. A batch therefore changes neither
+//! the length nor the block map of the file, and an `fdatasync` is a single disk write. Each batch is one [`record`].
+//! When a segment is full, the next one starts with a *state* record, which holds all durable state except the entries.
+//! An old segment is thus needed only for its entries and partition records. Once those are obsolete, its file is
+//! recycled under a new number.
 //!
 //! ```text
 //!   log-…1   │ state │ batch │ batch │ batch │ batch ░░│      ░ zeros, or old bytes of a file that is used again
@@ -24,23 +23,24 @@
 //!
 //! # A full disk
 //!
-//! The log rejects records of partitions when no file is left for the next segment except those of the
-//! [reserve](spares). Before that, it frees as much [room] as it can.
+//! The log rejects partition records when only the [reserve](spares) files are left for the next segment. Before that,
+//! it frees as much [room] as it can.
 //!
 //! # Recovery
 //!
-//! At most one batch is being written at a time, and the next one is written only when that is durable. So no
-//! valid record can follow an invalid one, unless the disk has lost data that it had confirmed. The log ends at
-//! the first place without a valid record, *if no valid record follows*. If one follows, the store is damaged,
-//! and reports an error instead of dropping acknowledged batches. A record counts even at a wrong place, where a
-//! misdirected write may have replaced the last batches.
+//! At most one batch is in flight, and the next one is written only when it is durable. A valid record therefore cannot
+//! follow an invalid one, unless the disk has lost synced data. The log ends at the first offset without a valid
+//! record, *provided that no valid record follows*. If one does, the store is damaged, and reports an error instead of
+//! dropping acknowledged batches. This includes a record at the wrong offset, because a misdirected write may have
+//! overwritten the last batches.
 //!
-//! So that damage to the last batch is noticed, too, an empty record follows it as soon as the disk is idle, and when the
-//! store is closed.
+//! To detect damage to the last batch too, the store appends an empty record when the disk is idle and when it is
+//! closed.
 //!
-//! A node reads only the segments after the [checkpoint], and those with entries of Raft. Damage in the others is found when
-//! their records are read, and costs only the write batches that it hits. A start also continues past damage that is
-//! confined to payloads (see [`replay`]), unless the previous process has requested a [verification].
+//! At startup, a node reads only the segments after the [checkpoint] and those that contain Raft entries. Damage in
+//! other segments is found when their records are read, and costs only the affected write batches. Startup also
+//! continues past damage that is confined to payloads (see [`replay`]), unless the previous process requested a
+//! [verification].
 
 mod checkpoint;
 mod content;
@@ -101,7 +101,10 @@ pub(super) fn is_of_store(name: &str) -> bool {
     NAMES.iter().any(|prefix| name.starts_with(prefix)) || verification::is_request(name)
 }
 
-/// A [`Storage`] in plain files.
+/// The default [`Storage`]: a checksummed write-ahead log in preallocated segment files.
+///
+/// Each write batch costs one write and one sync. The Raft log and all partition logs share the segments, and snapshots
+/// are separate files.
 pub struct SegmentStorage<F: Folder> {
     folder: F,
     owner: u64,
@@ -142,23 +145,25 @@ pub struct SegmentStorage<F: Folder> {
 }
 
 impl<F: Folder> SegmentStorage<F> {
-    /// Opens the log in `folder`, or creates one if there is none. `salt` must differ between starts of the
-    /// node.
+    /// Opens and fully verifies the log in `folder`, or creates one if there is none.
     ///
-    /// It reads and checks all segments, and lists each batch in memory. A node starts with [`SegmentStorage::resume`].
+    /// `salt` must be random and differ between starts, so that clients cannot forge valid log records. This reads
+    /// every segment and keeps an index of every batch in memory. A node starts with [`SegmentStorage::resume`]
+    /// instead.
     ///
     /// # Errors
     ///
-    /// [`StorageError`] if it is damaged, belongs to another node, has another format, or cannot be read.
+    /// [`StorageError`] if the log is damaged or unreadable, belongs to another node, or has an unsupported format.
     pub fn open(folder: F, owner: &Owner, salt: u64) -> Result<SegmentStorage<F>, StorageError> {
         Self::open_sized(folder, owner, salt, SEGMENT_BYTES)
     }
 
-    /// Like [`SegmentStorage::open`], with segments of `segment_bytes`, so that tests can have many small ones.
+    /// Opens the log like [`SegmentStorage::open`], with segments of `segment_bytes`. Small segments are useful in
+    /// tests.
     ///
     /// # Errors
     ///
-    /// The same as those of [`SegmentStorage::open`].
+    /// The same as for [`SegmentStorage::open`].
     pub fn open_sized(
         folder: F,
         owner: &Owner,
@@ -168,14 +173,15 @@ impl<F: Folder> SegmentStorage<F> {
         Self::open_with(folder, owner, (salt, segment_bytes), &Scope::Everything)
     }
 
-    /// Like [`SegmentStorage::open`], but reads only what was written after the last checkpoint, and calls `report` after each
-    /// segment. [`Durable::logs`] then has [summaries](crate::partition::log::Logs::stored) instead of batches.
+    /// Opens the log like [`SegmentStorage::open`], but skips the segments that the last checkpoint covers.
     ///
-    /// Damaged records of partitions are an error only after [`Storage::verify_at_next_start`].
+    /// Calls `report` after each segment that it reads. [`Durable::logs`] then contains
+    /// [summaries](crate::partition::log::Logs::stored) instead of batches. Damaged partition records are an error only
+    /// after [`Storage::verify_at_next_start`].
     ///
     /// # Errors
     ///
-    /// The same as those of [`SegmentStorage::open`].
+    /// The same as for [`SegmentStorage::open`].
     pub fn resume(
         folder: F,
         owner: &Owner,
@@ -185,11 +191,11 @@ impl<F: Folder> SegmentStorage<F> {
         Self::resume_sized(folder, owner, salt, SEGMENT_BYTES, report)
     }
 
-    /// Like [`SegmentStorage::resume`], with segments of `segment_bytes`.
+    /// Opens the log like [`SegmentStorage::resume`], with segments of `segment_bytes`.
     ///
     /// # Errors
     ///
-    /// The same as those of [`SegmentStorage::open`].
+    /// The same as for [`SegmentStorage::open`].
     pub fn resume_sized(
         folder: F,
         owner: &Owner,
@@ -254,16 +260,16 @@ impl<F: Folder> SegmentStorage<F> {
         Ok(storage)
     }
 
-    /// Limits the memory for the positions of batches in their segments, in bytes.
+    /// Sets the size of the cache of batch positions, in bytes. The default is 64 MiB.
     ///
-    /// With less memory, reads of old records have to scan segments more often.
+    /// With a smaller cache, reads of old records scan segments more often.
     #[must_use]
     pub fn with_index_bytes(mut self, bytes: usize) -> SegmentStorage<F> {
         self.heads_cache = HeadsCache::new(bytes);
         self
     }
 
-    /// Returns the number of flipped bits that were found and corrected while the log was opened. They stay wrong on the disk.
+    /// Returns the number of flipped bits that were corrected while opening the log. They are not repaired on disk.
     #[must_use]
     pub fn corrected_bits(&self) -> usize {
         self.corrected_bits

@@ -1,7 +1,7 @@
-//! Moving live batches out of the oldest segment, so that its file can be used again.
+//! Moves live batches out of the oldest segment, so that its file can be recycled.
 //!
-//! Records that the disk has lost would keep their segment, and with it all younger ones. So a batch without a payload takes
-//! their place, which reads as damaged like them. The file of such a segment is kept as `damaged.0.*`.
+//! Records that the disk has lost would pin their segment and all newer ones. A batch without a payload therefore
+//! replaces them, and reading it fails in the same way. The file of such a segment is kept as `damaged.0.*`.
 
 use std::io;
 

@@ -3,17 +3,15 @@
 //! ```text
 //!   segment:  magic 8 │ format 4 │ length 4 │ number 8 │ salt 8 │ owner 8 │ CRC32C 4 │ 0 … up to 4096
 //!   record:   length 4 │ CRC32C 4 │ serial 8 │ CRC32C of the record before 4 │
-//!             CRC32C of all before and of the place 4 │ body │ 0 … up to 8
+//!             CRC32C of all before and of the location 4 │ body │ 0 … up to 8
 //! ```
 //!
-//! All numbers are little-endian. The checksum of a record covers its place (the number and the salt of the
-//! segment, and the offset), its serial number, the checksum of the record before, and its body. So a record is
-//! valid only where it was written and only after the same record. When the file is used again, its old records
-//! are invalid.
+//! All numbers are little-endian. The checksum of a record covers its location (the segment's number and salt, and the
+//! offset), its serial number, the previous record's checksum, and its body. A record is therefore valid only where it
+//! was written, and only after the same predecessor. Recycling a file invalidates its old records.
 //!
-//! The header of a record has a checksum of its own, so that a search for records does not read the bodies of
-//! invalid ones. The salt is drawn at random at each start of the node, so that no client can send bytes that
-//! look like a valid record.
+//! The record header has its own checksum, so that a search for records need not read the bodies of invalid ones. The
+//! salt is drawn at random at each start, so that no client can send bytes that look like a valid record.
 
 use crc32c::{crc32c, crc32c_append};
 

@@ -1,10 +1,10 @@
-//! Reading a segment log at startup: where it ends, and whether data is missing.
+//! Recovery of a segment log at startup: finds its end, and detects missing data.
 //!
-//! What this module reads is not necessarily on the disk. The previous process may have been killed between a
-//! write and its sync. And after a failed sync, Linux keeps the pages in memory on some file systems, marks
-//! them as clean, and reports success the next time. So everything that may be in memory alone is [written
-//! again](settle) before anything depends on it. That is the last record, because each earlier one was synced
-//! before the next was written, and all file names.
+//! The data that recovery reads is not necessarily on disk. The previous process may have been killed between a write
+//! and its sync. After a failed sync, some Linux file systems also keep the pages in memory, mark them clean, and
+//! report success for the next sync. Everything that may exist only in the page cache is therefore [written
+//! again](settle) before anything depends on it. That means all directory entries and the last record, because each
+//! earlier record was synced before the next was written.
 
 use std::io;
 
@@ -20,12 +20,12 @@ use crate::driver::storage::StorageError;
 use crate::partition::log::Logs;
 use crate::raft::Entry;
 
-/// How far a start has come with the segments that it must read.
+/// Progress of reading the segment log at startup.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct Progress {
-    /// Number of segments that were read.
+    /// Number of segments read so far.
     pub read: usize,
-    /// Number of all segments that are to be read.
+    /// Total number of segments to read.
     pub segments: usize,
 }
 

@@ -1,4 +1,4 @@
-//! Replay: folds the records of segments into what a store has to know of them.
+//! Replay: folds the records of segments into the store's in-memory state.
 //!
 //! # Damaged payloads
 //!

@@ -1,4 +1,4 @@
-//! Freeing room in the log: old segments are released, and live batches are moved out of them.
+//! Space reclamation: releases old segments, and moves live batches out of them.
 //!
 //! ```text
 //!   oldest                                    newest
@@ -7,8 +7,8 @@
 //!        └─► spare ─► the next segment ────────┘
 //! ```
 //!
-//! This work is done along with write batches, and a little at a time while there are none. If a batch with
-//! records of partitions needs a file and there is none, it waits for this work.
+//! This work piggybacks on write batches, and proceeds in small steps while the store is idle. A batch with partition
+//! records that needs a new file waits for it if no file is free.
 
 use std::io;
 
@@ -103,7 +103,7 @@ impl<F: Folder> SegmentStorage<F> {
             while self.spares.count() <= before {
                 if !self.tidy_some()? {
                     let reason =
-                        "the disk is full: start the node again, and delete a topic or free some space";
+                        "the disk is full: restart the node, and delete a topic or free some space";
                     return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
                 }
             }

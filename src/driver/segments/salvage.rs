@@ -1,4 +1,4 @@
-//! Salvage: reads what is left of a damaged log, around its invalid records. It changes nothing.
+//! Salvage: reads the intact parts of a damaged log, without changing it.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +18,11 @@ use crate::partition::records;
 use crate::partition::replica::io::Batch;
 use crate::raft::{Entry, Snapshot};
 
-/// What is left of a damaged segment log. It keeps about 100 bytes for each batch in memory.
+/// A read-only view of the intact parts of a damaged segment log.
 ///
-/// As a [`Storage`], it has the log of Raft and that of each partition up to their first gap, and rejects writes. Use it to
-/// make a [backup](crate::driver::backup). A node must not start from it: it may lack votes and acknowledged entries.
+/// As a [`Storage`], it exposes the Raft log and each partition log up to its first gap, and rejects writes. Use it to
+/// take a [backup](crate::driver::backup). A node must not start from it, because it may lack votes and acknowledged
+/// entries. It keeps about 100 bytes per batch in memory.
 pub struct Salvage<F> {
     folder: F,
     /// Prefix of the names of the files.
@@ -38,8 +39,10 @@ pub struct Salvage<F> {
 }
 
 impl<F: Folder> Salvage<F> {
-    /// Reads the files whose names begin with `prefix`: `damaged.1.` for the first store that was
-    /// [set aside](crate::driver::quarantine_store), or nothing for the present one.
+    /// Reads the log files whose names start with `prefix`.
+    ///
+    /// Pass `damaged.1.` for the first [quarantined](crate::driver::quarantine_store) store, or an empty prefix for the
+    /// live files.
     ///
     /// # Errors
     ///
@@ -80,7 +83,9 @@ impl<F: Folder> Salvage<F> {
         self.lost_writes
     }
 
-    /// Returns the extent of each log, and all batches that are left of it, also behind gaps. [`Storage::read`] returns them.
+    /// Returns the extent and all intact batches of each partition log, including those after a gap.
+    ///
+    /// [`Storage::read`] can read all of these batches.
     #[must_use]
     pub fn logs(&self) -> Logs<()> {
         self.logs.map(|_| ())
@@ -162,7 +167,7 @@ impl<F: Folder> Salvage<F> {
     fn refusal(&self) -> StorageError {
         StorageError::Failed {
             place: self.folder.place(),
-            reason: "a damaged log can only be read".to_owned(),
+            reason: "a salvaged log is read-only".to_owned(),
         }
     }
 }

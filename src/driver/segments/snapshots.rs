@@ -1,4 +1,4 @@
-//! Snapshots, each in a file of its own next to the segments.
+//! Snapshots, each in its own file next to the segments.
 //!
 //! ```text
 //!   snapshot-<index>-<term>:   length of the state 8 │ XXH3-64 of it 8 │ the state
@@ -27,7 +27,7 @@ const UNFINISHED: &str = "snapshot.new";
 const NO_ROOM: &str = "snapshot.full";
 
 /// Advice when there is no room for a snapshot.
-const FULL: &str = "the disk is full: start the node again, and delete keys or topics, or free some space";
+const FULL: &str = "the disk is full: restart the node, and delete keys or topics, or free some space";
 
 /// Snapshot files of one node.
 pub(super) struct SnapshotFiles<F> {

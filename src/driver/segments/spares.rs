@@ -1,8 +1,8 @@
-//! Spare files for later segments: files of released segments, and some that are created in advance.
+//! Spare files for future segments: recycled files, and files that are preallocated.
 //!
-//! A disk fills up with records of partitions, and even deleting them needs writes: the command that deletes a
-//! topic, the changes of its logs, and a snapshot. So [`RESERVE`] files are not available for such records.
-//! Other data may use them, and a snapshot that finds no room removes them to make some.
+//! Partition records can fill a disk, and even deleting them needs writes: the command that deletes a topic, the
+//! changes to its logs, and a snapshot. [`RESERVE`] files are therefore off limits to partition records. Other data can
+//! use them, and a snapshot that runs out of space deletes them.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
