@@ -1,4 +1,4 @@
-//! Metadata that a node sends to all others by gossip, in addition to its gossip address.
+//! The metadata that a node publishes through SWIM gossip, in addition to its gossip address.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,10 +8,10 @@ use crate::wire::codec;
 /// Format version, the first byte of the encoding. Other versions are rejected.
 const FORMAT: u8 = 1;
 
-/// Metadata of a node.
+/// The gossip metadata of a node.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Description {
-    /// Address for nodes and clients.
+    /// Address at which peers and clients connect to the node.
     pub address: PeerName,
 }
 

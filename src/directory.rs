@@ -1,11 +1,12 @@
-//! Directory of the members: the address and the disk token of each one. It is a part of the replicated state.
+//! The replicated directory of members, with the address and the disk token of each.
 //!
-//! A new node knows the address of one member, but all members must be able to reach each other. So the log contains
-//! the addresses as well as the members: a node that knows a member also knows its address.
+//! A joining node needs the address of only one member, but all members must be able to reach each other. The log
+//! therefore records addresses along with the membership: a node that knows a member also knows its address.
 //!
-//! The directory also contains a [`Token`] for each member that joined after the cluster was formed. A node draws a
-//! random token before it joins and stores it on its disk. A node with the same ID but another token, or none, has lost
-//! that disk, and with it its votes and the entries that it acknowledged. It is not accepted as the member that joined.
+//! The directory also stores a [`Token`] for each member that joined after bootstrap. A node generates this random
+//! token before it joins, and writes it to its disk. A node that presents the same ID with a different token, or with
+//! none, has lost that disk, including its vote and the entries that it acknowledged. The cluster does not accept it as
+//! that member.
 
 mod conflict;
 
@@ -20,16 +21,16 @@ pub use self::conflict::AddressConflict;
 /// Directory entry of a member.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Listing {
-    /// Address for the other members.
+    /// Address at which the other members reach it.
     pub address: PeerName,
     /// Token of the member's disk.
     pub token: Token,
-    /// Whether a learner is promoted as soon as it has caught up. Otherwise it remains a learner. A new node announces
-    /// the value that it wants; once it is a member, operators decide.
+    /// Whether the leader promotes the member from learner to voter once it has caught up. A joining node requests the
+    /// initial value; after that, only an operator changes it.
     pub votes: bool,
 }
 
-/// Directory entries by member. An entry may be added shortly before its node becomes a member.
+/// The directory entries of all members, by node ID. An entry may be added shortly before its node becomes a member.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Directory(BTreeMap<NodeId, Listing>);
 
@@ -55,7 +56,7 @@ impl Directory {
         self.0.retain(|node, _| *node == survivor);
     }
 
-    /// Removes `node`, which is not a member any more.
+    /// Removes the entry of `node`.
     pub fn forget(&mut self, node: NodeId) {
         self.0.remove(&node);
     }

@@ -1,17 +1,17 @@
-//! Counts the work of each step of a machine, so that a simulation can charge time for it.
+//! Counts the work in each step of a protocol, so that the simulator can charge CPU time for it.
 //!
-//! A node runs on one task. While a step runs, the node sends no heartbeats. So a step whose cost grows with the log or
-//! with the number of partitions eventually costs the cluster its leader. A simulation would not notice, since
-//! simulated time does not advance while code runs, and measuring with a real clock would make runs unrepeatable. So
-//! loops over entries, partitions and replicas add a fixed amount for each item, and a simulation [takes](take) the sum
-//! after each step.
+//! A node runs on one task and sends no heartbeats during a step. A step whose cost grows with the log or with the
+//! number of partitions therefore ends up causing elections. The simulator would not notice, because simulated time
+//! does not advance while code runs, and measuring real time would make runs nondeterministic. Instead, loops over
+//! entries, partitions and replicas add a fixed cost for each item, and the simulator [takes](take) the sum after each
+//! step.
 //!
-//! Machines only add to the counter. None reads it, so it cannot affect their behaviour.
+//! The protocols never read the counter, so it cannot affect their behavior.
 
 use core::cell::Cell;
 use core::time::Duration;
 
-/// Time that one unit stands for: about the time to process one item, or to copy a hundred bytes.
+/// CPU time that one unit represents: about the time to process one item or to copy a hundred bytes.
 pub const UNIT: Duration = Duration::from_nanos(100);
 
 thread_local! {

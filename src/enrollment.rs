@@ -1,13 +1,14 @@
-//! Enrollment: the replicated record of join tokens, and of the newcomers that they have admitted.
+//! The replicated state of join tokens, and of the joining nodes that they have admitted.
 //!
-//! The secret of a token is the seed of a key pair, and only its public key is here. So no log, snapshot or backup has a secret.
+//! The secret of a token is the seed of a key pair. Only the public key is replicated, so no log, snapshot or backup
+//! contains the secret.
 //!
 //! ```text
-//!   Create ─► Admit: a use of the token, and a new node ID ─► Certify: by a holder of the authority's key ─► Close
+//!   Create ─► Admit: uses the token once, assigns a node ID ─► Certify: by a holder of the CA key ─► Close
 //! ```
 //!
-//! Every change can be repeated. A newcomer is known by its own public key, so it takes one use and gets one ID, however often it
-//! asks. Times are cluster times, so wall clocks do not matter.
+//! Every change is idempotent. A joining node is identified by its own public key, so it consumes one use of the token
+//! and gets one ID, however often it retries. Expiry uses cluster time, so wall clocks do not matter.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -16,14 +17,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{NodeId, PeerName};
 
-/// Maximum number of valid tokens, and of open admissions. Beyond it, further ones are refused.
+/// Maximum number of valid tokens, and of open admissions. Further ones are rejected.
 const OPEN_MAX: usize = 64;
-/// Time for which an admission stays open, and for which an expired token is remembered to name the reason.
+/// How long an admission stays open, and how long an expired token is remembered in order to report why it is invalid.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A public key of Ed25519.
+/// An Ed25519 public key.
 pub(crate) type PublicKey = [u8; 32];
-/// The first bytes of the SHA-256 of an authority's public key.
+/// The truncated SHA-256 hash of a CA's public key.
 pub(crate) type AuthorityHash = [u8; 20];
 
 /// All tokens and open admissions.
@@ -31,7 +32,7 @@ pub(crate) type AuthorityHash = [u8; 20];
 pub(crate) struct Enrollment {
     tokens: BTreeMap<PublicKey, Token>,
     pub(crate) admissions: BTreeMap<NodeId, Admission>,
-    /// Highest ID that was ever given.
+    /// Highest node ID that has ever been assigned.
     pub(crate) last: Option<NodeId>,
 }
 
@@ -44,13 +45,13 @@ struct Token {
     is_revoked: bool,
 }
 
-/// A machine that has proved that it has a token and a key of its own.
+/// A joining node that has proved possession of a token and of its own private key.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) struct Newcomer {
     pub(crate) token: PublicKey,
     pub(crate) key: PublicKey,
     pub(crate) address: PeerName,
-    /// Member whose disk it has lost.
+    /// The member that it replaces after a disk loss.
     pub(crate) replaces: Option<NodeId>,
 }
 
@@ -101,21 +102,21 @@ pub(crate) enum Answer {
     Uncertified(Vec<(NodeId, Admission)>),
 }
 
-/// What a cluster knows of a join token.
+/// The status of a join token.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct TokenStatus {
-    /// Its ID, which is no secret.
+    /// ID of the token. It is not secret.
     pub id: String,
-    /// Seconds until it expires; 0 if it has expired or was revoked.
+    /// Seconds until the token expires, or 0 if it has expired or was revoked.
     pub seconds_left: u64,
-    /// Number of machines that can still join with it.
+    /// Number of unused admissions.
     pub uses_left: u32,
-    /// Nodes that it has admitted.
+    /// Nodes that the token has admitted.
     pub admitted: Vec<NodeId>,
 }
 
-/// Reason why a cluster refuses a newcomer or a change of its tokens. Nothing was changed.
+/// The reason why the cluster rejected a joining node or a change to its join tokens. The cluster is unchanged.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinRefusal {
@@ -131,18 +132,18 @@ pub enum JoinRefusal {
     /// The token with this ID has no uses left.
     #[error("token {0} is used up: create another one with `token create`")]
     UsedUp(String),
-    /// The signatures of the newcomer are not for this connection.
-    #[error("the proof of the token is not for this connection: check what stands between the two machines")]
+    /// The signatures of the joining node do not match this TLS connection.
+    #[error("the token's signature does not match this connection: check for a proxy between the two hosts")]
     Forged,
-    /// The member that the newcomer would replace is running.
-    #[error("node {0}, which this machine would replace, still answers: stop it, or use another address")]
+    /// The member that the joining node would replace is still running.
+    #[error("cannot replace node {0}, which is still running: stop it, or use another address")]
     StillAnswers(NodeId),
-    /// The cluster has as many members, valid tokens or open admissions as it can have.
+    /// The cluster has reached its limit of members, valid tokens or pending joins.
     #[error(
-        "the cluster has 64 members, valid tokens or waiting newcomers: remove a member, or revoke a token"
+        "the cluster has reached its limit of 64 members, valid tokens or pending joins: remove a member, or revoke a token"
     )]
     Full,
-    /// The feature level is too low.
+    /// The cluster is below feature level 4, which join tokens need.
     #[error("tokens need feature level 4: upgrade all nodes, and run `node features --raise`")]
     FeatureLevel,
 }
@@ -185,7 +186,7 @@ impl Enrollment {
         }
     }
 
-    /// Checks that a token admits another newcomer.
+    /// Checks that a token can admit another node.
     pub(crate) fn check_token(&self, now: Duration, key: &PublicKey) -> Result<(), JoinRefusal> {
         match self.tokens.get(key) {
             None => Err(JoinRefusal::Unknown(token_id(key))),
@@ -232,7 +233,7 @@ impl Enrollment {
         }
     }
 
-    /// Forgets all tokens and admissions, after a loss that may include their revocation.
+    /// Discards all tokens and admissions after a forced recovery, which may have lost a revocation.
     pub(crate) fn clear(&mut self) {
         *self = Enrollment { last: self.last, ..Enrollment::default() };
     }
@@ -241,8 +242,8 @@ impl Enrollment {
         self.admissions.iter().find(|(_, open)| open.newcomer.key == newcomer.key)
     }
 
-    /// Iterates over the nodes that an open admission replaces. If a newcomer is lost before it has replaced its predecessor,
-    /// the next newcomer replaces both.
+    /// Iterates over the nodes that an open admission replaces. If a joining node is lost before it has replaced its
+    /// predecessor, the next one replaces both.
     pub(crate) fn predecessors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
         let replaced =
             |node: &NodeId| self.admissions.get(node)?.newcomer.replaces.filter(|former| former < node);

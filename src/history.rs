@@ -1,11 +1,11 @@
-//! The last changes of a state machine, for clients that watch it.
+//! A bounded log of recent changes, with which a state machine serves watches.
 //!
-//! A client that watches keys asks for the changes after the last index that it has seen. So it misses none, whichever
-//! node it asks, and however often its connection breaks. The history is part of the replicated state: all nodes keep
-//! the same changes, and delete the same ones.
+//! A watching client asks for the changes after the last index that it has seen. The history is part of the replicated
+//! state, so every node retains and compacts the same changes. The client can therefore reconnect to any node without
+//! missing a change.
 //!
-//! The history has a limited size. A client that asks for changes that are deleted gets [`Compacted`], reads the current
-//! state, and continues from there.
+//! A client that asks for changes that have been compacted gets [`Compacted`]. It must read the current state and
+//! resume from there.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::LogIndex;
 
-/// Maximum number of changes that are kept.
+/// Maximum number of changes that a history retains.
 pub const CHANGES_MAX: usize = 16_384;
-/// Maximum size of the changes that are kept, in bytes. The last command is always kept.
+/// Maximum total size of the changes that a history retains, in bytes.
 pub const CHANGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A change of one key.
+/// A change to one key.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Change<V> {
-    /// Index of the command that changed the key, or ended the session that it belonged to.
+    /// Index of the log entry that changed the key, or that ended the session of an ephemeral key.
     pub at: LogIndex,
     /// The key.
     pub key: Bytes,
@@ -33,16 +33,16 @@ pub struct Change<V> {
     pub after: Option<V>,
 }
 
-/// The changes after an index are not known. Read the current state, and continue from there.
+/// The changes after an index are not available. Read the current state, and resume from there.
 ///
-/// They are deleted, or an operator has continued the cluster after a loss, or the index belongs to another cluster.
+/// The history has been compacted, an operator has recovered the cluster, or the index comes from another cluster.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[error("{}; read the current state again", describe(*.after, *.kept))]
 pub struct Compacted {
-    /// Index that was asked for.
+    /// The requested index.
     pub after: LogIndex,
-    /// Lowest index for which all later changes are kept, or the last index of the log if the cluster has never reached
-    /// `after`.
+    /// Lowest index after which the history is complete. If the cluster has never reached `after`, this is the last
+    /// index of its log.
     pub kept: LogIndex,
 }
 
@@ -50,35 +50,37 @@ fn describe(after: LogIndex, kept: LogIndex) -> String {
     if after > kept {
         format!("index {after} is not from this cluster, whose log ends at {kept}")
     } else {
-        format!("changes after index {after} are deleted, only those after {kept} are kept")
+        format!("changes after index {after} have been compacted, only those after index {kept} are retained")
     }
 }
 
-/// The last changes, in the order of the log.
+/// The most recent changes to a state machine's keys, in log order.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct History<V> {
     /// Changes, each with its size in bytes. Copies of the history share them.
     changes: VecDeque<(Arc<Change<V>>, usize)>,
     bytes: usize,
-    /// Index up to which changes are unknown or deleted.
+    /// Index up to which changes are unknown or compacted.
     kept: LogIndex,
 }
 
 impl<V> History<V> {
-    /// Begins a history without the changes up to `index`.
+    /// Creates an empty history that starts after `index`.
     #[must_use]
     pub fn begin(index: LogIndex) -> History<V> {
         History { changes: VecDeque::new(), bytes: 0, kept: index }
     }
 
-    /// Adds a change. `length` is the size of its values in bytes. Call [`trim`](History::trim) after each command.
+    /// Appends a change whose values take `length` bytes. Call [`trim`](History::trim) after each command.
     pub fn record(&mut self, change: Change<V>, length: usize) {
         let length = length + change.key.len();
         self.bytes += length;
         self.changes.push_back((Arc::new(change), length));
     }
 
-    /// Deletes the oldest changes if there are too many.
+    /// Drops the oldest changes until the history is within [`CHANGES_MAX`] and [`CHANGE_BYTES_MAX`].
+    ///
+    /// The changes of one command are dropped together. Those of the last command are retained, even beyond the limits.
     pub fn trim(&mut self) {
         while self.changes.len() > CHANGES_MAX || self.bytes > CHANGE_BYTES_MAX {
             let (Some((first, _)), Some((last, _))) = (self.changes.front(), self.changes.back()) else {
@@ -92,8 +94,8 @@ impl<V> History<V> {
         }
     }
 
-    /// Deletes the oldest changes until the rest has at most this size, even those of the last command. Passes them on in their
-    /// order.
+    /// Drops the oldest changes, even those of the last command, until at most `bytes_max` bytes remain. Passes each
+    /// one to `deleted`, in order.
     pub(crate) fn trim_to(&mut self, bytes_max: usize, mut deleted: impl FnMut(&Change<V>)) {
         while self.changes.len() > CHANGES_MAX || self.bytes > bytes_max {
             let Some((first, _)) = self.changes.front() else { return };
@@ -116,7 +118,7 @@ impl<V> History<V> {
         self.bytes
     }
 
-    /// Returns the lowest index for which all later changes are kept.
+    /// Returns the lowest index after which the history is complete.
     #[must_use]
     pub fn kept(&self) -> LogIndex {
         self.kept
@@ -126,7 +128,7 @@ impl<V> History<V> {
     ///
     /// # Errors
     ///
-    /// [`Compacted`] if some of them are deleted.
+    /// Returns [`Compacted`] if any of them have been compacted.
     pub fn after(&self, index: LogIndex) -> Result<impl Iterator<Item = &Change<V>>, Compacted> {
         if index < self.kept {
             return Err(Compacted { after: index, kept: self.kept });
@@ -135,7 +137,7 @@ impl<V> History<V> {
         Ok(self.changes.range(first..).map(|(change, _)| &**change))
     }
 
-    /// Returns the keys that changed after `index`; `None` if some of the changes are deleted.
+    /// Returns the keys that changed after `index`, or `None` if any of those changes have been compacted.
     #[must_use]
     pub fn keys_after(&self, index: LogIndex) -> Option<Vec<Bytes>> {
         Some(self.after(index).ok()?.map(|change| change.key.clone()).collect())

@@ -1,7 +1,7 @@
-//! Identifiers and names as distinct types, so that they cannot be confused with each other.
+//! Identifiers, counters and names.
 //!
-//! Each is a newtype with a private field: a term is not an index, and a wrong argument order does not compile. Names
-//! from outside are validated when they are parsed, so every value of these types is valid.
+//! Each has its own type, so passing a term where an index is expected does not compile. Names are validated when they
+//! are parsed or deserialized, so every [`ClusterName`] and [`PeerName`] is valid.
 
 use core::fmt;
 use core::net::IpAddr;
@@ -60,12 +60,12 @@ macro_rules! number {
             ///
             /// # Panics
             ///
-            /// If the numbers have run out, which takes 584 years at one per nanosecond.
+            /// Panics on overflow, which takes 584 years at one increment per nanosecond.
             #[must_use]
             pub const fn next(self) -> $name {
                 match self.0.checked_add(1) {
                     Some(next) => $name(next),
-                    None => panic!("a counter ran out of numbers"),
+                    None => panic!("counter overflow"),
                 }
             }
         }
@@ -83,57 +83,58 @@ number! {
     Term
 }
 number! {
-    /// Index of an entry in the Raft log. The first entry that a cluster writes has index 2: index 1 stands for its
-    /// formation.
+    /// Index of an entry in the Raft log.
+    ///
+    /// Index 1 represents the bootstrap of the cluster, so the first entry that a leader appends has index 2.
     LogIndex
 }
 number! {
-    /// Number of a write batch. Batches become durable in this order.
+    /// Sequence number of a write batch. Batches become durable in this order.
     WriteId
 }
 number! {
-    /// Number of a client request, unique within one process of a node.
+    /// ID of a client request, unique until the node restarts.
     RequestId
 }
 number! {
-    /// Number of times that a node was started on its data folder. It is durable before the process sends anything.
+    /// Number of times that a node has started from its data directory. It is durable before the node sends anything.
     BootId
 }
 
 number! {
-    /// ID of a producer. The producer draws it at random when it starts, so that a leader recognizes batches that are
-    /// resent.
+    /// ID of an idempotent producer, chosen at random when it starts. A leader uses it to deduplicate retried batches.
     ProducerId
 }
 number! {
-    /// Number of a disk read, unique within one process of a node.
+    /// ID of a disk read, unique until the node restarts.
     ReadId
 }
 number! {
-    /// ID of a topic: the index of the entry that created it. A later topic with the same name has another ID.
+    /// ID of a topic: the index of the entry that created it. A topic that is deleted and recreated gets a new ID.
     TopicId
 }
 
 number! {
-    /// Registration of a node: the index of the entry that registered it.
+    /// Epoch of a node's registration: the index of the entry that registered it.
     NodeEpoch
 }
 number! {
-    /// Epoch of a partition's leader. It grows with each change of the leader.
+    /// Epoch of a partition's leader. It increases with each leader change.
     LeaderEpoch
 }
 number! {
-    /// Version of a partition's metadata. It grows with each change.
+    /// Version of a partition's metadata. It increases with each change.
     PartitionEpoch
 }
 
 number! {
-    /// Offset of a record in the log of a partition, from 0. The *end* of a log is the offset of the next record.
+    /// Zero-based offset of a record in a partition. The *end* of a log is the offset of the next record to be
+    /// appended.
     Offset
 }
 
 impl Offset {
-    /// Returns the offset `records` later, or the highest possible offset.
+    /// Advances the offset by `records`, saturating on overflow.
     #[must_use]
     pub const fn plus(self, records: u64) -> Offset {
         Offset(self.0.saturating_add(records))
@@ -141,8 +142,10 @@ impl Offset {
 }
 
 number! {
-    /// Identifies the disk of a node. A node draws it at random before it joins a cluster, and stores it on the disk.
-    /// Founders have none (0): the pledge on their disk identifies them.
+    /// Random ID of a node's disk, by which the cluster detects a member that has lost its data.
+    ///
+    /// A node generates and stores it before it joins. It is unrelated to join tokens and fencing tokens. Founding
+    /// nodes have the value 0, because their bootstrap pledge identifies their disk.
     Token
 }
 
@@ -151,7 +154,7 @@ number! {
 pub struct PartitionId {
     /// ID of its topic.
     pub topic: TopicId,
-    /// Number of the partition in its topic, from 0.
+    /// Zero-based number of the partition in its topic.
     pub number: u32,
 }
 
@@ -161,7 +164,7 @@ impl fmt::Display for PartitionId {
     }
 }
 
-/// Name of a cluster. It is a DNS label, since certificates contain it.
+/// Name of a cluster. It must be a lowercase DNS label, because certificates contain it.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ClusterName(String);
@@ -191,7 +194,7 @@ impl FromStr for ClusterName {
     }
 }
 
-/// Address of a peer as an operator writes it: `host:port`. It is resolved each time the peer is dialled.
+/// Address of a peer as `host:port`, where the host is a DNS name or an IP address. It is resolved when connecting.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PeerName(String);
@@ -210,13 +213,13 @@ impl PeerName {
         host.trim_start_matches('[').trim_end_matches(']')
     }
 
-    /// Checks whether the host is a name and not an IP address, so that it may lead elsewhere later.
+    /// Returns whether the host is a DNS name, which may resolve differently later, rather than an IP address.
     #[must_use]
     pub fn has_name(&self) -> bool {
         self.host().parse::<IpAddr>().is_err()
     }
 
-    /// Checks whether the address leads each machine to itself.
+    /// Returns whether the host is `localhost` or a loopback IP address.
     #[must_use]
     pub fn is_local(&self) -> bool {
         self.host() == "localhost" || self.host().parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
@@ -245,7 +248,7 @@ impl FromStr for PeerName {
     }
 }
 
-/// The text is not a valid name.
+/// A string is not a valid [`ClusterName`] or [`PeerName`].
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {

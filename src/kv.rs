@@ -1,29 +1,36 @@
-//! The built-in state machine: an ordered map from keys to values.
+//! The built-in key-value store, with transactions, ranges and watches.
 //!
-//! It has two kinds of requests:
+//! [`KeyValue`] is the state machine, and [`WithMap`] runs it next to your own. Applications access it through a
+//! [`Client`](crate::Client), as [the guide](crate::guide::coordination) shows. This module defines the requests and
+//! their results:
 //!
-//! * A [`Command`] reads or sets one key. A query that is a key reads it without a log entry.
-//! * A [`Transaction`] checks several keys, and then executes several operations at once. A [`Query`] reads ranges of
-//!   keys, or waits for changes. They need feature level [`TRANSACTIONS`], and [`Client`](crate::quic::Client) raises the
-//!   level when they are first used.
+//! * A [`Command`] reads or writes one key through the log. A query that consists of a key reads it without a log
+//!   entry.
+//! * A [`Transaction`] tests several keys and then applies several operations atomically.
+//! * A [`Query`] reads or counts a [`Range`] of keys, or waits for changes.
 //!
-//! # Indexes instead of versions
+//! Transactions and watches need feature level 3 ([`TRANSACTIONS`]). A client raises the level when it first uses them.
 //!
-//! Each value has the log index of the command that created its key, and of the one that set it. These indexes only grow,
-//! so they also serve as fencing tokens. Below feature level [`INDEXES`], the map begins to keep them only with its first
-//! transaction. That transaction also begins the history of the last changes, for clients that [watch](Query::Watch) keys.
+//! # Revisions
 //!
-//! # Keys that belong to a session
+//! Log indexes play the role of etcd's revisions. Each [`Entry`] has the index of the command that created the key and
+//! of the command that last modified it. Indexes only increase, so they also serve as fencing tokens. Below feature
+//! level 5 ([`INDEXES`]), the store records them only from its first transaction on. At every level, the first
+//! transaction also starts the history of changes that [watches](Query::Watch) read.
 //!
-//! A transaction can set keys that belong to its client's session. They are deleted when the session ends: so a client
-//! that is gone keeps no lock, and is in no list of services.
+//! # Ephemeral keys
 //!
-//! # Keys of the system
+//! [`Operation::hold`] attaches a key to the session of the client, and the store deletes the key when that session
+//! ends. A crashed client therefore loses its locks and service registrations.
 //!
-//! Locks, elections and the like are keys, too: they begin with [`SYSTEM_PREFIX`]. From feature level [`SYSTEM_KEYS`] on,
-//! they are only in ranges that begin there. So a program that reads, watches or deletes all keys does not meet them.
-//! From feature level [`INDEXES`] on, such a key also stays in its session when it is overwritten. Otherwise a plain write to
-//! the key of a lock would let the next waiter in while the holder still relies on its lease.
+//! # System keys
+//!
+//! Locks, elections and the other recipes store their keys under `rivven/` ([`SYSTEM_PREFIX`]).
+//!
+//! * From feature level 4 ([`SYSTEM_KEYS`]), a range includes system keys only if its start has that prefix. An
+//!   application that reads, watches or deletes all keys does not touch them.
+//! * From feature level 5, a system key stays attached to its session when it is overwritten. Otherwise, a plain write
+//!   to the key of a lock would admit the next waiter while the holder still relies on its lease.
 
 mod beside;
 mod key;
@@ -53,30 +60,31 @@ use crate::shared_map::SharedMap;
 use crate::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
 use crate::wire::codec;
 
-/// Lowest feature level at which the map executes transactions.
+/// Lowest feature level at which the store supports transactions.
 pub const TRANSACTIONS: u16 = 3;
-/// Lowest feature level at which the keys of the system are apart from the others, and the map counts the changes of each key.
+/// Lowest feature level at which system keys are hidden from other ranges, and each key has a version counter.
 pub const SYSTEM_KEYS: u16 = 4;
-/// Lowest feature level at which the map keeps the indexes of keys before its first transaction, and at which a key of the
-/// system stays in its session when it is overwritten.
+/// Lowest feature level at which the store records the indexes of keys even before its first transaction.
+///
+/// From this level on, a system key also stays attached to its session when it is overwritten.
 pub const INDEXES: u16 = 5;
-/// First part of the keys of locks, elections, semaphores, barriers and services. Programs should not use it for other keys.
+/// Key prefix of locks, elections, semaphores, barriers and services. Do not use it for application keys.
 pub const SYSTEM_PREFIX: &str = "rivven/";
-/// First key after those of the system.
+/// Lowest key that sorts after all system keys.
 const SYSTEM_END: &[u8] = b"rivven0";
 /// First bytes of a snapshot with a history. A snapshot without one begins with the number of its keys, which never
 /// begins with 255.
 const WITH_HISTORY: [u8; 2] = [0xff, 1];
 /// First bytes of a snapshot of feature level [`SYSTEM_KEYS`].
 const WITH_VERSIONS: [u8; 2] = [0xff, 2];
-/// Size in bytes up to which the last changes are always kept.
+/// Lower bound for the size limit of the history, in bytes.
 const HISTORY_BYTES: usize = 1024 * 1024;
 /// Encoding of [`Answer::Stored`]. It is the answer to almost every command, so it is not allocated each time.
 const STORED: &[u8] = &[0];
-/// Number of [`Answer::Value`] in the encoding of an [`Answer`].
+/// Variant index of [`Answer::Value`] in the encoding of an [`Answer`].
 const VALUE: u32 = 1;
 
-/// Command of a client.
+/// A command on a single key. Its result is an [`Answer`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Command {
     /// Sets a key.
@@ -91,18 +99,18 @@ pub enum Command {
         /// The key.
         key: Bytes,
     },
-    /// Sets a key if it has the expected value; `None` expects it to be absent.
+    /// Sets a key only if it has the expected value.
     CompareAndSet {
         /// The key.
         key: Bytes,
-        /// The value it must have.
+        /// The value that the key must have, or `None` if it must be absent.
         expected: Option<Bytes>,
         /// Its new value.
         value: Bytes,
     },
 }
 
-/// A [`Command`] in the log, from which it borrows its bytes.
+/// A [`Command`] that borrows its bytes from the log entry.
 #[derive(Deserialize)]
 enum ReceivedCommand<'a> {
     Put {
@@ -120,16 +128,16 @@ enum ReceivedCommand<'a> {
     },
 }
 
-/// Answer to a [`Command`].
+/// The result of a [`Command`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Answer {
     /// The key was set.
     Stored,
-    /// The value of the key, if it has one.
+    /// The value of the key, or `None` if the key is absent.
     Value(Option<Bytes>),
-    /// The key has this other value and keeps it.
+    /// A compare-and-set failed and changed nothing. Contains the current value.
     Conflict(Option<Bytes>),
-    /// The bytes are not a valid command. Nothing was changed.
+    /// The command could not be decoded. The store is unchanged.
     Malformed,
 }
 
@@ -142,11 +150,12 @@ impl Command {
 }
 
 impl Answer {
-    /// Decodes an answer of the state machine.
+    /// Decodes the result of a [`Command`].
     ///
     /// # Errors
     ///
-    /// [`codec::CodecError`] if the bytes are not an answer: the cluster runs another state machine.
+    /// Returns [`codec::CodecError`] if the bytes are not an `Answer`, for example because the cluster runs a different
+    /// state machine.
     pub fn decode(bytes: &[u8]) -> Result<Answer, codec::CodecError> {
         codec::decode(bytes)
     }
@@ -159,7 +168,41 @@ impl Answer {
     }
 }
 
-/// State machine that maps keys to values.
+/// The built-in state machine: an ordered key-value store with transactions, watches and ephemeral keys.
+///
+/// Keys and values are arbitrary bytes, and every node holds all of them in memory. Locks, leader election, semaphores,
+/// barriers, service discovery and consumer groups are built on this store. `rivven-cluster run` starts a node with it.
+///
+/// To embed it, pass `KeyValue::default()` to a node, and then read and write through a [`Client`](crate::Client). To
+/// run it next to your own state machine, use [`WithMap`].
+///
+/// # Example
+///
+/// ```no_run
+/// use rivven_cluster::kv::{Operation, Test, Transaction};
+/// use rivven_cluster::{KeyValue, RaftNode};
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let mut node = RaftNode::from_file("rivven/node.yaml", KeyValue::default()).await?;
+///     node.wait_ready().await?;
+///     let client = node.client();
+///
+///     client.put("color", "blue").await?;
+///     println!("the color is {:?}", client.get("color").await?);
+///
+///     // Write two keys atomically, unless another client has changed the color.
+///     let repaint = Transaction::new()
+///         .when("color", Test::Value("blue".into()))
+///         .then(Operation::put("color", "green"))
+///         .then(Operation::put("previous", "blue"));
+///     println!("repainted: {}", client.transact(&repaint).await?.is_met);
+///     Ok(node.stopped().await?)
+/// }
+/// ```
+///
+/// The [`kv`](crate::kv) module describes revisions, ephemeral keys and system keys.
+/// [The guide](crate::guide::coordination) covers transactions, watches, locks and limits.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct KeyValue {
     keys: SharedMap<Key, Stored>,
@@ -171,7 +214,7 @@ pub struct KeyValue {
     bytes: usize,
 }
 
-/// A value in the map.
+/// A value in the store.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct Stored {
     entry: Entry,
@@ -191,7 +234,7 @@ struct Tracked {
     /// Index of the last command.
     last: LogIndex,
     history: History<Entry>,
-    /// Keys that belong to a session, by session.
+    /// Ephemeral keys, ordered by session.
     held: SharedMap<(LogIndex, Bytes), ()>,
 }
 
@@ -204,7 +247,7 @@ impl Tracked {
 }
 
 impl KeyValue {
-    /// Name of this state machine, see [`Rules`].
+    /// The name of this state machine in its [`Rules`].
     pub const NAME: &str = "rivven/map";
 
     fn restored(
@@ -249,7 +292,7 @@ impl KeyValue {
         self.entry(key).map(|entry| entry.value.clone())
     }
 
-    /// Returns the session that a key keeps, whichever session overwrites it.
+    /// Returns the session that a system key stays attached to when any client overwrites it.
     fn lasting_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
         let is_protected = context.feature_level >= INDEXES && key.starts_with(SYSTEM_PREFIX.as_bytes());
         is_protected.then(|| self.entry(key)?.session).flatten()
@@ -279,8 +322,8 @@ impl KeyValue {
         }
     }
 
-    /// Sets a key to a value that belongs to a session, if one is given, or deletes the key. Returns its earlier entry.
-    /// The map must keep changes already.
+    /// Sets a key to a value with an optional session, or deletes the key. Returns the previous entry. The history must
+    /// have started.
     fn set(&mut self, key: Bytes, value: Option<(Bytes, Option<LogIndex>)>) -> Option<Entry> {
         let tracked = self.tracked.as_mut().expect("the first transaction begins to keep changes");
         let at = tracked.last;
@@ -289,7 +332,7 @@ impl KeyValue {
         let after = value.map(|(value, session)| Entry { value, created, modified: at, session });
         let before = match after.clone() {
             Some(entry) => {
-                // Earlier versions of the program do not count.
+                // Releases before 0.1.2 have no version counter, and all replicas must agree.
                 let version = if self.last_changes.is_some() { version + 1 } else { 1 };
                 self.keys.insert(key.clone().into(), Stored { entry, version })
             }
@@ -362,7 +405,7 @@ impl KeyValue {
         }
     }
 
-    /// Checks that all operations can be executed.
+    /// Checks that all operations will succeed.
     fn check(&self, context: &Context, operations: &[Operation]) -> Result<(), Refusal> {
         let (mut held, mut deleted) = (0, 0);
         let is_held_already = |key: &Bytes| {
@@ -393,7 +436,7 @@ impl KeyValue {
         if before + held > HELD_MAX { Err(Refusal::SessionFull) } else { Ok(()) }
     }
 
-    /// Notes the index of a command. From the first transaction on, the map keeps changes.
+    /// Records the index of a command, and starts the history on the first call.
     fn track(&mut self, index: LogIndex) {
         let before = LogIndex::new(index.value().saturating_sub(1));
         if self.tracked.is_none() && self.last_changes.is_some() {
@@ -403,9 +446,10 @@ impl KeyValue {
         self.tracked.get_or_insert_with(begin).last = index;
     }
 
-    /// Deletes old changes. Not in the middle of a transaction, which may still read them.
+    /// Compacts the history. Must not be called during a transaction, which may still read it.
     ///
-    /// They hold what was deleted. So if a disk is full, there is only room for a snapshot if they are not larger than the rest.
+    /// The history retains deleted values. Its limit follows the size of the live data, so that deleting keys makes the
+    /// snapshot fit on a full disk.
     fn trim_history(&mut self) {
         let Some(tracked) = &mut self.tracked else { return };
         match &mut self.last_changes {
@@ -417,7 +461,7 @@ impl KeyValue {
         }
     }
 
-    /// Begins to follow the rules of feature level [`SYSTEM_KEYS`].
+    /// Switches to the semantics of feature level [`SYSTEM_KEYS`].
     fn begin_versions(&mut self) {
         if self.last_changes.is_none() {
             let kept = self.tracked.as_ref().map(|tracked| tracked.history.kept());
@@ -436,14 +480,14 @@ impl KeyValue {
         after: LogIndex,
     ) -> Result<impl Iterator<Item = &'a Change<Entry>>, Refusal> {
         let history = self.history()?;
-        // What is not in the history any more does not matter if it was elsewhere.
+        // Compacted changes do not matter if they were all outside the range.
         let is_missed = |last_changes: &LastChanges| !last_changes.are_before(range, after);
         let is_complete = after >= history.kept() || !self.last_changes.as_ref().is_none_or(is_missed);
         let after = if is_complete { after.max(history.kept()) } else { after };
         Ok(history.after(after)?.filter(|change| self.has(range, &change.key)))
     }
 
-    /// Checks whether a key is in a range. The keys of the system are only in ranges that begin there.
+    /// Returns whether a range includes a key. It includes system keys only if its start has their prefix.
     fn has(&self, range: &Range, key: &[u8]) -> bool {
         range.contains(key) && !(self.skips_system(range) && key.starts_with(SYSTEM_PREFIX.as_bytes()))
     }
@@ -488,8 +532,8 @@ impl KeyValue {
             *bytes_left = bytes_left.saturating_sub(key.len() + entry.value.len() + ENTRY_BYTES);
             page.entries.push((Bytes::copy_from_slice(key), entry.clone()));
         }
-        // Before the first transaction no key is deleted, so a page has not changed since its last write. Clients read a single
-        // key to find out whether there was a transaction, and rely on index 0 if there was none.
+        // Before the first transaction no key is deleted, so a page has not changed since its last write. Clients read
+        // a single key to find out whether there was a transaction, and rely on index 0 if there was none.
         if self.tracked.is_none() && limit > 1 {
             page.at = page.entries.iter().map(|(_, entry)| entry.modified).fold(at, LogIndex::max);
         }
@@ -529,7 +573,7 @@ impl KeyValue {
     }
 
     fn append_snapshot(&self, bytes: &mut Vec<u8>) {
-        // If the memory grew step by step, the state would be copied several times.
+        // Reserve once, because a growing buffer would copy the state several times.
         let entry = |(key, stored): (&Key, &Stored)| ENTRY_BYTES + key.len() + stored.entry.value.len();
         let entries: usize = self.keys.iter().map(entry).sum();
         let history = self.tracked.as_ref().map_or(0, |tracked| tracked.history.bytes());
@@ -568,14 +612,14 @@ fn encode_value(value: Option<&Bytes>) -> Bytes {
     codec::encode_exactly(&(VALUE, value))
 }
 
-/// Returns the entry of a value in a map that does not keep changes yet. All its indexes are 0.
+/// Returns an entry whose indexes are 0, for a store that does not record them yet.
 fn untracked(value: Bytes) -> Entry {
     let zero = LogIndex::default();
     Entry { value, created: zero, modified: zero, session: None }
 }
 
-/// Replaces a value by one that usually has the same length. Then the new one takes over the memory of the old one, unless
-/// something else still refers to it. This takes less time than to free one piece of memory and to allocate another.
+/// Replaces a value, reusing its allocation if the length is the same and no other reference to it exists. That is
+/// faster than freeing one buffer and allocating another.
 fn overwrite(place: &mut Bytes, value: &[u8]) {
     *place = match core::mem::take(place).try_into_mut() {
         Ok(mut old) if old.len() == value.len() => {
@@ -586,7 +630,7 @@ fn overwrite(place: &mut Bytes, value: &[u8]) {
     };
 }
 
-/// Length of a command in bytes up to which a key that belongs to a session takes little space.
+/// Longest command, in bytes, whose ephemeral keys do not count as growing the state.
 const HELD_BYTES: usize = 1024;
 /// Approximate size of an entry in an answer, without its key and value, in bytes.
 const ENTRY_BYTES: usize = 24;
@@ -617,7 +661,7 @@ impl StateMachine for KeyValue {
             Some(_) if context.feature_level < TRANSACTIONS => {
                 encode_answer::<Transacted>(&Err(Refusal::FeatureLevel { level: context.feature_level }))
             }
-            // Nodes of earlier versions do not know conditions for versions, and must give the same answer.
+            // Releases before 0.1.2 cannot decode `Test::Version`, and all replicas must return the same result.
             Some(Ok(transaction)) if context.feature_level < SYSTEM_KEYS && transaction.needs_versions() => {
                 encode_answer::<Transacted>(&Err(Refusal::Malformed))
             }
@@ -642,7 +686,7 @@ impl StateMachine for KeyValue {
         self.last_changes = self.last_changes.as_ref().map(|_| LastChanges::begin(context.index));
     }
 
-    /// A short key that belongs to a session does not count, so locks work on a full disk.
+    /// Every write counts as growing, except for small ephemeral keys, so that locks still work on a full disk.
     fn grows(&self, command: &[u8]) -> bool {
         let is_long = command.len() > HELD_BYTES;
         let puts = |operation: &Operation| matches!(operation, Operation::Put { is_held, .. } if is_long || !is_held);
@@ -653,7 +697,7 @@ impl StateMachine for KeyValue {
         }
     }
 
-    /// Answers a [`Query`]. Any other bytes are a key, whose value is returned as [`Answer::Value`].
+    /// Answers a [`Query`]. Any other bytes are treated as a key, whose value is returned as [`Answer::Value`].
     fn query(&self, query: &[u8]) -> Bytes {
         self.query_again(query, LogIndex::default())
     }
@@ -723,7 +767,7 @@ impl StateMachine for KeyValue {
     }
 }
 
-/// The map as earlier versions write it, with a part of each value.
+/// Serializes only a part of each value, for the older snapshot formats.
 struct Projected<'a, T>(&'a SharedMap<Key, Stored>, fn(&Stored) -> &T);
 
 impl<T: Serialize> Serialize for Projected<'_, T> {

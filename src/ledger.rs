@@ -1,15 +1,14 @@
-//! Replicated state of the cluster itself: cluster time, client sessions, directory of members, metadata, and the rules by
-//! which the state machine executes commands.
+//! The cluster's own replicated state: cluster time, sessions, member addresses and partition metadata.
 //!
-//! Every node has one [`ClusterState`] and applies the committed entries to it in log order, as it does with the state
-//! machine. Snapshots contain it in front of the state of the state machine:
+//! Every node has one [`ClusterState`] and applies committed entries to it in log order, as it does with the user's
+//! state machine. A snapshot contains the cluster state, followed by the state of the state machine:
 //!
 //! ```text
-//!   snapshot:   length 8 │ sessions, directory, metadata │ state of the state machine
+//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ state machine
 //! ```
 //!
-//! Once the log says which [rules](crate::state_machine::Rules) are in force, they come first after the length, whose highest
-//! bit is then set. Join tokens follow after the metadata, once there are any.
+//! The active [name and version](crate::state_machine::RulesInForce) of the state machine are present once the log has
+//! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -23,24 +22,24 @@ use crate::session::{Applied, Call, ClusterTime, LEASES, Note, Sessions, command
 use crate::state_machine::{Context, Frozen, RestoreError, RulesInForce, StateMachine};
 use crate::wire::codec;
 
-/// Length of the number at the beginning of a snapshot, in bytes.
+/// Size of the length field at the start of a snapshot, in bytes.
 const LENGTH_BYTES: usize = 8;
-/// Bit of that number which says that the snapshot names the rules in force.
+/// Bit of the length field that is set if the snapshot contains the active version.
 const HAS_RULES: u64 = 1 << 63;
-/// Version of the rules that is in force as long as the log names none.
+/// Version of the state machine that is active until the log records one.
 const FIRST_VERSION: u16 = 1;
 
 /// Renamed to [`ClusterState`].
 #[deprecated(note = "renamed to `ClusterState`")]
 pub type Ledger = ClusterState;
 
-/// The replicated state of the cluster itself.
+/// The replicated state that a node maintains in addition to the user's state machine.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ClusterState {
     sessions: Sessions,
     directory: Directory,
     metadata: Metadata,
-    /// Rules of the state machine, once the log names them.
+    /// Active name and version of the state machine, once the log has recorded them.
     rules: Option<RulesInForce>,
     enrollment: Enrollment,
 }
@@ -70,7 +69,7 @@ impl ClusterState {
         &self.metadata
     }
 
-    /// Returns the rules by which the state machine executes commands. `None` before the log names them.
+    /// Returns the active name and version of the state machine, or `None` if the log has not recorded them yet.
     #[must_use]
     pub fn rules(&self) -> Option<&RulesInForce> {
         self.rules.as_ref()
@@ -80,7 +79,7 @@ impl ClusterState {
         &self.enrollment
     }
 
-    /// Returns the version of the rules that is in force.
+    /// Returns the active version of the state machine.
     pub(crate) fn version(&self) -> u16 {
         version_of(self.rules.as_ref())
     }
@@ -91,12 +90,12 @@ impl ClusterState {
         Bytes::from(codec::encode(&self.metadata))
     }
 
-    /// Applies the entry at `at`. Calls `execute` at most once, with the command to the state machine.
+    /// Applies the log entry at `at`, and calls `execute` if it has a new command for the state machine.
     pub fn apply(&mut self, at: Position, entry: &[u8], execute: impl FnOnce(&[u8]) -> Bytes) -> Applied {
         self.apply_by(at, entry, commands_only(execute))
     }
 
-    /// Applies the entry at `at`, also to the state machine.
+    /// Applies the log entry at `at` to both the cluster state and the state machine.
     pub fn apply_to(&mut self, at: Position, entry: &[u8], machine: &mut impl StateMachine) -> Applied {
         let before = self.version();
         self.apply_by(at, entry, |context, call| {
@@ -149,7 +148,7 @@ impl ClusterState {
         self.sessions.next_end().filter(|_| self.metadata.feature_level() >= LEASES)
     }
 
-    /// Applies a membership change: removes the members that leave from the directory.
+    /// Applies a membership change by deleting the removed members from the directory.
     pub fn apply_change(&mut self, change: &Change) {
         for node in change.leavers() {
             self.directory.forget(node);
@@ -159,8 +158,8 @@ impl ClusterState {
     /// Removes all members except `survivor`, whose address is `address`, after a forced recovery. The log continues at
     /// `at`.
     ///
-    /// Acknowledged commands may be missing from the log. So all sessions end: a client must not believe that it still has a
-    /// lock which the log does not know.
+    /// Acknowledged commands may have been lost, so all sessions end. Otherwise a client could rely on a lock that is
+    /// missing from the log.
     pub(crate) fn keep_only(
         &mut self,
         at: LogIndex,
@@ -205,11 +204,11 @@ impl ClusterState {
         }
     }
 
-    /// Decodes a snapshot made by [`ClusterState::snapshot`]. Also returns the state of the state machine.
+    /// Decodes a [`snapshot`](ClusterState::snapshot) into the cluster state and the bytes of the state machine.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] if the bytes are anything else.
+    /// Returns [`RestoreError`] if the snapshot is truncated or cannot be decoded.
     pub fn restore(snapshot: &[u8]) -> Result<(ClusterState, &[u8]), RestoreError> {
         let (rules, ledger, state) = parts_of(snapshot)?;
         let wrong = |error: codec::CodecError| RestoreError(error.to_string());
@@ -227,18 +226,18 @@ impl ClusterState {
         parts_of(snapshot).map(|(_, _, state)| state)
     }
 
-    /// Returns the rules that were in force when a snapshot was made, without decoding the rest.
+    /// Returns the version that was active when a snapshot was taken, without decoding the rest.
     pub(crate) fn rules_in(snapshot: &[u8]) -> Result<Option<RulesInForce>, RestoreError> {
         parts_of(snapshot).map(|(rules, _, _)| rules)
     }
 }
 
-/// The rules in force, the encoded cluster state, and the state of the state machine.
+/// The active version, the encoded cluster state, and the bytes of the state machine.
 type Parts<'a> = (Option<RulesInForce>, &'a [u8], &'a [u8]);
 
 /// Splits a snapshot into its parts.
 fn parts_of(snapshot: &[u8]) -> Result<Parts<'_>, RestoreError> {
-    let torn = || RestoreError("it ends in the middle of its sessions".to_owned());
+    let torn = || RestoreError("it is truncated within the cluster state".to_owned());
     let (length, rest) = snapshot.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
     let length = u64::from_le_bytes(*length);
     let has_rules = length & HAS_RULES != 0;
@@ -255,7 +254,7 @@ fn version_of(rules: Option<&RulesInForce>) -> u16 {
     rules.map_or(FIRST_VERSION, |rules| rules.version)
 }
 
-/// Checks that rules follow on those in force: the first ones that the log names, another name, or a later version.
+/// Returns whether `next` supersedes the active version: it is the first one, has a new name, or is later.
 fn is_next(in_force: Option<&RulesInForce>, next: &RulesInForce) -> bool {
     in_force.is_none_or(|in_force| in_force.name != next.name || in_force.version < next.version)
 }

@@ -1,9 +1,9 @@
-//! The central concept of this crate: every protocol is a [`Machine`].
+//! The [`Machine`] trait, which every sans-IO protocol in this crate implements.
 //!
-//! A machine never uses a socket, a clock, a disk or a random source. Its driver passes in events and the current time,
-//! and the machine returns the actions to perform. The driver is a tokio task over QUIC in production, a discrete-event
-//! loop in a simulation, or a fuzzer with a byte string. All of them call the same four functions:
-//! [the guide](crate::guide::idea) says why.
+//! A protocol never uses a socket, a clock, a disk or the operating system's random source. Its *driver* passes in
+//! events and the current time, and polls for the actions to perform. The driver is a tokio task in production, a
+//! discrete-event loop in the simulator, or a fuzzer. They all call the same four methods, so they all run the same
+//! protocol code. [The guide](crate::guide::idea) explains the design.
 //!
 //! ```text
 //!   input, now ──► handle ──┐
@@ -13,51 +13,54 @@
 //!
 //! # The laws
 //!
-//! `tests/machine_laws.rs` checks these laws for every machine, with random inputs:
+//! `tests/machine_laws.rs` checks the protocols of this crate against these laws, with random inputs:
 //!
-//! 1. The same seed and the same inputs give the same outputs, in any process and on any platform.
-//! 2. `now` never decreases. A machine asserts it.
-//! 3. Draining ends: the number of outputs after one input has a documented bound.
+//! 1. A protocol is deterministic: the same seed and inputs produce the same outputs, in any process and on any
+//!    platform.
+//! 2. The driver never passes an earlier `now` than before. The protocol asserts this.
+//! 3. Draining, which means calling `poll` until it returns `None`, terminates: the number of outputs after one input
+//!    has a documented bound.
 //! 4. After `handle_timeout(now)` and a drain, `deadline()` is `None` or later than `now`. The only exception is a node
-//!    that has deferred part of its work, such as replies: it is due at once until none is left.
-//! 5. A call of `handle_timeout` before the deadline emits nothing.
-//! 6. No input from a peer, a client or a disk panics.
-//! 7. Several inputs may arrive before one drain. This forms batches, and changes no guarantee.
+//!    that has deferred part of its work, such as replies: its deadline is due immediately until that work is done.
+//! 5. Calling `handle_timeout` before the deadline produces no output.
+//! 6. No input from a peer, a client or a disk causes a panic.
+//! 7. The driver may pass several inputs before one drain. This batches the work, and weakens no guarantee.
 
 use crate::time::Instant;
 
-/// Turns inputs and the passing of time into outputs, deterministically and without side effects.
+/// A sans-IO protocol, which deterministically turns inputs and the passage of time into outputs.
 ///
-/// See the [module](self) for the laws that every implementation upholds.
+/// The [module documentation](self) lists the laws that every implementation upholds. To replicate application state,
+/// implement [`StateMachine`](crate::StateMachine) instead.
 pub trait Machine {
-    /// Event that the machine handles.
+    /// An event that the driver passes to the protocol.
     type Input;
-    /// Action that the driver must perform.
+    /// An action that the driver must perform.
     type Output;
 
     /// Handles one input that happened at `now`.
     ///
-    /// It never fails: bad input from a peer is counted and dropped.
+    /// This method cannot fail: invalid input from a peer is counted and dropped.
     ///
     /// # Panics
     ///
-    /// If `now` is earlier than in an earlier call: the driver's clock is broken.
+    /// Panics if `now` is earlier than in a previous call. The driver's clock must be monotonic.
     fn handle(&mut self, now: Instant, input: Self::Input);
 
     /// Handles all timers that are due at `now`. Does nothing if none is.
     ///
     /// # Panics
     ///
-    /// If `now` is earlier than in an earlier call: the driver's clock is broken.
+    /// Panics if `now` is earlier than in a previous call. The driver's clock must be monotonic.
     fn handle_timeout(&mut self, now: Instant);
 
-    /// Returns the next output, in order. Call it until it returns `None` before sleeping.
+    /// Returns the next output. Before the driver sleeps, it must call this method until it returns `None`.
     #[must_use]
     fn poll(&mut self) -> Option<Self::Output>;
 
-    /// Returns the latest time at which [`handle_timeout`](Machine::handle_timeout) must be called.
+    /// Returns the time at which the driver must next call [`handle_timeout`](Machine::handle_timeout).
     ///
-    /// Read it again after every drain. `None` means that the machine waits for an input.
+    /// Read it again after draining the outputs. `None` means that no timer is set.
     #[must_use]
     fn deadline(&self) -> Option<Instant>;
 }

@@ -1,17 +1,17 @@
-//! Marks the payloads of users, so that a recording of a node can leave them out.
+//! Marks the fields that contain user data, so that a flight recording can redact them.
 //!
 //! # The problem
 //!
-//! Operators share recordings of a node ([`crate::flight`]) with others. A recording must not contain the data of
-//! users. But that data is in entries, batches, queues, sessions and snapshots, inside envelopes and under checksums
-//! that the node does read.
+//! Operators share [flight recordings](crate::flight), which must therefore not contain user data. But that data is
+//! embedded in entries, batches, queues, sessions and snapshots, inside envelopes and under checksums that the node
+//! must still be able to read during a replay.
 //!
 //! # The idea
 //!
-//! Each field with user data is marked where it is declared, with serde's `serialize_with`. The function named there
-//! also determines the envelope around the data. Inside a call of [`disguised`], the field is written as the given
-//! [`Disguise`] replaces it. Everywhere else it is written unchanged, byte for byte as if it were not marked. The code
-//! that knows the envelopes is in [`crate::flight`], since it depends on the types that use this module.
+//! Each field with user data is marked at its declaration with serde's `serialize_with`. The function named there
+//! identifies the envelope around the data. Inside [`disguised`], the given [`Disguise`] replaces the field as it is
+//! serialized. Everywhere else, the field is serialized exactly as if it were not marked. The code that understands the
+//! envelopes is in [`crate::flight`], because it depends on the types that use this module.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
-/// Replacement for a payload. Short ones need no allocation.
+/// The replacement for a redacted payload. A short one needs no allocation.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Cover {
-    /// The first bytes of the array, as many as the number.
+    /// An inline buffer, and the number of its bytes that are used.
     Short([u8; 16], usize),
-    /// All of these bytes.
+    /// A replacement of any length.
     Long(Bytes),
 }
 
@@ -37,9 +37,9 @@ impl AsRef<[u8]> for Cover {
     }
 }
 
-/// Replaces the payloads of users when a value is written.
+/// Redacts user data during serialization.
 pub trait Disguise: Send + Sync {
-    /// Replaces a command, a query, or the answer to one.
+    /// Replaces a command, a query, or the result of either.
     fn plain(&self, bytes: &[u8]) -> Cover;
     /// Replaces the content of a log entry: a command in the envelope of its session.
     fn entry(&self, bytes: &[u8]) -> Cover;
@@ -61,7 +61,7 @@ thread_local! {
     static ACTIVE_DISGUISE: RefCell<Option<Arc<dyn Disguise>>> = const { RefCell::new(None) };
 }
 
-/// Runs `work`. Every payload that it encodes on this thread is replaced by `disguise`.
+/// Runs `work`, with `disguise` replacing every payload that it serializes on this thread.
 pub fn disguised<T>(disguise: Arc<dyn Disguise>, work: impl FnOnce() -> T) -> T {
     struct ResetOnDrop(Option<Arc<dyn Disguise>>);
     impl Drop for ResetOnDrop {
@@ -117,7 +117,7 @@ pub(crate) fn checksum<S: Serializer>(checksum: &u64, serializer: S) -> Result<S
     written.serialize(serializer)
 }
 
-/// Returns a message of a state machine as it may be written now.
+/// Returns a message of a state machine, or its replacement while a disguise is active.
 pub(crate) fn shown(text: &str) -> &str {
     ACTIVE_DISGUISE.with_borrow(|disguise| disguise.as_ref().map_or(text, |disguise| disguise.text()))
 }

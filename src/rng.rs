@@ -1,12 +1,12 @@
-//! Randomness as an input: one `u64` seed, split into named streams.
+//! Deterministic randomness: one `u64` seed, split into named streams.
 //!
-//! A machine never asks the operating system for entropy. Its driver provides a [`Seed`] (random in production, chosen
-//! in a simulation), and each use inside the machine opens its own stream by name. So an additional draw in one place
-//! never changes the draws in another, and recorded runs can still be replayed when code elsewhere changes. The
-//! generator is ChaCha8: portable, seekable and fast.
+//! A sans-IO protocol never asks the operating system for entropy. Its driver provides a [`Seed`], which is random in
+//! production and fixed in a simulation. Each use of randomness opens its own [`Stream`] by name. An additional draw in
+//! one place therefore never shifts the draws in another, and recorded runs still replay after unrelated code changes.
+//! The generator is ChaCha8, which is portable, seekable and fast.
 //!
-//! A stream may begin with a *tape*: bytes that determine its first decisions, mostly one or two bytes for each. A
-//! fuzzer steers a simulation with it: when it changes one byte, one decision changes.
+//! A stream can start with a *tape*: bytes that determine its first decisions, usually one or two bytes each. A fuzzer
+//! uses the tape to steer a simulation, because mutating one byte changes one decision.
 
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub struct Seed(u64);
 
 impl Seed {
-    /// Creates a seed. Equal seeds give equal streams on every platform.
+    /// Creates a seed. Equal seeds produce identical streams on every platform.
     #[must_use]
     pub const fn new(seed: u64) -> Seed {
         Seed(seed)
@@ -52,9 +52,10 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Puts a tape in front of the stream. Until the tape ends, its bytes determine the decisions, in little-endian
-    /// order. A decision among up to 2^8 choices uses one byte, among up to 2^16 two bytes, and any other eight bytes,
-    /// modulo the number of choices.
+    /// Prepends a tape whose bytes determine the next decisions, until it is exhausted.
+    ///
+    /// A decision among up to 2^8 choices consumes one byte, among up to 2^16 choices two bytes, and otherwise eight
+    /// bytes. They are read as a little-endian number, modulo the number of choices.
     #[must_use]
     pub fn behind(self, tape: &[u8]) -> Stream {
         Stream { tape: Some(Tape { bytes: tape.into(), read: 0 }), ..self }
@@ -75,9 +76,9 @@ impl Stream {
     ///
     /// # Panics
     ///
-    /// If `bound` is zero: there is nothing to choose from.
+    /// Panics if `bound` is zero.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "a choice among no values");
+        assert!(bound > 0, "cannot draw from an empty range: the bound is 0");
         if let Some(word) = self.tape_word(bound) {
             return word % bound;
         }
@@ -94,9 +95,9 @@ impl Stream {
     ///
     /// # Panics
     ///
-    /// If the range is empty.
+    /// Panics if the range is empty.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
-        assert!(low < high, "an empty range of choices: {low}..{high}");
+        assert!(low < high, "cannot draw from the empty range {low}..{high}");
         low + self.below(high - low)
     }
 
@@ -104,7 +105,7 @@ impl Stream {
     ///
     /// # Panics
     ///
-    /// If `denominator` is zero.
+    /// Panics if `denominator` is zero.
     pub fn chance(&mut self, numerator: u64, denominator: u64) -> bool {
         self.below(denominator) < numerator
     }

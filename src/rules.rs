@@ -1,22 +1,27 @@
-//! Name of a state machine, and the versions of its rules.
+//! The name and the versions of a state machine.
 //!
-//! Replicas stay equal only if all of them execute a command in the same way. A new program would execute the same log
-//! differently, even if only a bug was corrected. So the log says which version of the rules is in force at each index:
-//! see the chapter on [state machines](crate::guide::state_machine).
+//! Replicas stay identical only if they all apply a command in the same way. A new binary may apply the same log
+//! differently, even if it only fixes a bug. The log therefore records which version is active at each index. See
+//! [the guide](crate::guide::state_machine#upgrade-a-state-machine).
 
 use core::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-/// What a program can execute: the name of its state machine, and the versions of the rules that it knows.
+/// The name of a state machine, and the range of its versions that a binary supports.
 ///
-/// The default has no name, and only version 1.
+/// The name keeps a node with a different state machine out of the cluster. The versions make rolling upgrades safe:
+/// the leader activates the next version with a log entry once every member supports it, so all nodes switch at the
+/// same index. The state machine selects its behavior by [`Context::version`](crate::state_machine::Context::version).
+/// Both need feature level 4. See [the guide](crate::guide::state_machine#upgrade-a-state-machine).
+///
+/// The default has no name and supports only version 1.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Rules {
     name: String,
     oldest: u16,
     latest: u16,
-    /// Name that the same state machine had before.
+    /// Previous name of the same state machine.
     former: Option<String>,
 }
 
@@ -27,40 +32,42 @@ impl Default for Rules {
 }
 
 impl Rules {
-    /// Names a state machine, and the versions of its rules that this program can execute. Versions begin with 1.
+    /// Declares the name of a state machine and the versions that this binary supports. Versions start at 1.
     ///
-    /// Every program of the cluster must use the same name, so choose one that stays.
+    /// All nodes of a cluster must use the same name. To change it later, use [`formerly`](Rules::formerly).
     #[must_use]
     pub fn new(name: impl Into<String>, versions: RangeInclusive<u16>) -> Rules {
         let oldest = (*versions.start()).max(1);
         Rules { name: name.into(), oldest, latest: (*versions.end()).max(oldest), former: None }
     }
 
-    /// Continues the state of a state machine that had another name, such as that of
-    /// [`KeyValue`](crate::kv::KeyValue::NAME).
+    /// Declares a previous name of the state machine, so that this binary can take over a cluster that uses it.
+    ///
+    /// To add your own state machine to a cluster that runs the key-value store, pass
+    /// [`KeyValue::NAME`](crate::kv::KeyValue::NAME).
     #[must_use]
     pub fn formerly(mut self, name: impl Into<String>) -> Rules {
         self.former = Some(name.into());
         self
     }
 
-    /// Returns the name of the state machine; `None` if it has none.
+    /// Returns the name of the state machine, or `None` if it has no name.
     #[must_use]
     pub fn name(&self) -> Option<&str> {
         (!self.name.is_empty()).then_some(&*self.name)
     }
 
-    /// Returns the versions that the program can execute.
+    /// Returns the versions that this binary supports.
     #[must_use]
     pub fn versions(&self) -> RangeInclusive<u16> {
         self.oldest..=self.latest
     }
 
-    /// Checks that this program can execute the rules that are in force.
+    /// Checks that this binary supports the active state machine and version of a cluster.
     ///
     /// # Errors
     ///
-    /// [`OtherRules`] with the reason why it cannot.
+    /// Returns [`OtherRules`] if the name differs or the version is not supported.
     pub fn check(&self, in_force: &RulesInForce) -> Result<(), OtherRules> {
         let RulesInForce { name, version } = in_force;
         if !self.has_name(name) {
@@ -77,13 +84,13 @@ impl Rules {
         self.name == name || self.former.as_deref() == Some(name)
     }
 
-    /// Checks that two programs run the same state machine, as far as they say so. Their versions may differ.
+    /// Returns whether two binaries run the same state machine, in any version. An empty name matches every name.
     pub(crate) fn is_same_machine(&self, other: &Rules) -> bool {
         let is_silent = self.name.is_empty() || other.name.is_empty();
         is_silent || self.has_name(&other.name) || other.has_name(&self.name)
     }
 
-    /// Checks that this program can execute a command again by the rules that were in force. `None` if the log named none yet.
+    /// Checks that this binary can replay a command of the version that was active. `None` stands for version 1.
     pub(crate) fn check_replay(&self, in_force: Option<&RulesInForce>) -> Result<(), OtherRules> {
         let version = in_force.map_or(1, |in_force| in_force.version);
         if self.versions().contains(&version) {
@@ -92,19 +99,19 @@ impl Rules {
         Err(OtherRules::Earlier { name: self.name.clone(), version, oldest: self.oldest })
     }
 
-    /// Checks whether this program has rules that can come into force after these.
+    /// Returns whether this binary has a later version or a new name to activate.
     pub(crate) fn is_ahead_of(&self, in_force: Option<&RulesInForce>) -> bool {
         let is_ahead = |in_force: &RulesInForce| in_force.name != self.name || in_force.version < self.latest;
         !self.name.is_empty() && in_force.is_none_or(is_ahead)
     }
 
-    /// Checks that this program has the name of the next rules, and can execute them.
+    /// Returns whether `next` has the current name of this binary and a version that it supports.
     pub(crate) fn leads_to(&self, next: &RulesInForce) -> bool {
         self.name == next.name && self.check(next).is_ok()
     }
 
-    /// Returns the rules that a leader with this program puts into force next, if all members can execute them. A new cluster
-    /// has executed no command yet.
+    /// Returns the version that a leader with this binary activates next, and whether all members support it. `is_new`
+    /// means that the cluster has not applied any command yet.
     pub(crate) fn next(
         &self,
         in_force: Option<&RulesInForce>,
@@ -132,10 +139,10 @@ impl Rules {
     }
 }
 
-/// What a leader does next about the version in force.
+/// The next version for a leader to activate.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) enum Next {
-    /// It is the latest one of the leader's program, or the state machine has no name.
+    /// The latest version of the leader's binary is active, or the state machine has no name.
     None,
     /// Not all members are known to support the next one.
     Waits(RulesInForce),
@@ -143,67 +150,68 @@ pub(crate) enum Next {
     Ready(RulesInForce),
 }
 
-/// Rules by which all nodes of a cluster execute commands, as the log says.
+/// The active state machine and version of a cluster, as recorded in the log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RulesInForce {
     /// Name of the state machine.
     pub name: String,
-    /// Version of its rules.
+    /// Version with which all nodes apply commands.
     pub version: u16,
 }
 
 impl RulesInForce {
-    /// Names a version of the rules of a state machine.
+    /// Creates the value from a name and a version.
     #[must_use]
     pub fn new(name: impl Into<String>, version: u16) -> RulesInForce {
         RulesInForce { name: name.into(), version }
     }
 }
 
-/// This program cannot execute the commands of the cluster. Nothing was changed: the right program can go on with the same
-/// data folder.
+/// This binary does not support the cluster's state machine or its version.
+///
+/// The data directory is unchanged, and a compatible binary can start from it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum OtherRules {
-    /// The cluster has another state machine.
-    #[error("the cluster runs the state machine {cluster:?}, but this program runs {}: start the cluster's program",
+    /// The cluster runs a different state machine.
+    #[error("the cluster runs the state machine {cluster:?}, but this binary runs {}: start a binary with the cluster's state machine",
         described(.own))]
     Name {
         /// Name of the cluster's state machine.
         cluster: String,
-        /// Name of this program's state machine; empty if it has none.
+        /// Name of this binary's state machine. It is empty if the state machine has no name.
         own: String,
     },
-    /// The version in force is one that this program does not know.
-    #[error("the cluster runs version {version} of {name:?}, but this program supports {}: start one that supports it",
+    /// This binary does not support the active version.
+    #[error("the cluster runs version {version} of {name:?}, but this binary supports {}: start a binary that supports version {version}",
         range(*.oldest, *.latest))]
     Version {
         /// Name of the state machine.
         name: String,
-        /// Version in force.
+        /// The active version.
         version: u16,
-        /// Oldest version that this program supports.
+        /// Oldest version that this binary supports.
         oldest: u16,
-        /// Latest version that this program supports.
+        /// Latest version that this binary supports.
         latest: u16,
     },
-    /// The data folder has commands of an earlier version, which this program does not know any more.
+    /// The log contains commands of an old version that this binary cannot replay.
     #[error(
-        "this node has to execute commands of version {version} again, and this program supports {name:?} only from version {oldest} on: start the former program, take a snapshot (`rivven-cluster snapshot`), and then start this one"
+        "this node must replay commands of version {version}, but this binary supports {name:?} only from version {oldest}: start the previous binary, take a snapshot (`rivven-cluster snapshot`), and then start this binary again"
     )]
     Earlier {
         /// Name of the state machine.
         name: String,
         /// Version of the commands.
         version: u16,
-        /// Oldest version that this program supports.
+        /// Oldest version that this binary supports.
         oldest: u16,
     },
 }
 
 impl OtherRules {
-    /// Says that a cluster has another state machine than a program.
+    /// Creates the error for a binary whose state machine differs from the cluster's.
     pub(crate) fn between(cluster: &Rules, program: &Rules) -> OtherRules {
         OtherRules::Name { cluster: cluster.name.clone(), own: program.name.clone() }
     }
@@ -232,11 +240,11 @@ mod tests {
         let errors =
             [store(1), store(4), RulesInForce::new("shop", 2)].map(|in_force| program.check(&in_force));
         let reasons = errors.map(|error| error.unwrap_err().to_string());
-        assert!(reasons[0].contains("version 1 of \"store\", but this program supports versions 2 to 3"));
+        assert!(reasons[0].contains("version 1 of \"store\", but this binary supports versions 2 to 3"));
         assert!(reasons[1].contains("version 4 of \"store\""));
-        assert!(reasons[2].contains("the state machine \"shop\", but this program runs \"store\""));
+        assert!(reasons[2].contains("the state machine \"shop\", but this binary runs \"store\""));
         let nameless = Rules::default().check(&store(1)).unwrap_err().to_string();
-        assert!(nameless.contains("this program runs one without a name"), "{nameless}");
+        assert!(nameless.contains("this binary runs one without a name"), "{nameless}");
     }
 
     #[test]

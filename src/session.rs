@@ -1,55 +1,61 @@
-//! Client sessions: a command that is sent twice is executed once.
+//! Client sessions, which deduplicate retried commands and serve as leases.
 //!
 //! # The problem
 //!
-//! A client that does not receive an answer cannot know whether its command was executed. Without a retry the command
-//! may be lost; with a retry it may be executed twice.
+//! A client that receives no response cannot know whether its command was applied. If it does not retry, the command
+//! may be lost. If it retries, the command may be applied twice.
 //!
 //! # The idea (Raft thesis §6.3)
 //!
-//! A client opens a *session*. The session's ID is the index of the log entry that opened it, so it is unique. Each
-//! command of the session has its own number. For each session, the replicated state stores the answers to the commands
-//! that the client may still resend. If a command arrives again, the stored answer is returned and the command is not
-//! executed. Each command also carries the number below which the client has received all answers, so that those can be
-//! deleted.
+//! The client opens a *session*, whose unique ID is the index of the log entry that opened it, and gives each command a
+//! sequence number. For each session, the replicated state caches the responses to the commands that the client may
+//! still retry. A duplicate gets the cached response and is not applied again. Each command also carries the sequence
+//! number below which the client has received all responses, so that those can be discarded.
 //!
-//! # Expiry of sessions
+//! # Expiry
 //!
-//! Unused sessions must expire, on all nodes at the same position of the log. So no node may use its own clock to
-//! decide that. Instead, each entry carries the *cluster time*: the leader's monotonic clock, which continues that of the
-//! leader before it. Cluster time pauses while there is no leader, never goes back, and depends on no wall clock. A session
-//! expires when its lifetime has passed in cluster time without a command. If there are too many sessions, the one that would
-//! expire first is removed.
+//! An idle session must expire at the same log index on every node, so a node cannot use its own clock. Instead, each
+//! entry carries the *cluster time*, which the leader advances with its monotonic clock from where the previous leader
+//! left off. Cluster time pauses while there is no leader, never decreases, and is independent of wall clocks. A
+//! session expires when its lifetime passes in cluster time without a command.
 //!
-//! A command of an expired session is not executed, and the client receives [`Applied::Expired`]. An earlier attempt of
-//! the same command may have been executed.
+//! A command in an expired session is not applied, and its result is [`Applied::Expired`]. An earlier attempt of the
+//! same command may have been applied.
 //!
-//! # Deletion of answers
+//! # A full session table
 //!
-//! A session stores at most [`ANSWERS_MAX`] answers and [`ANSWER_BYTES_MAX`] bytes of them. Beyond that it deletes the
-//! answer with the lowest number. From then on it executes no command with that number or a lower one, even one that
-//! never arrived, since it does not store numbers without their answers. So a client with several commands in flight
-//! and long answers can receive [`Applied::Expired`] although its session is still open. It may resend such a command
-//! under a new number if no earlier attempt can have been appended; [`ClientSession`](crate::quic::ClientSession) does
-//! that. To execute the old number instead would need another rule here, and nodes of an earlier version would then
-//! apply the same entry differently.
+//! | Feature level | Limit | A request for one more session |
+//! |---|---|---|
+//! | 1 and 2 | [`SESSIONS_MAX`] | evicts the session that would expire first |
+//! | 3 | [`LEASES_MAX`] | evicts the session that would expire first |
+//! | 4 and later | [`LEASES_MAX`] | is rejected, because eviction tends to hit a short lease that is in use |
+//!
+//! # The response cache
+//!
+//! A session caches at most [`ANSWERS_MAX`] responses and [`ANSWER_BYTES_MAX`] bytes. Beyond that, it discards the
+//! response with the lowest sequence number. From then on it applies no command with that number or a lower one, even
+//! one that never arrived, because it does not store numbers without their responses.
+//!
+//! A client with several commands in flight and large responses can therefore get [`Applied::Expired`] while its
+//! session is still open. It may retry such a command under a new number if no earlier attempt can have been appended,
+//! and [`ClientSession`](crate::quic::ClientSession) does so. Accepting the old number instead would change the
+//! semantics of the log, and nodes of an earlier release would diverge.
 //!
 //! # Sessions as leases
 //!
-//! From feature level [`LEASES`] on, the state machine learns of the end of each session, and can delete what belonged to
-//! it, such as locks. Three more rules make a session a lease:
+//! From feature level 3 ([`LEASES`]), the state machine is notified when a session ends, and can release what the
+//! session owned, such as locks. In addition:
 //!
-//! * An empty command renews the session and does nothing else.
-//! * The leader appends an entry with only the time when the next session ends. So sessions also end in an idle
-//!   cluster.
-//! * One entry ends at most [`ENDED_AT_ONCE`] sessions, so that it takes a limited time. The next entry ends the others.
+//! * An empty command is a keep-alive: it renews the session and has no other effect.
+//! * When a session is due to expire, the leader appends an entry that contains only the time. Sessions therefore also
+//!   expire in an idle cluster.
+//! * One entry expires at most [`ENDED_AT_ONCE`] sessions, which bounds the time to apply it. Later entries expire the
+//!   rest.
 //!
-//! From feature level [`SESSIONS_END`] on, a session takes no more than it needs:
+//! From feature level 4 ([`SESSIONS_END`]):
 //!
-//! * The client can end it, with an empty command that has the number [`Ticket::END`].
-//! * A renewal also says which answers the client has received, so they are deleted.
-//! * If there are too many sessions, no further one is opened. Before, the one that would expire first had to go, and that is
-//!   always a short lease in use.
+//! * A client can end its session by sending an empty command with the sequence number [`Ticket::END`].
+//! * A keep-alive also acknowledges responses, so that the session discards them.
 
 mod note;
 
@@ -72,77 +78,83 @@ use crate::wire::codec;
 
 /// Lowest feature level at which sessions are leases.
 pub const LEASES: u16 = 3;
-/// Lowest feature level at which clients can end sessions, and sessions in use do not have to make room for others.
+/// Lowest feature level at which clients can end sessions, and a full session table rejects new sessions.
 pub const SESSIONS_END: u16 = 4;
-/// Maximum number of open sessions below feature level [`LEASES`]. Beyond it, the session that would expire first is
-/// removed.
+/// Maximum number of open sessions below feature level [`LEASES`].
+///
+/// Opening another one evicts the session that would expire first.
 pub const SESSIONS_MAX: usize = 16_384;
-/// The same maximum from feature level [`LEASES`] on. From [`SESSIONS_END`] on, no further session is opened beyond it.
+/// Maximum number of open sessions from feature level [`LEASES`] on.
+///
+/// From level [`SESSIONS_END`] on, a request for another session is rejected. Below it, the request evicts the session
+/// that would expire first.
 pub const LEASES_MAX: usize = 262_144;
-/// Maximum number of sessions that one log entry ends, from feature level [`LEASES`] on.
+/// Maximum number of sessions that one log entry expires, from feature level [`LEASES`] on.
 pub const ENDED_AT_ONCE: usize = 100;
-/// Maximum number of answers that are stored per session. Beyond it, the oldest one is deleted. So the numbers that a
-/// client has in flight must not span more than this.
+/// Maximum number of cached responses per session.
+///
+/// Beyond it, the oldest response is discarded. The sequence numbers that a client has in flight must therefore not
+/// span more than this.
 pub const ANSWERS_MAX: usize = 1024;
-/// Maximum size of the answers that are stored per session, in bytes. The latest answer is always stored.
+/// Maximum total size of the cached responses per session, in bytes. A single larger response is still cached.
 pub const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Minimum and maximum lifetime of a session. Values outside are clamped.
+/// Minimum and maximum lifetime (TTL) of a session. A requested lifetime is clamped to this range.
 pub const LIFETIMES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(24 * 3600));
 
-/// Time in the log, in milliseconds since the cluster was formed.
+/// The replicated clock in the log, in milliseconds since bootstrap. It pauses while there is no leader.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct ClusterTime(u64);
 
 impl ClusterTime {
-    /// Returns the time `elapsed` later.
+    /// Returns this time plus `elapsed`, saturating on overflow.
     #[must_use]
     pub fn after(self, elapsed: Duration) -> ClusterTime {
         let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         ClusterTime(self.0.saturating_add(millis))
     }
 
-    /// Returns the time that has passed since the cluster was formed.
+    /// Returns the cluster time that has passed since bootstrap.
     #[must_use]
     pub fn elapsed(self) -> Duration {
         Duration::from_millis(self.0)
     }
 }
 
-/// Identifies a command within a session, so that it is executed once.
+/// The session ID and sequence number by which a retried command is deduplicated.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Ticket {
     /// ID of the session.
     pub session: LogIndex,
-    /// Number of the command in its session. The same number means the same command.
+    /// Sequence number of the command in its session. A retry uses the same number.
     pub number: u64,
-    /// Number below which the client has received all answers.
+    /// Sequence number below which the client has received all responses.
     pub oldest: u64,
 }
 
 impl Ticket {
-    /// Number of the empty command that ends the session. Below feature level [`SESSIONS_END`] it only renews it.
+    /// Sequence number of the empty command that ends a session. At feature level 3, that command only renews it.
     pub const END: u64 = u64::MAX;
 }
 
-/// Request of a client to append something to the log.
+/// A client's request to append an entry to the Raft log.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Proposal {
-    /// A command outside a session. Each copy that is sent is executed.
+    /// A command outside a session. It is not deduplicated, so a retry may apply it twice.
     Command(#[serde(serialize_with = "payload::plain")] Bytes),
-    /// A command of a session, which is executed once.
+    /// A command in a session. It is applied at most once, however often it is retried.
     Once {
-        /// Session and number of the command.
+        /// Session and sequence number of the command.
         ticket: Ticket,
         /// The command.
         #[serde(serialize_with = "payload::plain")]
         command: Bytes,
     },
-    /// Opens a session, which expires when it is not used for `lifetime`.
+    /// Opens a session that expires after being idle for `lifetime`.
     Open {
         /// Lifetime of the session, within [`LIFETIMES`].
         lifetime: Duration,
     },
-    /// A change of the metadata. It can be resent: it names the version that it is based on, so a copy changes nothing.
+    /// A change to the cluster metadata. It names the version that it is based on, so a retry is idempotent.
     Metadata(Box<metadata::Command>),
 }
 
@@ -154,9 +166,9 @@ enum Record<'a> {
     Open(ClusterTime, u64),
     List(ClusterTime, NodeId, Listing),
     Metadata(ClusterTime, Cow<'a, metadata::Command>),
-    /// Nothing but the time. Only clusters of feature level [`LEASES`] have such entries.
+    /// Only advances the time. Needs feature level [`LEASES`].
     Time(ClusterTime),
-    /// Something about the state machine, not for it. Only clusters of feature level [`SESSIONS_END`] have such entries.
+    /// A control entry, which is not passed to the state machine as a command. Needs feature level [`SESSIONS_END`].
     Note(ClusterTime, Note),
 }
 
@@ -210,6 +222,7 @@ impl Proposal {
 
 /// Encodes the entry with which a leader adds a member to the directory at `time`.
 #[must_use]
+#[doc(hidden)]
 pub fn seal_listing(time: ClusterTime, node: NodeId, listing: Listing) -> Bytes {
     Bytes::from(codec::encode(&Record::List(time, node, listing)))
 }
@@ -220,7 +233,7 @@ pub(crate) fn seal_time(time: ClusterTime) -> Bytes {
     Bytes::from(codec::encode(&Record::Time(time)))
 }
 
-/// Returns the cluster time that the leader wrote into an entry.
+/// Returns the cluster time of a log entry, or `None` if the entry cannot be decoded.
 #[must_use]
 pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
     Some(match codec::decode_borrowed(entry).ok()? {
@@ -234,7 +247,7 @@ pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
     })
 }
 
-/// Returns the command for the state machine in an entry, with its ticket, if there is one.
+/// Returns the ticket and the state machine command in a log entry, or `None` if it contains no command.
 #[must_use]
 pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
     match codec::decode_borrowed(entry).ok()? {
@@ -249,6 +262,7 @@ pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
 /// Replaces the command in an entry and keeps its envelope. Returns an entry without a command unchanged, and `None` if
 /// the bytes are not an entry.
 #[must_use]
+#[doc(hidden)]
 pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Bytes> {
     let rewritten = match codec::decode_borrowed(entry).ok()? {
         Record::Command(time, command) => codec::encode(&Record::Command(time, &rewrite(command))),
@@ -262,42 +276,44 @@ pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Byte
 
 /// Maximum length of an encoded entry without its command, in bytes.
 const ENVELOPE_BYTES: usize = 48;
-/// First byte that no valid entry has.
+/// A byte that no encoded proposal starts with.
 pub const NO_RECORD: u8 = 0xfa;
 
-/// Result of applying an entry.
+/// The result of applying a log entry.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Applied {
-    /// The command was executed, now or when an earlier copy was applied.
+    /// The command has been applied, by this entry or by an earlier duplicate.
+    ///
+    /// A keep-alive or an internal entry also has this result, with an empty `answer` and `is_new` set to `false`.
     Answered {
-        /// Position of the copy that was executed.
+        /// Position of the entry that applied the command.
         at: Position,
-        /// Answer of the state machine.
+        /// Result from the state machine.
         answer: Bytes,
-        /// Whether this copy was executed.
+        /// Whether this entry applied the command, as opposed to returning a cached response.
         is_new: bool,
     },
     /// A session with this ID was opened.
     Opened(LogIndex),
     /// The directory entry of a member was added or replaced.
     Listed(NodeId, Listing),
-    /// A command to the metadata was applied or refused.
+    /// A metadata command was applied or rejected.
     Metadata(Box<Ordered>),
-    /// The session has expired, or has already deleted the answer to this number, or there are too many sessions to open
-    /// another one. Nothing was executed.
+    /// The session has expired, its response to this sequence number has been discarded, or the session table is too
+    /// full to open a session. No command was applied.
     Expired,
-    /// The entry cannot be decoded; no leader of this version writes such an entry. Nothing was executed.
+    /// The entry cannot be decoded. No command was applied.
     Malformed,
 }
 
-/// Result of a command to the metadata.
+/// A committed metadata command and its result.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Ordered {
     /// Position of the command in the log.
     pub at: Position,
     /// The command.
     pub command: metadata::Command,
-    /// Outcome of the command, or the reason for its refusal.
+    /// Outcome of the command, or the reason why it was rejected.
     pub answer: Result<Outcome, Refusal>,
     /// Changes that the command made.
     pub deltas: Vec<Delta>,
@@ -310,9 +326,9 @@ pub struct Ordered {
 pub(crate) enum Call<'a> {
     /// A session has ended.
     Ended(LogIndex),
-    /// A command is to be executed, in this session if there is one.
+    /// A command must be applied, in this session if there is one.
     Execute(Option<LogIndex>, &'a [u8]),
-    /// The entry is about the state machine.
+    /// The entry is a control entry.
     Note(&'a Note),
 }
 
@@ -329,7 +345,7 @@ pub(crate) fn commands_only<T>(execute: impl FnOnce(&[u8]) -> Bytes) -> impl FnM
     }
 }
 
-/// The sessions of a cluster, a part of the replicated state.
+/// The session table, which is part of the replicated state.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Sessions {
     time: ClusterTime,
@@ -339,7 +355,7 @@ pub struct Sessions {
     by_end: SharedMap<(ClusterTime, LogIndex), ()>,
 }
 
-/// Stored answer, with the position of its command.
+/// A cached response, with the position of its command.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 struct StoredAnswer {
     at: Position,
@@ -378,8 +394,9 @@ impl Sessions {
         self.by_end.iter().next().map(|((ends, _), ())| *ends)
     }
 
-    /// Applies the entry at `at`, by the rules of feature level 1. Calls at most one of `execute` (with a command to the
-    /// state machine) and `order` (with a command to the metadata), at most once.
+    /// Applies the log entry at `at` with the semantics of feature level 1.
+    ///
+    /// Calls `execute` if the entry has a new command for the state machine, or `order` if it has a metadata command.
     pub fn apply(
         &mut self,
         at: Position,
@@ -390,8 +407,8 @@ impl Sessions {
         self.apply_by(metadata::FEATURE_LEVEL_FIRST, (at, entry), commands_only(execute), order)
     }
 
-    /// Applies an entry by the rules of a feature level. Passes to `call` what it means for the state machine, with the
-    /// cluster time.
+    /// Applies an entry with the semantics of feature level `level`. Passes each effect on the state machine to `call`,
+    /// with the cluster time.
     pub(crate) fn apply_by(
         &mut self,
         level: u16,
@@ -438,7 +455,7 @@ impl Sessions {
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
         let now = self.time;
-        // A session that has to wait for its end, because too many end at once, is not renewed any more.
+        // An expired session may still be in the table because of `ENDED_AT_ONCE`. It must not be renewed.
         let is_open = |session: &&mut Arc<Session>| level < LEASES || session.ends > now;
         let Some(session) = self.open.get_mut(&ticket.session).filter(is_open).map(Arc::make_mut) else {
             return Applied::Expired;
@@ -522,7 +539,7 @@ impl Sessions {
         }
     }
 
-    /// Removes all sessions, because an operator continues the cluster after a loss.
+    /// Ends all sessions after a forced recovery.
     pub(crate) fn end_all(&mut self, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
         while self.next_end().is_some() {
             self.end_next(level, call);

@@ -1,15 +1,15 @@
-//! An ordered map that is cheap to copy.
+//! A copy-on-write ordered map that is cheap to clone.
 //!
 //! # The problem
 //!
-//! A snapshot needs a copy of the replicated state, and the node's task takes it between two inputs. To copy a million
-//! keys takes longer than a follower waits for its leader's next heartbeat.
+//! A snapshot needs a copy of the replicated state, which the node's task makes between two inputs. Copying a million
+//! keys takes longer than a follower waits for the leader's next heartbeat.
 //!
 //! # The idea
 //!
-//! The entries are in chunks of limited size, and copies of the map share them. So a copy takes time only for the list
-//! of chunks, some hundred times less than for the entries. A change first copies the chunk that it is in, if another
-//! copy of the map still shares it.
+//! The map stores its entries in chunks of up to 256, which clones share. Cloning copies only the list of chunks, which
+//! is roughly a hundred times shorter than the list of entries. A write first copies the affected chunk if another
+//! clone still shares it.
 
 use core::borrow::Borrow;
 use core::ops::Bound;
@@ -28,7 +28,9 @@ const CHUNK_MIN: usize = 32;
 /// Chunks by a lower bound of their keys.
 type Chunks<K, V> = BTreeMap<K, Arc<BTreeMap<K, V>>>;
 
-/// An ordered map whose copies share their content.
+/// An ordered map whose clones share their entries until one of them is modified.
+///
+/// It serializes like a [`BTreeMap`] with the same entries, so it can replace one without changing the snapshot format.
 #[derive(Clone, Debug)]
 pub struct SharedMap<K, V> {
     chunks: Chunks<K, V>,
@@ -63,7 +65,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         self.chunk_of(key)?.1.get(key)
     }
 
-    /// Returns the value of a key, to change it.
+    /// Returns a mutable reference to the value of a key.
     pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,
@@ -71,7 +73,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         chunk_with(&mut self.chunks, key)?.1.get_mut(key)
     }
 
-    /// Sets the value of a key, and returns the earlier one.
+    /// Sets the value of a key, and returns the previous value.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         let chunk = chunk_for(&mut self.chunks, &key);
         let earlier = chunk.insert(key, value);
@@ -114,7 +116,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         Some(removed)
     }
 
-    /// Returns the entries from `start` on, in order.
+    /// Iterates in key order, starting at the bound `start`.
     pub fn from<'a, Q: Ord + ?Sized>(
         &'a self,
         start: Bound<&'a Q>,
@@ -130,14 +132,14 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         chunks.flat_map(move |(_, chunk)| chunk.range::<Q, _>((start, Bound::Unbounded)))
     }
 
-    /// Returns the entries from the key `start` on, in order.
+    /// Iterates in key order, starting at the key `start` (inclusive).
     pub fn iter_from(&self, start: K) -> impl Iterator<Item = (&K, &V)> {
         let first = self.bound_of(&start).cloned();
         let chunks = first.into_iter().flat_map(|first| self.chunks.range(first..));
         chunks.flat_map(move |(_, chunk)| chunk.range(start.clone()..))
     }
 
-    /// Counts the entries from the key `start` up to `end`. Takes time only for the list of chunks.
+    /// Counts the entries from `start` (inclusive) to `end`, in time proportional to the number of chunks.
     #[must_use]
     pub fn count<Q: Ord + ?Sized>(&self, start: &Q, end: Bound<&Q>) -> usize
     where
@@ -155,7 +157,7 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
         below(end).saturating_sub(below(Bound::Excluded(start)))
     }
 
-    /// Returns all entries, in order.
+    /// Iterates over all entries in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.chunks.values().flat_map(|chunk| chunk.iter())
     }

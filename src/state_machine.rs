@@ -1,27 +1,18 @@
-//! [`StateMachine`]: the application state that every node builds from the same replicated log.
+//! Replicate your own application state with Raft.
 //!
-//! Each node has one state machine and applies the committed commands to it in log order, so equal logs give equal
-//! states. A state machine must be deterministic and total. Its answer depends only on the state and the command. It
-//! answers an invalid command with an error of its own and never panics, because the command is in the log of every
-//! node and is applied again after every restart.
+//! Each node owns one state machine and applies committed commands to it in log order. Because the state machine is
+//! deterministic, all nodes reach the same state. The library provides the log, snapshot transfer and the network.
 //!
-//! # Leases and watches
+//! | To | Use |
+//! |---|---|
+//! | define commands and queries as Rust types | [`Replicated`], wrapped in [`Typed`] |
+//! | choose your own encoding, or control snapshots | [`StateMachine`] |
+//! | change the behavior in a rolling upgrade | [`Rules`] and [`Context::version`] |
+//! | use locks, elections and watches next to your state | [`WithMap`](crate::kv::WithMap) |
+//! | keep recent changes for clients that watch your state | [`History`] |
+//! | copy a large state cheaply for a snapshot | [`SharedMap`] |
 //!
-//! The methods with a default body are for state machines that need more than commands:
-//!
-//! * [`apply_in`](StateMachine::apply_in) also gets the cluster time, and the client session of the command.
-//! * [`session_ended`](StateMachine::session_ended) deletes what belonged to a client that is gone. So a session is a
-//!   *lease*: the cluster counts its time, renews it with each command, and ends it at the same position of every log.
-//! * [`waits_for`](StateMachine::waits_for) and [`changed_keys`](StateMachine::changed_keys) let a query wait until there
-//!   is something to report. [`History`](crate::history::History) keeps the changes for that.
-//!
-//! [`KeyValue`](crate::kv::KeyValue) uses all of them.
-//!
-//! # Name and versions
-//!
-//! [`rules`](StateMachine::rules) names the state machine, and the versions of its rules. So a node with another program does
-//! not take part, and all nodes execute each command by the same rules while they are upgraded. The chapter on
-//! [state machines](crate::guide::state_machine) leads from the first version to the third.
+//! [The guide](crate::guide::state_machine) builds a service in three processes, and then upgrades it.
 
 mod decoder;
 mod panics;
@@ -40,20 +31,21 @@ pub use crate::typed::{Replicated, Typed};
 #[doc(no_inline)]
 pub use crate::{history::History, shared_map::SharedMap};
 
-/// Circumstances in which a command is executed. They are the same on every node.
+/// The log index, time, session and version with which a command is applied. They are the same on every node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Context {
-    /// Index of the command in the log.
+    /// Index of the command in the Raft log.
     pub index: LogIndex,
-    /// Cluster time since the cluster was formed. It pauses while there is no leader, and never goes back.
+    /// Cluster time, measured from the bootstrap of the cluster. It is monotonic, and pauses while there is no leader.
     pub time: Duration,
-    /// Session of the client that sent the command; `None` if it was sent outside of a session.
+    /// Session in which the client sent the command, or `None` if it used no session.
     pub session: Option<LogIndex>,
     /// Feature level of the cluster. All nodes support the features of this level.
     pub feature_level: u16,
-    /// Version of the state machine's rules that is in force: execute the command by these [`Rules`]. 1 in a cluster whose
-    /// state machine has no name.
+    /// Active version of the state machine, whose semantics the command must follow. See [`Rules`].
+    ///
+    /// It is always 1 if the state machine has no name.
     pub version: u16,
 }
 
@@ -65,155 +57,257 @@ impl Default for Context {
 }
 
 impl Context {
-    /// Creates the context of a command at `index`, outside of a session and at time zero.
+    /// Creates the context of a command at `index`, with no session, time zero and version 1.
     #[must_use]
     pub fn new(index: LogIndex, feature_level: u16) -> Context {
         Context { index, feature_level, ..Context::default() }
     }
 }
 
-/// Length of a command in bytes up to which it is not expected to make the state much larger.
+/// Longest command, in bytes, that [`StateMachine::grows`] assumes by default not to grow the state.
 const SHORT_COMMAND: usize = 1024;
 
-/// Deterministic state that is changed by commands.
+/// A deterministic, replicated state machine whose commands, queries and snapshots are bytes.
+///
+/// This is the trait that a node calls. Most applications implement [`Replicated`] instead, which handles the encoding.
+/// Implement `StateMachine` to choose your own encoding, to avoid cloning the state for each snapshot, or to wake only
+/// some of the waiting queries. Pass the initial state to [`RaftNode::from_file`](crate::RaftNode::from_file), and
+/// access it with [`Client::propose`](crate::Client::propose) and [`Client::query`](crate::Client::query).
+///
+/// # Example
+///
+/// ```
+/// use bytes::Bytes;
+/// use rivven_cluster::StateMachine;
+/// use rivven_cluster::id::LogIndex;
+/// use rivven_cluster::state_machine::RestoreError;
+///
+/// /// Holds one value. A command replaces it and returns the previous value.
+/// #[derive(Default)]
+/// struct Register(Bytes);
+///
+/// impl StateMachine for Register {
+///     fn apply(&mut self, _index: LogIndex, command: &[u8]) -> Bytes {
+///         std::mem::replace(&mut self.0, Bytes::copy_from_slice(command))
+///     }
+///
+///     fn query(&self, _query: &[u8]) -> Bytes {
+///         self.0.clone()
+///     }
+///
+///     fn snapshot(&self) -> Bytes {
+///         self.0.clone()
+///     }
+///
+///     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+///         self.0 = Bytes::copy_from_slice(snapshot);
+///         Ok(())
+///     }
+/// }
+///
+/// let mut register = Register::default();
+/// register.apply(LogIndex::new(2), b"blue");
+/// assert_eq!(register.query(b""), "blue");
+/// ```
+///
+/// # Requirements
+///
+/// Every node applies every committed command, and replays the log from its last snapshot after a restart. Therefore:
+///
+/// * `apply` must be deterministic. Its effect and its result may depend only on the state, the command and the
+///   [`Context`], never on a clock, random numbers, files or the iteration order of a `HashMap`.
+/// * `apply` must not panic. A panic stops each node that applies the command, and stops it again after every restart.
+///   Report an invalid command in its result instead.
+/// * All nodes must start from the same initial state, and equal states must produce identical snapshots.
+/// * The methods must return quickly. They run on the node's task, which sends no heartbeats meanwhile.
+///
+/// # Optional methods
+///
+/// | To | Implement |
+/// |---|---|
+/// | see the session, the cluster time and the version | [`apply_in`] |
+/// | clean up after a client, so that its session acts as a lease | [`session_ended`] |
+/// | support watches | [`waits_for`], [`changed_keys`], [`query_again`], [`recovered`] |
+/// | change the behavior in a rolling upgrade | [`rules`], [`raised`], [`restore_as`] |
+/// | keep a large state from stalling the node | [`freeze`], [`decoder`], [`exchange`], [`is_larger_than`] |
+/// | check each snapshot before the log is compacted | [`verifier`] |
+/// | choose which commands are rejected when the disk is full | [`grows`] |
+///
+/// [The guide](crate::guide::state_machine#the-byte-level-trait) has an example with sessions and watches.
+///
+/// [`apply_in`]: StateMachine::apply_in
+/// [`session_ended`]: StateMachine::session_ended
+/// [`waits_for`]: StateMachine::waits_for
+/// [`changed_keys`]: StateMachine::changed_keys
+/// [`query_again`]: StateMachine::query_again
+/// [`recovered`]: StateMachine::recovered
+/// [`rules`]: StateMachine::rules
+/// [`raised`]: StateMachine::raised
+/// [`restore_as`]: StateMachine::restore_as
+/// [`freeze`]: StateMachine::freeze
+/// [`decoder`]: StateMachine::decoder
+/// [`exchange`]: StateMachine::exchange
+/// [`is_larger_than`]: StateMachine::is_larger_than
+/// [`verifier`]: StateMachine::verifier
+/// [`grows`]: StateMachine::grows
 pub trait StateMachine {
-    /// Returns the name of the state machine, and the versions of its rules that this program can execute. A node asks once,
-    /// when it starts.
+    /// Returns the name of the state machine and the versions that this binary supports.
     ///
-    /// The default has no name, and only version 1.
+    /// It must return the same value on every call. The default has no name and supports only version 1.
     #[must_use]
     fn rules(&self) -> Rules {
         Rules::default()
     }
 
-    /// Handles that a later version of the rules is in force from here on. It is in the context.
+    /// Called when a new version becomes active. [`Context::version`] is the new version.
     ///
-    /// The call takes place at the same position of every log, and may change the state. Convert a large state piece by piece,
-    /// with later commands.
+    /// Every node makes this call at the same log index, so it may change the state. To avoid stalling the node,
+    /// migrate a large state incrementally, with later commands.
     fn raised(&mut self, _context: &Context) {}
 
-    /// Executes the command at `index` and returns the answer for the client.
+    /// Applies the committed command at `index`, and returns the result for the client.
     ///
-    /// Indexes increase but have gaps, since leaders also append entries of their own.
+    /// Indexes increase but have gaps, because the log also contains entries that are not commands.
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes;
 
-    /// Executes a command like [`apply`](StateMachine::apply), in a known context. Nodes call only this method.
+    /// Applies a committed command with its full [`Context`], and returns the result for the client.
+    ///
+    /// A node always calls this method. The default calls [`apply`](StateMachine::apply).
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
         self.apply(context.index, command)
     }
 
-    /// Handles the end of a client's session: it expired, or had to make room for another one.
+    /// Called when a client session ends, so that the state machine can release the client's resources.
     ///
-    /// The call comes before the command of the same log entry. It should take a limited time, however much the session
-    /// has. It begins with feature level [`LEASES`](crate::session::LEASES).
+    /// A session ends when it expires, when its client ends it, or when an operator recovers the cluster. At feature
+    /// level 3, a full session table can also evict it. Below level 3 ([`LEASES`](crate::session::LEASES)), this method
+    /// is never called.
+    ///
+    /// Every node makes this call at the same log index, before it applies the command of that entry. One entry can
+    /// end many sessions, so limit the resources that a session can own.
     fn session_ended(&mut self, _context: &Context, _session: LogIndex) {}
 
-    /// Handles that an operator has continued the cluster after a loss, with `recover` or `restore`. Commands that were
-    /// acknowledged may be missing from the log, and all sessions have ended.
+    /// Called when an operator has recovered the cluster with `recover` or `restore`.
     ///
-    /// The log goes on at an index that it never had before. Clients that follow changes have to read the state again, so a
-    /// [`History`](crate::history::History) begins anew at the index of the context.
+    /// Acknowledged commands may have been lost, and all sessions have ended. The log continues at an index that it has
+    /// never used before. Clients that watch the state must read it again, so restart any [`History`] at
+    /// [`Context::index`].
     fn recovered(&mut self, _context: &Context) {}
 
-    /// Returns whether a command makes the state larger. If the disk of a node is full, the node refuses such commands, so
-    /// that others can make the state smaller.
+    /// Returns whether a command can make the state larger.
     ///
-    /// The default takes long commands for such that do.
+    /// While its disk is full, a node rejects such commands but still accepts the others, so that clients can delete
+    /// data. By default, commands longer than 1 KiB count as growing.
     #[must_use]
     fn grows(&self, command: &[u8]) -> bool {
         command.len() > SHORT_COMMAND
     }
 
-    /// Returns what a query waits for, if it has nothing to report yet: a common prefix of the keys whose change could
-    /// give it an answer. The driver then holds the query back until such a key changes, or for a few seconds.
+    /// Returns the key prefix that a query waits for, or `None` if the query can be answered immediately.
+    ///
+    /// This turns a query into a long poll. The driver delays the response until
+    /// [`changed_keys`](StateMachine::changed_keys) reports a key with this prefix, or for at most 5 s. The empty
+    /// prefix matches every key. By default, no query waits.
     #[must_use]
     fn waits_for(&self, _query: &[u8]) -> Option<Bytes> {
         None
     }
 
-    /// Answers a query that had to wait. All keys that it [waits for](StateMachine::waits_for) are unchanged up to the
-    /// command at `seen`, so it needs no earlier changes.
+    /// Answers a query that has been waiting.
+    ///
+    /// No key that the query [waits for](StateMachine::waits_for) has changed up to the index `seen`, so the result
+    /// does not depend on older history. The default calls [`query`](StateMachine::query).
     #[must_use]
     fn query_again(&self, query: &[u8], _seen: LogIndex) -> Bytes {
         self.query(query)
     }
 
-    /// Returns the keys that changed after the command at `after`. `None` if they are unknown: then all waiting queries
-    /// are asked again.
+    /// Returns the keys that have changed after the index `after`, or `None` if they are unknown.
+    ///
+    /// The driver uses them to wake waiting queries. With `None`, the default, it re-evaluates all of them.
     #[must_use]
     fn changed_keys(&self, _after: LogIndex) -> Option<Vec<Bytes>> {
         None
     }
 
-    /// Answers a query without changing the state.
+    /// Answers a read-only query.
     ///
-    /// If it panics, the client gets [`Rejection::QueryPanicked`](crate::node::Rejection::QueryPanicked), and the node continues.
+    /// A panic fails only this query, with [`Rejection::QueryPanicked`](crate::node::Rejection::QueryPanicked),
+    /// provided that the binary is built with `panic = "unwind"`.
     #[must_use]
     fn query(&self, query: &[u8]) -> Bytes;
 
-    /// Encodes the whole state. Equal states give equal bytes.
+    /// Encodes the whole state. Equal states must produce identical bytes.
     ///
-    /// During an upgrade, nodes with an earlier program must be able to restore it. So use the format of the version in force.
+    /// Use the format of the active version: during a rolling upgrade, nodes that still run the old binary must be able
+    /// to restore the snapshot.
     #[must_use]
     fn snapshot(&self) -> Bytes;
 
-    /// Returns whether the [`snapshot`](StateMachine::snapshot) would be longer than about this many bytes. It must take no longer
-    /// than to encode that many.
+    /// Returns whether a [`snapshot`](StateMachine::snapshot) would exceed roughly `bytes` bytes, or `None` if unknown.
     ///
-    /// Nodes compare small states, and ask this before they encode one. With `None`, the default, a node finds out by encoding the
-    /// state, which blocks it once when the state has become large.
+    /// To detect divergence, nodes compare hashes of their states as long as the state is small. They call this method
+    /// first, so it must not take longer than encoding `bytes` bytes would. With `None`, the default, a node encodes
+    /// the state to find out, which stalls it once after the state has become large.
     #[must_use]
     fn is_larger_than(&self, _bytes: usize) -> Option<bool> {
         None
     }
 
-    /// Copies the current state, so that it can be encoded on another thread while this one continues.
+    /// Captures the current state, so that another thread can encode it while the node continues to apply commands.
     ///
-    /// The default encodes the state at once, which blocks the node for that time. Override it if the state can be
-    /// copied faster than it can be encoded.
+    /// The default calls [`snapshot`](StateMachine::snapshot), which blocks the node until the state is encoded.
+    /// Override it if copying the state is faster than encoding it, as it is with a [`SharedMap`].
     #[must_use]
     fn freeze(&self) -> Frozen {
         let state = self.snapshot();
         Frozen::new(move || state)
     }
 
-    /// Replaces the whole state by that of a snapshot.
+    /// Replaces the whole state with the contents of a snapshot.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] if the bytes are not a snapshot of this kind of state; the state is unchanged.
+    /// Returns [`RestoreError`] if the snapshot cannot be decoded. The state must then be unchanged.
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError>;
 
-    /// Replaces the whole state like [`restore`](StateMachine::restore). The snapshot was made while this version of the rules
-    /// was in force. Nodes call only this method.
+    /// Replaces the whole state with a snapshot that was taken while `version` was active.
+    ///
+    /// A node calls this method instead of [`restore`](StateMachine::restore), which the default forwards to.
     ///
     /// # Errors
     ///
-    /// As [`restore`](StateMachine::restore).
+    /// Returns [`RestoreError`] if the snapshot cannot be decoded. The state must then be unchanged.
     fn restore_as(&mut self, _version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.restore(snapshot)
     }
 
-    /// Returns a function that decodes a snapshot on another thread, so that the node does not stand still for a large state.
-    /// Implement [`exchange`](StateMachine::exchange) with it. By default there is none, and the node calls `restore_as`.
+    /// Returns a function that decodes a snapshot on another thread, so that a large state does not stall the node.
+    ///
+    /// If you implement this method, also implement [`exchange`](StateMachine::exchange). With `None`, the default, the
+    /// node calls [`restore_as`](StateMachine::restore_as) on its own task.
     fn decoder(&self) -> Option<Decoder> {
         None
     }
 
-    /// [Swaps](Decoded::swap) the state with one that the [`decoder`](StateMachine::decoder) has made, with the same effect as
-    /// `restore_as`. The earlier state is freed on another thread. Returns `false` if nothing was changed.
+    /// Installs a state that the [`decoder`](StateMachine::decoder) has produced, typically with [`Decoded::swap`].
+    ///
+    /// The effect must equal that of [`restore_as`](StateMachine::restore_as). Leave the old state in `decoded`, which
+    /// the node drops on another thread. Returns `false` if the state is unchanged.
     fn exchange(&mut self, _decoded: &mut Decoded) -> bool {
         false
     }
 
-    /// Returns a function with which the node decodes its own snapshot before it compacts the log with it. The result is dropped,
-    /// so the function must have no side effects. If it fails, the node keeps its log, and reports
-    /// [`Event::StateUnreadable`](crate::node::Event::StateUnreadable). By default there is none, and snapshots are not read back.
+    /// Returns a function with which the node checks that its own snapshot can be decoded before it compacts the log.
+    ///
+    /// The decoded state is dropped, so the function must have no side effects. If it fails, the node keeps its log and
+    /// reports [`Event::StateUnreadable`](crate::node::Event::StateUnreadable). With `None`, the default, snapshots are
+    /// not verified.
     fn verifier(&self) -> Option<Decoder> {
         None
     }
 
-    /// Returns the hashes that a node computed when it was recorded. Only the replay of a recording has them.
+    /// Returns the hashes that a node computed during a flight recording. Only a replay implements this.
     #[doc(hidden)]
     fn recorded_hashes(&self) -> Option<Hashes> {
         None
@@ -224,13 +318,13 @@ pub trait StateMachine {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Hashes {
-    /// Hash of all answers since the last comparison; `None` if the node has not executed all of these commands.
+    /// Hash of all command results since the last comparison, or `None` if the node has not applied all of them.
     pub answers: Option<u64>,
-    /// Hash of the state, if it was short enough.
+    /// Hash of the state, or `None` if the state is too large.
     pub state: Option<u64>,
 }
 
-/// Copy of a state that can be encoded on any thread.
+/// A point-in-time copy of a state that any thread can encode. Returned by [`StateMachine::freeze`].
 pub struct Frozen(Writer);
 
 enum Writer {
@@ -241,16 +335,16 @@ enum Writer {
 type AppendTo = dyn FnOnce(&mut Vec<u8>) + Send;
 
 impl Frozen {
-    /// Wraps the function that encodes the state. It must return the same bytes as [`StateMachine::snapshot`].
+    /// Wraps a function that encodes the state. It must return the same bytes as [`StateMachine::snapshot`].
     #[must_use]
     pub fn new(write: impl FnOnce() -> Bytes + Send + 'static) -> Frozen {
         Frozen(Writer::Whole(Box::new(write)))
     }
 
-    /// Wraps the function that encodes the state and appends it to a buffer, which already has other content. It must
-    /// append the same bytes as [`StateMachine::snapshot`] returns.
+    /// Wraps a function that appends the encoded state to a buffer, which saves one copy over [`Frozen::new`].
     ///
-    /// With [`Frozen::new`], the whole state is copied once more.
+    /// The function must leave the existing contents of the buffer intact, and append the same bytes that
+    /// [`StateMachine::snapshot`] returns.
     #[must_use]
     pub fn appending(write: impl FnOnce(&mut Vec<u8>) + Send + 'static) -> Frozen {
         Frozen(Writer::Appending(Box::new(write)))
@@ -278,7 +372,7 @@ impl Frozen {
     }
 }
 
-/// The bytes are not a snapshot of this state machine. The state is unchanged.
+/// A snapshot could not be decoded, for the given reason. The state is unchanged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[error("not a snapshot of this state machine: {0}")]
 pub struct RestoreError(pub String);

@@ -1,8 +1,8 @@
-//! Time as the machines use it: nanoseconds from an arbitrary origin.
+//! Time as an input to the sans-IO protocols.
 //!
-//! A `std::time::Instant` cannot be constructed, stored or replayed, so it cannot be an input of a machine. This
-//! [`Instant`] can. Each driver chooses its origin, usually the start of the process, so instants of different nodes
-//! are not comparable.
+//! A `std::time::Instant` cannot be constructed from a number or serialized, so a run that uses it cannot be replayed.
+//! The protocols use [`Instant`] instead, which counts nanoseconds from an arbitrary origin. Each driver chooses its
+//! own origin, usually the start of the process, so instants from different nodes are not comparable.
 
 use core::fmt;
 use core::ops::{Add, Sub};
@@ -10,14 +10,14 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Point in a driver's time, in nanoseconds from that driver's origin.
+/// A reading of a driver's monotonic clock, in nanoseconds since that driver's origin.
 ///
 /// The range is 584 years. Arithmetic saturates at both ends.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct Instant(u64);
 
 impl Instant {
-    /// Origin of a driver's time.
+    /// The zero point of a driver's clock.
     pub const ORIGIN: Instant = Instant(0);
 
     /// Creates the instant `nanos` nanoseconds after the origin.
@@ -32,7 +32,7 @@ impl Instant {
         self.0
     }
 
-    /// Returns the time since `earlier`, or zero if `earlier` is in the future.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.
     #[must_use]
     pub const fn saturating_since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -69,24 +69,24 @@ impl fmt::Display for Instant {
     }
 }
 
-/// Wall clock time in seconds since 2020-01-01 00:00 UTC. It may jump. The range ends in 2156.
+/// Wall-clock time in seconds since 2020-01-01 00:00 UTC. It is not monotonic, and its range ends in 2156.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 pub struct WallSeconds(pub u32);
 
-/// Unix time of [`WallSeconds`] zero.
+/// The Unix timestamp of `WallSeconds(0)`.
 pub const WALL_ORIGIN_UNIX: u64 = 1_577_836_800;
 
 impl WallSeconds {
     /// Value for an unknown time.
     pub const UNKNOWN: WallSeconds = WallSeconds(u32::MAX);
 
-    /// Returns the time `time` later, in whole seconds.
+    /// Adds `time`, rounded down to whole seconds, saturating on overflow.
     #[must_use]
     pub fn plus(self, time: Duration) -> WallSeconds {
         WallSeconds(self.0.saturating_add(u32::try_from(time.as_secs()).unwrap_or(u32::MAX)))
     }
 
-    /// Returns the seconds since 1970-01-01 00:00 UTC.
+    /// Returns the Unix timestamp in seconds.
     #[must_use]
     pub fn unix(self) -> u64 {
         WALL_ORIGIN_UNIX + u64::from(self.0)

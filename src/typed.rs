@@ -1,12 +1,10 @@
-//! Typed commands: a state machine without bytes.
-//!
-//! [`Replicated`] has one type for commands and one for queries, each with the type of its answers. [`Typed`] makes a
-//! [`StateMachine`] of it, and `Client::typed` a client. The chapter on [state machines](crate::guide::state_machine) has an
-//! example, with a second and a third version.
+//! The adapter from [`Replicated`] to [`StateMachine`], and its encoding of commands and results.
 //!
 //! ```text
-//!   command:   fd │ version that it needs │ the command        answer:   done │ the answer
+//!   command:   fe │ fd │ required version │ command        result:   variant of `Done` │ answer
 //! ```
+//!
+//! The first byte is the prefix of [`own_command`], so the same command works with and without the key-value store.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -17,76 +15,137 @@ use crate::kv::{command_of_own, own_command, own_query, query_of_own};
 use crate::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
 use crate::wire::codec;
 
-/// First byte of a typed command. Commands without it come from a log that is older than the types.
+/// First byte of a typed command. A command without it was written for a byte-level state machine.
 const TYPED: u8 = 0xfd;
 
-/// A replicated state with typed commands and queries.
+/// Application state that Raft replicates, with typed commands and queries.
 ///
-/// It must be deterministic, as a [`StateMachine`]: no clock, no random numbers, and no `HashMap` whose order matters. Equal
-/// states must also be encoded equally, so use a `BTreeMap`.
+/// A *command* changes the state: it is committed to the Raft log and applied on every node in the same order. A
+/// *query* reads the state on one node and adds no log entry. Wrap the initial state in [`Typed`] to start a node, and
+/// send commands and queries through [`Client::typed`](crate::Client::typed). The library encodes them, takes snapshots
+/// and restores the state after a restart.
+///
+/// # Example
+///
+/// ```no_run
+/// use rivven_cluster::state_machine::Context;
+/// use rivven_cluster::{RaftNode, Replicated, Typed};
+///
+/// #[derive(Clone, serde::Deserialize, serde::Serialize)]
+/// struct Counter(u64);
+///
+/// impl Replicated for Counter {
+///     type Command = u64; // the amount to add
+///     type Answer = u64; // the new total
+///     type Query = ();
+///     type Reply = u64;
+///
+///     fn apply(&mut self, _context: &Context, amount: u64) -> u64 {
+///         self.0 = self.0.saturating_add(amount);
+///         self.0
+///     }
+///
+///     fn query(&self, _query: ()) -> u64 {
+///         self.0
+///     }
+/// }
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let mut node = RaftNode::from_file("rivven/node.yaml", Typed::new(Counter(0))).await?;
+///     node.wait_ready().await?;
+///     let total = node.client().typed::<Counter>().apply(&5).await?;
+///     println!("the total is {total}");
+///     Ok(node.stopped().await?)
+/// }
+/// ```
+///
+/// # Requirements
+///
+/// * [`apply`](Replicated::apply) must be deterministic and must not panic. Do not use a clock, random numbers or the
+///   iteration order of a `HashMap`. [`Context::time`] is a clock that all nodes agree on.
+/// * Equal states must have identical encodings, because nodes compare their hashes. Use `BTreeMap`, not `HashMap`.
+/// * Every change to the behavior of `apply`, even a bug fix, needs a new version. See [`Rules`].
+/// * Commands, queries and their results are encoded with bincode, which is not self-describing. Add new enum variants
+///   at the end. [`save`](Replicated::save) lists the serde features that bincode does not support.
+///
+/// [The guide](crate::guide::state_machine) has the full list, a service in three processes and a rolling upgrade.
 pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
-    /// Commands that change the state. Each one goes through the log. New variants of an enum have to come last.
+    /// A request to change the state. Commands are stored in the log, so add new enum variants at the end.
     type Command: DeserializeOwned + Serialize;
-    /// Answer to a command.
+    /// The result of a command. Use a `Result` to report application errors.
     type Answer: DeserializeOwned + Serialize;
-    /// Queries that read the state.
+    /// A request to read the state.
     type Query: DeserializeOwned + Serialize;
-    /// Answer to a query.
+    /// The result of a query.
     type Reply: DeserializeOwned + Serialize;
 
-    /// Returns the name of the state machine, and the versions of its rules that this program can execute.
+    /// Returns the name of the state machine and the versions that this binary supports.
+    ///
+    /// The default has no name and supports only version 1.
     #[must_use]
     fn rules() -> Rules {
         Rules::default()
     }
 
-    /// Returns the version that must be in force before a command is executed. Until then, it changes nothing, and its client
-    /// tries again.
+    /// Returns the lowest version that must be active for `command` to be applied.
     ///
-    /// The default is the latest version that the program supports. That is always safe, but during an upgrade, new programs
-    /// have to wait with all commands. So return 1 for those that version 1 had already.
+    /// The client calls this method and sends the version with the command. While a lower version is active, the
+    /// command has no effect, and the client retries it until its timeout.
+    ///
+    /// The default is the latest version that this binary supports. That is always safe, but it blocks all commands of
+    /// an upgraded client until the rolling upgrade is complete. Return the version that introduced the command
+    /// instead.
     #[must_use]
     fn needs(_command: &Self::Command) -> u16 {
         *Self::rules().versions().end()
     }
 
-    /// Executes a command by the rules of [`Context::version`].
+    /// Applies a committed command with the semantics of [`Context::version`], and returns the result for the client.
     fn apply(&mut self, context: &Context, command: Self::Command) -> Self::Answer;
 
-    /// Answers a query without changing the state.
+    /// Answers a read-only query.
     fn query(&self, query: Self::Query) -> Self::Reply;
 
-    /// Returns whether a query has nothing to report yet. `TypedClient::watch` then waits, and the query is answered after a later
-    /// command.
+    /// Returns whether the response to a query should be delayed, which turns the query into a long poll.
+    ///
+    /// The node checks again after later commands, and responds after at most 5 s in any case. Send such queries with
+    /// [`TypedClient::watch`](crate::client::TypedClient::watch). By default, no query waits.
     fn waits(&self, _query: &Self::Query) -> bool {
         false
     }
 
-    /// Handles that a later version is in force, see [`StateMachine::raised`].
+    /// Called when a new version becomes active. See [`StateMachine::raised`].
     fn raised(&mut self, _context: &Context) {}
 
-    /// Handles the end of a client's session, see [`StateMachine::session_ended`].
+    /// Called when a client session ends. See [`StateMachine::session_ended`].
     fn session_ended(&mut self, _context: &Context, _session: LogIndex) {}
 
-    /// Executes a command that was not typed. Only logs have them that began with another [`StateMachine`].
+    /// Applies a command that does not have the typed encoding. The default ignores it and returns an empty result.
+    ///
+    /// Implement this to migrate from a byte-level [`StateMachine`] whose commands are still in the log.
     fn apply_untyped(&mut self, _context: &Context, _command: &[u8]) -> Bytes {
         Bytes::new()
     }
 
-    /// Encodes the state as programs of this version can decode it. Override it when the state gets a new form.
+    /// Encodes the state for a snapshot, in the format of the active `version`.
     ///
-    /// The default format is bincode, which has no field names or types. It cannot decode `skip_serializing_if`, `flatten`, `tag`,
-    /// `untagged`, or `serde_json::Value`. For these, override `save` and [`load`](Replicated::load) with a self-describing format.
+    /// Override this method and [`load`](Replicated::load) when a new version changes the layout of the state, so that
+    /// nodes with the old binary can still load snapshots during the rolling upgrade.
+    ///
+    /// The default format is bincode, which stores no field names or types. It cannot handle the serde attributes
+    /// `skip_serializing_if`, `flatten`, `tag` and `untagged`, or `serde_json::Value`. If the state needs them, use a
+    /// self-describing format such as JSON.
     #[must_use]
     fn save(&self, _version: u16) -> Vec<u8> {
         codec::encode(self)
     }
 
-    /// Decodes a state that was saved while this version was in force.
+    /// Decodes a state that was [saved](Replicated::save) while `version` was active.
     ///
     /// # Errors
     ///
-    /// [`RestoreError`] if the bytes are no such state.
+    /// Returns [`RestoreError`] if the state cannot be decoded.
     fn load(_version: u16, state: &[u8]) -> Result<Self, RestoreError> {
         codec::decode_state(state).map_err(|error| {
             RestoreError(format!(
@@ -100,15 +159,22 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
 /// Result of a typed command.
 #[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Done<A> {
-    /// It was executed.
+    /// The command was applied.
     Answer(A),
-    /// It needs a later version than this one, which is in force.
+    /// The command needs a later version than the active one, which is given. The state is unchanged.
     TooEarly(u16),
-    /// It is of another type. Nothing was changed.
+    /// The command could not be decoded. The state is unchanged.
     Malformed,
 }
 
-/// State machine with typed commands.
+/// Adapts a [`Replicated`] state to [`StateMachine`], the byte-level trait that a node calls.
+///
+/// Pass `Typed::new(state)` to [`RaftNode::from_file`](crate::RaftNode::from_file), as in the example of
+/// [`Replicated`]. To use locks, elections and watches as well, wrap it in [`WithMap`](crate::kv::WithMap).
+///
+/// The adapter decodes commands and queries, and skips a command that [needs](Replicated::needs) a later version than
+/// the active one. To take a snapshot, it clones the state on the node's task and encodes the clone on another thread.
+/// Keep a large state in a [`SharedMap`](crate::shared_map::SharedMap), which is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Typed<T> {
     state: T,
@@ -122,19 +188,19 @@ impl<T: Replicated + Default> Default for Typed<T> {
 }
 
 impl<T: Replicated> Typed<T> {
-    /// Makes a state machine of a state.
+    /// Wraps the initial state, which must be the same on all nodes.
     #[must_use]
     pub fn new(state: T) -> Typed<T> {
         Typed { state, version: 1 }
     }
 
-    /// Returns the state.
+    /// Returns a reference to the wrapped state.
     #[must_use]
     pub fn state(&self) -> &T {
         &self.state
     }
 
-    /// Encodes a command, also for a state machine [beside the map](crate::kv::WithMap).
+    /// Encodes a command as a typed client sends it, for use with or without [`WithMap`](crate::kv::WithMap).
     #[must_use]
     pub fn command(command: &T::Command) -> Bytes {
         let mut bytes = vec![TYPED];
@@ -142,7 +208,7 @@ impl<T: Replicated> Typed<T> {
         own_command(&bytes)
     }
 
-    /// Encodes a query, also for a state machine [beside the map](crate::kv::WithMap).
+    /// Encodes a query as a typed client sends it, for use with or without [`WithMap`](crate::kv::WithMap).
     #[must_use]
     pub fn query_of(query: &T::Query) -> Bytes {
         own_query(&codec::encode(query))
@@ -150,7 +216,7 @@ impl<T: Replicated> Typed<T> {
 
     fn execute(&mut self, context: &Context, command: &[u8]) -> Done<T::Answer> {
         let Ok((needs, used)) = codec::decode_prefix::<u16>(command) else { return Done::Malformed };
-        // Programs of an earlier version cannot decode it.
+        // Check the version first, because an older binary may be unable to decode the command.
         if needs > context.version {
             return Done::TooEarly(context.version);
         }
@@ -193,7 +259,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
         self.state.session_ended(context, session);
     }
 
-    /// Answers with the encoded [`Replicated::Reply`], or with nothing if the query is of another type.
+    /// Returns the encoding of `Some(reply)`, or no bytes if the query cannot be decoded.
     fn query(&self, query: &[u8]) -> Bytes {
         let query = codec::decode(query_of_own(query).unwrap_or(query));
         query.map_or(Bytes::new(), |query| codec::encode(&Some(self.state.query(query))).into())
@@ -201,7 +267,7 @@ impl<T: Replicated> StateMachine for Typed<T> {
 
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         let query = codec::decode(query_of_own(query).unwrap_or(query)).ok()?;
-        // It waits for any command.
+        // The empty prefix matches every key, so any command wakes the query.
         self.state.waits(&query).then(Bytes::new)
     }
 

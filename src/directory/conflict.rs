@@ -1,4 +1,5 @@
-//! Finds members whose addresses do not fit together. Each file alone looks right, so only the cluster can notice it.
+//! Detects conflicting member addresses. Each node's configuration looks valid alone, so only the cluster can detect
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +11,11 @@ use crate::id::{NodeId, PeerName};
 /// Maximum number of conflicts in a status.
 const SHOWN_MAX: usize = 8;
 
-/// Addresses of two members that do not fit together, so that others cannot reach one of them.
+/// A conflict between the addresses of two members, which can make one of them unreachable.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum AddressConflict {
-    /// Both have the same address.
+    /// Both members advertise the same address.
     #[error(
         "nodes {first} and {second} both have the address {address}: correct the `advertise_address` of one of them"
     )]
@@ -26,12 +27,12 @@ pub enum AddressConflict {
         /// Address of both.
         address: PeerName,
     },
-    /// The address of one of them leads each machine to itself, and the other one may be on another machine.
+    /// One member advertises a loopback address, but the other may be on a different host.
     #[error(
-        "node {node} has the address {address}, which leads each machine to itself, but node {other} is at {other_address}: if they are on different machines, correct the `advertise_address` of node {node}"
+        "node {node} has the address {address}, which is a loopback address, but node {other} is at {other_address}: if they are on different hosts, correct the `advertise_address` of node {node}"
     )]
     Local {
-        /// ID of the member with the local address.
+        /// ID of the member with the loopback address.
         node: NodeId,
         /// Its address.
         address: PeerName,
@@ -59,14 +60,14 @@ fn conflict(first: (NodeId, &PeerName), second: (NodeId, &PeerName)) -> Option<A
 }
 
 impl Directory {
-    /// Returns why the address of a member does not fit to that of another one.
+    /// Returns the first conflict between the address of `node` and that of another member.
     #[must_use]
     pub fn conflict_of(&self, node: NodeId) -> Option<AddressConflict> {
         let address = &self.find(node)?.address;
         self.iter().find_map(|(other, listing)| conflict((other, &listing.address), (node, address)))
     }
 
-    /// Returns one conflict for each member that has any, up to a limit.
+    /// Returns up to eight address conflicts, at most one for each member.
     #[must_use]
     pub fn conflicts(&self) -> Vec<AddressConflict> {
         let members = || self.iter().map(|(node, listing)| (node, &listing.address));

@@ -1,4 +1,4 @@
-//! The map beside a state machine of one's own, so that locks, elections and watches work with it.
+//! Runs the key-value store next to a user's state machine, so that locks, elections and watches work with it.
 
 use bytes::{BufMut, Bytes};
 
@@ -6,22 +6,22 @@ use super::KeyValue;
 use crate::id::LogIndex;
 use crate::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
 
-/// First byte of a command for the other state machine. The map never uses it.
+/// First byte of a command for the user's state machine. No command of the store begins with it.
 const OWN_COMMAND: u8 = 0xfe;
-/// First bytes of a query for it. Any other query is for the map.
+/// Prefix of a query for the user's state machine. Any other query is for the store.
 const OWN_QUERY: &[u8; 16] = b"\x00\xf1own query\x8d\x1b\x66\xa4\xf0";
-/// First bytes of a snapshot of both. No snapshot of the map alone begins so.
+/// Prefix of a combined snapshot. No snapshot of the store alone begins with it.
 const BOTH: [u8; 2] = [0xff, OWN_COMMAND];
-/// Length of the number after them, in bytes: the length of the map's part.
+/// Size of the field after that prefix, which holds the length of the store's part.
 const LENGTH_BYTES: usize = 8;
 
-/// Marks a command for the state machine beside the map.
+/// Adds the prefix that makes [`WithMap`] route a command to your state machine.
 #[must_use]
 pub fn own_command(command: &[u8]) -> Bytes {
     marked(&[OWN_COMMAND], command)
 }
 
-/// Marks a query for the state machine beside the map.
+/// Adds the prefix that makes [`WithMap`] route a query to your state machine.
 #[must_use]
 pub fn own_query(query: &[u8]) -> Bytes {
     marked(OWN_QUERY, query)
@@ -31,34 +31,38 @@ fn marked(mark: &[u8], bytes: &[u8]) -> Bytes {
     [mark, bytes].concat().into()
 }
 
-/// Returns what [`own_command`] was given, if it has marked the command.
+/// Strips the prefix of [`own_command`], or returns `None` if it is missing.
 pub(crate) fn command_of_own(command: &[u8]) -> Option<&[u8]> {
     command.strip_prefix(&[OWN_COMMAND])
 }
 
-/// Returns what [`own_query`] was given, if it has marked the query.
+/// Strips the prefix of [`own_query`], or returns `None` if it is missing.
 pub(crate) fn query_of_own(query: &[u8]) -> Option<&[u8]> {
     query.strip_prefix(OWN_QUERY)
 }
 
-/// A state machine of one's own, and the built-in map beside it.
+/// Runs the built-in key-value store next to your own state machine, on the same Raft log.
 ///
-/// Both execute the same log. So `Client::put`, locks, elections, watches and the command line work as with the map alone, and
-/// a command can rely on an earlier lock. Commands and queries for your state machine are marked by [`own_command`] and
-/// [`own_query`]; [`typed`](crate::typed) clients do that by themselves.
+/// Keys, locks, elections, watches and the command line work as they do with [`KeyValue`] alone. Because there is only
+/// one log, your commands are ordered with respect to lock operations.
 ///
-/// Name and versions are those of your state machine.
+/// Commands and queries go to the store unless they are wrapped with [`own_command`] or [`own_query`]. A
+/// [typed client](crate::Client::typed) wraps them automatically. The name and the versions are those of your state
+/// machine.
+///
+/// The wrapper changes the snapshot format. To introduce it in an existing cluster, use
+/// [`map_since`](WithMap::map_since) or [`machine_since`](WithMap::machine_since).
 #[derive(Clone, Debug, Default)]
 pub struct WithMap<S> {
     map: KeyValue,
     machine: S,
-    /// Version from which on the map exists.
+    /// First version that includes the store.
     map_since: u16,
-    /// Version from which on the other state machine exists.
+    /// First version that includes the user's state machine.
     machine_since: u16,
-    /// Version in force.
+    /// The active version.
     version: u16,
-    /// Index of the last command for the other state machine; `None` if it is unknown.
+    /// Index of the last command for the user's state machine, or `None` if it is unknown.
     last_own: Option<LogIndex>,
 }
 
@@ -69,7 +73,7 @@ enum For<'a> {
 }
 
 impl<S: StateMachine> WithMap<S> {
-    /// Adds the map to a state machine.
+    /// Combines `machine` with an empty key-value store.
     #[must_use]
     pub fn new(machine: S) -> WithMap<S> {
         WithMap {
@@ -82,16 +86,19 @@ impl<S: StateMachine> WithMap<S> {
         }
     }
 
-    /// Adds the map in a later version of the [rules](Rules). Before it, all commands and queries are for your state machine,
-    /// as in a cluster that never had the map.
+    /// Enables the store only from `version` on, for a cluster that has run your state machine alone.
+    ///
+    /// While an earlier [version](Rules) is active, all commands and queries go to your state machine, and snapshots
+    /// keep its format.
     #[must_use]
     pub fn map_since(mut self, version: u16) -> WithMap<S> {
         self.map_since = version;
         self
     }
 
-    /// Adds your state machine in a later version of the [rules](Rules) to a cluster that had only the map. Its name has to be
-    /// [formerly](Rules::formerly) that of the map.
+    /// Enables your state machine only from `version` on, for a cluster that has run the key-value store alone.
+    ///
+    /// Your state machine must declare [`KeyValue::NAME`] as its previous name, with [`Rules::formerly`].
     #[must_use]
     pub fn machine_since(mut self, version: u16) -> WithMap<S> {
         self.machine_since = version;
@@ -104,7 +111,7 @@ impl<S: StateMachine> WithMap<S> {
         &self.machine
     }
 
-    /// Returns the map.
+    /// Returns the key-value store.
     #[must_use]
     pub fn map(&self) -> &KeyValue {
         &self.map
@@ -118,7 +125,7 @@ impl<S: StateMachine> WithMap<S> {
         version >= self.machine_since
     }
 
-    /// Finds out which part gets these bytes. `own` is what follows the mark, if they have it.
+    /// Routes a command or a query. `own` is what follows the prefix, if the bytes have it.
     fn part<'a>(&self, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> For<'a> {
         match own {
             _ if !self.has_map(version) => For::Machine(bytes),
@@ -131,7 +138,7 @@ impl<S: StateMachine> WithMap<S> {
         self.part(self.version, query, query_of_own(query))
     }
 
-    /// Calls the parts that exist. Snapshots do not contain the other one, so it must stay as it is.
+    /// Calls only the parts that the active version includes. The other one is not in snapshots, so it must not change.
     fn each(&mut self, context: &Context, map: impl FnOnce(&mut KeyValue), machine: impl FnOnce(&mut S)) {
         if self.has_map(context.version) {
             map(&mut self.map);
@@ -193,7 +200,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         match self.query_part(query) {
             For::Map(query) => self.map.waits_for(query),
-            // All of them wait for the next command to this state machine.
+            // All such queries share one prefix, so any command for this state machine wakes them.
             For::Machine(query) => self.machine.waits_for(query).map(|_| Bytes::from_static(OWN_QUERY)),
         }
     }
@@ -301,7 +308,7 @@ struct DecodedParts {
     machine: Option<Decoded>,
 }
 
-/// Returns the map in a snapshot, and the bytes of the other state machine.
+/// Splits a snapshot into the decoded store and the bytes of the user's state machine.
 fn split(
     snapshot: &[u8],
     has_map: bool,
@@ -320,9 +327,9 @@ fn split(
     Ok((Some(restored), machine))
 }
 
-/// Returns the bytes of the map and of the other state machine, in a snapshot of both.
+/// Splits a combined snapshot into the bytes of the store and those of the user's state machine.
 fn both_parts(snapshot: &[u8]) -> Result<(&[u8], &[u8]), RestoreError> {
-    let torn = || RestoreError("it does not begin with the map beside the state machine".to_owned());
+    let torn = || RestoreError("it lacks the key-value store that `WithMap` expects".to_owned());
     let rest = snapshot.strip_prefix(&BOTH).ok_or_else(torn)?;
     let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
     let length = usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX);

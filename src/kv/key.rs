@@ -1,4 +1,4 @@
-//! Keys as the map stores them.
+//! The in-memory representation of keys.
 
 use core::borrow::Borrow;
 use core::cmp::Ordering;
@@ -11,19 +11,19 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// Maximum length of a short key. With it, a [`Key`] is as large as a [`Bytes`].
 const SHORT_MAX: usize = 23;
 
-/// A key of the map.
+/// A key in the store.
 ///
-/// A search compares a key with about twenty others. The bytes of a short key are stored in place, because it takes
-/// longer to fetch them from elsewhere in memory than to compare them.
+/// A lookup compares a key with about twenty others. Short keys are stored inline, because following a pointer takes
+/// longer than the comparison.
 #[derive(Clone)]
 pub(super) enum Key {
-    /// The bytes followed by zeros, and the length in the last place. So the order of these arrays is that of the keys.
+    /// The bytes, padded with zeros, with the length in the last byte. These arrays sort in the same order as the keys.
     Short([u8; SHORT_MAX + 1]),
     Long(Bytes),
 }
 
 impl Key {
-    /// Returns a key that is short enough to be stored in place.
+    /// Returns the inline form of a key, or `None` if it is too long.
     pub(super) fn short(bytes: &[u8]) -> Option<Key> {
         let length = u8::try_from(bytes.len()).ok()?;
         let mut short = [0; SHORT_MAX + 1];
@@ -41,7 +41,7 @@ impl Key {
     }
 }
 
-/// Returns a short key as numbers with the same order. They are compared faster than an array of bytes.
+/// Converts a short key to integers that sort in the same order and compare faster than bytes.
 fn in_words(short: &[u8; SHORT_MAX + 1]) -> [u64; 3] {
     let (words, _) = short.as_chunks();
     core::array::from_fn(|word| words.get(word).map_or(0, |bytes| u64::from_be_bytes(*bytes)))
@@ -70,7 +70,7 @@ impl Deref for Key {
     }
 }
 
-/// Keys have the order of their bytes.
+/// Keys sort in the same order as their bytes.
 impl Borrow<[u8]> for Key {
     fn borrow(&self) -> &[u8] {
         self

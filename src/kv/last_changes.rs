@@ -1,16 +1,17 @@
-//! When each part of the key space has last changed.
+//! A bounded summary of when each part of the key space last changed.
 //!
 //! # The problem
 //!
-//! The map keeps a limited [history](crate::history) of changes, which a busy program fills within a second. A client that was
-//! away for longer, because its node has restarted, would have to read its keys again, although none of them has changed.
+//! The store keeps a bounded [history](crate::history) of changes, which a busy application fills within a second. A
+//! client that was disconnected for longer, for example by a node restart, would have to read its keys again although
+//! none of them has changed.
 //!
 //! # The idea
 //!
-//! When changes leave the history, the map remembers the last index for each group of keys. A group are all keys with the same
-//! first bytes. While there are few groups, they have [`DEPTH_MAX`] bytes, which often makes them single keys. When there are
-//! too many, shorter beginnings join them. So the memory is limited, and the answer errs on one side only: a change may seem
-//! to be in a range that it only is close to.
+//! When changes are compacted, the store remembers the last index for each *group* of keys with a common prefix. While
+//! there are few groups, the prefix has [`DEPTH_MAX`] bytes, which is often the whole key. When there are too many,
+//! they are merged under shorter prefixes. Memory is therefore bounded, and the only errors are false positives: a
+//! change near a range may be attributed to it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -39,12 +40,12 @@ pub(super) struct LastChanges {
 }
 
 impl LastChanges {
-    /// Begins without the changes up to an index.
+    /// Creates a summary that knows nothing about changes up to `index`.
     pub(super) fn begin(index: LogIndex) -> LastChanges {
         LastChanges { groups: SharedMap::default(), depth: DEPTH_MAX, changed: index, unknown: index }
     }
 
-    /// Records a change. The indexes must not fall.
+    /// Records a change. Indexes must not decrease.
     pub(super) fn note(&mut self, key: &Bytes, at: LogIndex) {
         if self.depth < DEPTH_MAX && is_old(self.changed, at) {
             (self.depth, self.changed) = (DEPTH_MAX, at);
@@ -56,7 +57,7 @@ impl LastChanges {
         }
     }
 
-    /// Forgets old groups, and joins the others until half of the space is free.
+    /// Drops old groups, and merges the others until half of the capacity is free.
     fn shrink(&mut self, now: LogIndex) {
         let groups = core::mem::take(&mut self.groups);
         for (group, at) in groups.iter() {

@@ -5,7 +5,10 @@ use core::ops::Bound;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// Keys that are next to each other in the order of their bytes.
+/// A contiguous range of keys in lexicographic byte order.
+///
+/// From feature level 4, the store omits [system keys](crate::kv#system-keys) from a range unless its start has their
+/// prefix.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Range {
     start: Bytes,
@@ -14,11 +17,11 @@ pub struct Range {
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 enum End {
-    /// The range has only its first key.
+    /// The range contains only its start key.
     Alone,
     /// The range ends before this key.
     Before(Bytes),
-    /// The range has all later keys.
+    /// The range has no upper bound.
     Open,
 }
 
@@ -43,7 +46,7 @@ impl Range {
         Range { start, end }
     }
 
-    /// Creates the range from the key `start` up to, but without, the key `end`.
+    /// Creates the range from `start` (inclusive) to `end` (exclusive).
     #[must_use]
     pub fn between(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Range {
         Range { start: start.into(), end: End::Before(end.into()) }
@@ -55,13 +58,13 @@ impl Range {
         Range { start: Bytes::new(), end: End::Open }
     }
 
-    /// Returns the part of this range that begins at the key `start`.
+    /// Moves the start of the range forward to `start`, for example to read the next [`Page`](super::Page).
     #[must_use]
     pub fn starting_at(self, start: Bytes) -> Range {
         Range { start: start.max(self.start), end: self.end }
     }
 
-    /// Returns the same range among the keys that begin with `prefix`.
+    /// Returns the range with `prefix` prepended to each of its keys.
     #[must_use]
     pub fn within(self, prefix: &[u8]) -> Range {
         let key = |key: &[u8]| Bytes::from([prefix, key].concat());
@@ -73,7 +76,7 @@ impl Range {
         Range { start: key(&self.start), end }
     }
 
-    /// Checks whether a key is in the range.
+    /// Returns whether `key` is within the bounds of the range.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
@@ -83,12 +86,12 @@ impl Range {
         }
     }
 
-    /// Returns the first key that the range could have.
+    /// Returns the inclusive lower bound.
     pub(super) fn start(&self) -> &Bytes {
         &self.start
     }
 
-    /// Returns the bound at which the range ends.
+    /// Returns the upper bound.
     pub(super) fn end(&self) -> Bound<&[u8]> {
         match &self.end {
             End::Alone => Bound::Included(&self.start),
@@ -97,7 +100,7 @@ impl Range {
         }
     }
 
-    /// Returns the bytes with which all keys of the range begin.
+    /// Returns a prefix that all keys of the range share.
     pub(super) fn common_prefix(&self) -> Bytes {
         let length = match &self.end {
             End::Alone => self.start.len(),

@@ -1,4 +1,4 @@
-//! Transactions, and the queries that need more than one key: what clients send, and the answers.
+//! Transactions, range queries and their results.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -9,19 +9,19 @@ use crate::history::{Change, Compacted};
 use crate::id::LogIndex;
 use crate::wire::codec::{self, CodecError};
 
-/// Maximum number of operations, and of conditions, in a transaction.
+/// Maximum number of conditions in a transaction, and of operations in each of its two branches.
 pub const OPERATIONS_MAX: usize = 128;
 /// Maximum number of keys that one transaction deletes.
 pub const DELETED_MAX: usize = 1000;
-/// Maximum number of keys that belong to one session.
+/// Maximum number of keys that are attached to one session.
 pub const HELD_MAX: usize = 250;
 /// Maximum number of keys that one scan returns.
 pub const SCANNED_MAX: usize = 10_000;
-/// Size in bytes after which a scan returns no further keys.
+/// Size in bytes at which a scan ends its page. All scans of one transaction share this budget.
 pub const SCANNED_BYTES_MAX: usize = 1024 * 1024;
 
-/// First byte of a transaction, and of the answers that only clients of this version ask for. No [`Command`] begins with
-/// it, so nodes of an earlier version answer [`Answer::Malformed`] and change nothing.
+/// First byte of a transaction, and of the result of a transaction or a [`Query`]. No [`Command`] begins with it, so a
+/// 0.1.0 node returns [`Answer::Malformed`] and changes nothing.
 ///
 /// [`Command`]: super::Command
 /// [`Answer::Malformed`]: super::Answer::Malformed
@@ -29,20 +29,23 @@ const MARK: u8 = 0xc1;
 /// First bytes of a [`Query`]. A query without them is a key.
 const QUERY_MARK: &[u8; 16] = b"\x00\xf1kv query\xbe\x93\x5d\x07\xe2\x88";
 
-/// A value, with its place in the log.
+/// The value of a key, with the log indexes of its creation and its last modification.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Entry {
     /// The value.
     pub value: Bytes,
-    /// Index of the command that created the key; 0 if that was before the map kept such indexes.
+    /// Index of the command that created the key, or 0 if the store [did not record indexes](super::INDEXES) yet.
     pub created: LogIndex,
-    /// Index of the last command that set the key; 0 if that was before the map kept such indexes.
+    /// Index of the last command that set the key, or 0 if the store did not record indexes yet.
     pub modified: LogIndex,
-    /// Session that the key belongs to. The key is deleted when the session ends.
+    /// Session that the key is attached to, if any. The key is deleted when that session ends.
     pub session: Option<LogIndex>,
 }
 
-/// Several operations that take effect together, if all conditions hold.
+/// An atomic if-then-else over several keys, like etcd's `Txn`.
+///
+/// If all conditions hold, the store applies the `then` operations, and otherwise the `otherwise` operations. Send it
+/// with [`Client::transact`](crate::Client::transact).
 ///
 /// ```
 /// use rivven_cluster::kv::{Operation, Test, Transaction};
@@ -58,14 +61,14 @@ pub struct Entry {
 pub struct Transaction {
     /// Keys, and the condition that each must meet.
     pub conditions: Vec<(Bytes, Test)>,
-    /// Operations if all conditions hold, in order.
+    /// Operations that are applied, in order, if all conditions hold.
     pub then: Vec<Operation>,
-    /// Operations if a condition does not hold, in order.
+    /// Operations that are applied, in order, if any condition fails.
     pub otherwise: Vec<Operation>,
 }
 
 impl Transaction {
-    /// Creates a transaction without conditions and operations.
+    /// Creates an empty transaction.
     #[must_use]
     pub fn new() -> Transaction {
         Transaction::default()
@@ -85,7 +88,7 @@ impl Transaction {
         self
     }
 
-    /// Adds an operation that takes effect if a condition does not hold.
+    /// Adds an operation that takes effect if any condition fails.
     #[must_use]
     pub fn otherwise(mut self, operation: Operation) -> Transaction {
         self.otherwise.push(operation);
@@ -109,7 +112,7 @@ impl Transaction {
     }
 }
 
-/// A condition for one key.
+/// A condition on one key in a [`Transaction`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Test {
@@ -119,18 +122,19 @@ pub enum Test {
     Present,
     /// The key has this value.
     Value(Bytes),
-    /// The key was created by the command at this index, and was not deleted since.
+    /// The key exists, and was created by the command at this index.
     CreatedAt(LogIndex),
-    /// The key was last set by the command at this index.
+    /// The key exists, and was last set by the command at this index.
     ModifiedAt(LogIndex),
     /// The key is absent, or was not set after this index.
     UnchangedAfter(LogIndex),
-    /// The key was set this number of times since it was created; 0 if it is absent. Needs feature level
-    /// [`SYSTEM_KEYS`](super::SYSTEM_KEYS). Times before that level count as one.
+    /// The key has been set this many times since it was created. An absent key has version 0.
+    ///
+    /// Needs feature level 4 ([`SYSTEM_KEYS`](super::SYSTEM_KEYS)). All writes before that level count as one.
     Version(u64),
 }
 
-/// A part of a [`Transaction`].
+/// A read or a write in a [`Transaction`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Operation {
@@ -140,7 +144,7 @@ pub enum Operation {
         key: Bytes,
         /// Its new value.
         value: Bytes,
-        /// Whether the key belongs to the session of the transaction, and is deleted with it.
+        /// Whether the key is ephemeral: attached to the session of the transaction, and deleted when it ends.
         is_held: bool,
     },
     /// Deletes all keys of a range. A transaction deletes at most [`DELETED_MAX`] keys.
@@ -156,7 +160,7 @@ impl Operation {
         Operation::Put { key: key.into(), value: value.into(), is_held: false }
     }
 
-    /// Sets a key that is deleted when the session of the transaction ends.
+    /// Sets an ephemeral key, which is deleted when the session of the transaction ends.
     #[must_use]
     pub fn hold(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Operation {
         Operation::Put { key: key.into(), value: value.into(), is_held: true }
@@ -178,31 +182,32 @@ impl Operation {
 /// A request to read the keys of a range, in order.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Scan {
-    /// The keys.
+    /// The keys to read.
     pub range: Range,
-    /// Maximum number of keys to return. The maximum is [`SCANNED_MAX`], and fewer are returned if they are long.
+    /// Maximum number of keys to return, clamped to between 1 and [`SCANNED_MAX`]. A page also ends at
+    /// [`SCANNED_BYTES_MAX`] bytes.
     pub limit: usize,
-    /// Index at which the keys are read; `None` reads the current ones. It must not be older than the
-    /// [history](crate::history).
+    /// Log index at which to read the keys, or `None` for the current state. The scan fails with
+    /// [`Refusal::Compacted`] if the [history](crate::history) does not reach back far enough.
     pub at: Option<LogIndex>,
 }
 
 impl Scan {
-    /// Reads the current keys of a range.
+    /// Creates a scan of the current keys in `range`, with the highest limit.
     #[must_use]
     pub fn of(range: Range) -> Scan {
         Scan { range, limit: SCANNED_MAX, at: None }
     }
 }
 
-/// Keys of a range, in order.
+/// One page of the result of a [`Scan`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Page {
-    /// Keys and values.
+    /// The keys and their values, in key order.
     pub entries: Vec<(Bytes, Entry)>,
     /// Index at which the keys were read.
     pub at: LogIndex,
-    /// Key at which the next page begins; `None` if the range has no further key.
+    /// Key at which the next page starts, or `None` if this is the last page.
     pub next: Option<Bytes>,
 }
 
@@ -210,9 +215,9 @@ pub struct Page {
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Outcome {
-    /// The key was set. It had this value before.
+    /// The key was set. Contains its previous entry, if it existed.
     Put(Option<Entry>),
-    /// So many keys were deleted.
+    /// The number of keys that were deleted.
     Deleted(u64),
     /// The keys that were read.
     Scanned(Page),
@@ -223,73 +228,74 @@ pub enum Outcome {
 pub struct Transacted {
     /// Whether all conditions held.
     pub is_met: bool,
-    /// Index of the transaction. Keys that it set have this index.
+    /// Log index of the transaction, which is also the modification index of the keys that it set.
     pub at: LogIndex,
-    /// Result of each operation, in order.
+    /// Result of each operation in the branch that was applied, in order.
     pub outcomes: Vec<Outcome>,
 }
 
-/// Changes of the keys of a range.
+/// The result of a [watch](Query::Watch): changes to the keys in a range.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Changes {
-    /// The changes, in the order of the log. Earlier values are missing if those of one command are very long.
+    /// The changes, in log order. If one command takes the result beyond [`SCANNED_BYTES_MAX`], its remaining changes
+    /// omit their previous values.
     pub changes: Vec<Change<Entry>>,
     /// Index up to which the list is complete.
     pub until: LogIndex,
 }
 
-/// Reason why the map did not execute a transaction or a query. Nothing was changed.
+/// The reason why the store rejected a transaction or a query. The store is unchanged.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
-    /// The cluster's feature level is too low. Raise it, once all nodes run this version.
+    /// The cluster's feature level is too low for transactions. Upgrade all nodes, and then raise it.
     #[error(
-        "the cluster is at feature level {level}, and transactions need {}; upgrade all nodes",
+        "the cluster is at feature level {level}, but transactions need level {}; upgrade all nodes",
         super::TRANSACTIONS
     )]
     FeatureLevel {
         /// Current level of the cluster.
         level: u16,
     },
-    /// No transaction was executed yet. Only then does the map begin to keep changes.
-    #[error("the map keeps no changes yet; execute a transaction first, an empty one is enough")]
+    /// The store has no history of changes, because it has not applied a transaction yet.
+    #[error("the key-value store has no history yet; run a transaction first, even an empty one")]
     NoHistory,
-    /// The changes that the request needs are deleted.
+    /// The request needs changes that are not in the history.
     #[error(transparent)]
     Compacted(#[from] Compacted),
-    /// A key can belong to a session only if the transaction is sent in that session.
-    #[error("a key that belongs to a session must be set in that session; send the transaction through one")]
+    /// The transaction sets an ephemeral key, but was not sent in a session.
+    #[error("an ephemeral key needs a session; send the transaction through a session or a lease")]
     NoSession,
-    /// The session would have too many keys. Use another session for the others.
-    #[error("a session can have {HELD_MAX} keys; use another session for more")]
+    /// The session would own more than [`HELD_MAX`] keys. Use an additional session.
+    #[error("a session can own at most {HELD_MAX} keys; use an additional session")]
     SessionFull,
-    /// The transaction has too many operations or conditions. Divide it.
-    #[error("a transaction can have {OPERATIONS_MAX} conditions and as many operations; divide it")]
+    /// The conditions or one of the branches exceed [`OPERATIONS_MAX`]. Split the transaction.
+    #[error("a transaction is limited to {OPERATIONS_MAX} conditions and as many operations per branch; split it")]
     TooManyOperations,
-    /// The ranges to delete have too many keys. Delete them in several steps.
+    /// The transaction would delete more than [`DELETED_MAX`] keys. Delete them in several steps.
     #[error("a transaction deletes at most {DELETED_MAX} keys; delete them in several steps")]
     TooManyKeys,
-    /// The bytes are no transaction or query of this version.
-    #[error("the map does not understand the request; it is of a later version, or damaged")]
+    /// The request is corrupt, or uses a feature that this release or feature level does not support.
+    #[error("the key-value store cannot decode the request; it is corrupt, or needs a later release or feature level")]
     Malformed,
 }
 
-/// A query of the map.
+/// A read-only request to the key-value store. Decode its result with [`decode_answer`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub enum Query {
-    /// Read keys. Answered with a [`Page`].
+    /// Reads keys. The result is a [`Page`].
     Scan(Scan),
-    /// Count the keys of a range. Answered with a `u64`.
+    /// Counts the keys in a range. The result is a `u64`.
     Count(Range),
-    /// Return changes, or wait for the next one. Answered with [`Changes`].
+    /// Returns the changes after an index, and waits if there are none yet. The result is [`Changes`].
     Watch {
-        /// The keys.
+        /// The keys to watch.
         range: Range,
         /// Index up to which the client has seen all changes.
         after: LogIndex,
     },
-    /// Return how often a key was set since it was created, as [`Test::Version`] has it. Answered with a `u64`.
+    /// Returns the version of a key, as defined by [`Test::Version`]. The result is a `u64`.
     Version(Bytes),
 }
 
@@ -306,7 +312,9 @@ impl Query {
     }
 }
 
-/// Checks whether a key would be taken for a query. Such a key can only be read by a command.
+/// Returns whether a key starts with one of the reserved prefixes that identify a query.
+///
+/// A single-key query for such a key would be misinterpreted, so read it with [`Command::Get`](super::Command::Get).
 #[must_use]
 pub fn looks_like_a_query(key: &[u8]) -> bool {
     key.starts_with(QUERY_MARK) || super::query_of_own(key).is_some()
@@ -317,15 +325,16 @@ pub(super) fn encode_answer<T: Serialize>(answer: &Result<T, Refusal>) -> Bytes 
     marked(&[MARK], answer)
 }
 
-/// Decodes the answer to a [`Transaction`] ([`Transacted`]) or a [`Query`].
+/// Decodes the result of a [`Transaction`], which is a [`Transacted`], or the result of a [`Query`].
 ///
 /// # Errors
 ///
-/// [`CodecError`] if the bytes are no such answer: the cluster runs another state machine, or the node an earlier version.
+/// Returns [`CodecError`] if the bytes are not such a result, because the cluster runs a different state machine or the
+/// node runs an older release.
 pub fn decode_answer<T: DeserializeOwned>(answer: &[u8]) -> Result<Result<T, Refusal>, CodecError> {
     match answer.strip_prefix(&[MARK]) {
         Some(answer) => codec::decode(answer),
-        None => Err(CodecError::Malformed("the node does not know this kind of request".to_owned())),
+        None => Err(CodecError::Malformed("the node does not support this kind of request".to_owned())),
     }
 }
 

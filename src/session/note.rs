@@ -1,4 +1,4 @@
-//! Entries about the state machine as a whole: the rules in force, and comparisons between its replicas.
+//! Control entries in the log: version activation, divergence checks and join tokens.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -9,31 +9,31 @@ use crate::id::{LogIndex, NodeId};
 use crate::state_machine::{Hashes, Rules, RulesInForce};
 use crate::wire::codec;
 
-/// Something about the state machine.
+/// A control entry, as opposed to a command for the state machine.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(crate) enum Note {
-    /// From here on, commands are executed by these rules.
+    /// Activates this name and version of the state machine.
     InForce(RulesInForce),
     /// All nodes compute hashes here.
     Mark {
-        /// Whether the leader has found the state small at the last mark. Nodes up to feature level 4 hash it only then; later
-        /// ones decide for themselves.
+        /// Whether the leader has found the state small at the last mark. Nodes up to feature level 4 hash it only
+        /// then; later ones decide for themselves.
         with_state: bool,
     },
     /// A leader's hashes at an earlier mark.
     Compare {
         /// The leader.
         node: NodeId,
-        /// Oldest and latest version that its program supports.
+        /// Oldest and latest version that its binary supports.
         versions: (u16, u16),
         /// Index of the mark.
         mark: LogIndex,
-        /// What it has computed.
+        /// The hashes that it computed.
         hashes: Hashes,
     },
-    /// A node introduces its program to another one. Never in the log.
+    /// Tells another node which state machine this node runs. Never stored in the log.
     Introduction {
-        /// The rules that the program supports.
+        /// The name and versions that the binary supports.
         rules: Rules,
         /// Whether the other node is asked to introduce itself, too.
         asks: bool,

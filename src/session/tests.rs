@@ -140,8 +140,8 @@ fn garbage_is_answered_and_changes_nothing() {
     assert_eq!((applied, sessions), (Applied::Malformed, Sessions::default()));
 }
 
-/// All nodes have to make the same of the same entries, those of earlier versions too: that is why the client sends such
-/// a command under a new number, and the session does not execute it under its own.
+/// All nodes have to make the same of the same entries, those of earlier versions too: that is why the client sends
+/// such a command under a new number, and the session does not execute it under its own.
 #[test]
 fn a_command_that_4_mib_of_answers_have_overtaken_is_executed_under_a_new_number_only() {
     let mut sessions = Sessions::default();

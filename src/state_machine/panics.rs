@@ -1,4 +1,4 @@
-//! Panics of a state machine in calls that do not change it. They fail the call, not the node.
+//! Catches panics of a state machine. A panic in a read-only call fails that call, not the node.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
