@@ -4,8 +4,8 @@ use std::path::Path;
 
 use rivven_cluster::config::Settings;
 
-/// Parses any text as a configuration file. Parsing never panics, and an error describes the problem and names a line
-/// that exists. Returns 1 if a node could be started with the file.
+/// Parses arbitrary text as a configuration file. Parsing must not panic, and an error must describe the problem and
+/// name a line that exists. Returns 1 if the file is sufficient to start a node, and 0 otherwise.
 pub fn config(bytes: &[u8]) -> usize {
     let text = String::from_utf8_lossy(bytes);
     let runnable = Settings::parse(&text, Path::new("/etc")).and_then(|settings| settings.runnable());

@@ -1,9 +1,9 @@
-//! The functions of the fuzz targets.
+//! The bodies of the fuzz targets.
 //!
-//! They are in this crate so that each target has only a few lines, and so that the test suite can run them on stable
-//! Rust with the corpora in git. The input of a target is either untrusted data (`wire`, `config`), or a *tape*:
-//! bytes that decide what happens ([`rivven_cluster::rng::Stream::behind`]), so that one changed byte changes one
-//! decision.
+//! They are library functions so that the test suite can run them on stable Rust, with the corpora in git. The input of
+//! a target is either untrusted data (`wire`, `config`) or a *tape*: bytes that determine the random decisions of a run
+//! ([`rivven_cluster::rng::Stream::behind`]), so that changing one byte changes one decision.
+//! `src/guide/fuzzing.md` explains how to run the targets.
 
 mod config;
 mod metadata;
@@ -14,7 +14,7 @@ mod storage;
 mod wire;
 mod worlds;
 
-/// Name and function of a target. The function panics if it finds a bug, and returns how far it got.
+/// The name and body of a target. The body panics if it finds a bug, and otherwise returns a measure of its progress.
 pub type Target = (&'static str, fn(&[u8]) -> usize);
 
 /// All targets.

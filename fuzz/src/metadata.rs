@@ -13,9 +13,9 @@ use rivven_cluster::wire::codec;
 /// Maximum number of commands of one tape.
 const COMMANDS_MAX: usize = 500;
 
-/// Applies the commands that the tape decides. Most of them are nearly valid: their epochs are usually the current
-/// ones. After each command the metadata is consistent, and a rejected command has changed nothing. At the end, the
-/// metadata can be encoded and decoded. Returns the number of commands that were not rejected.
+/// Applies metadata commands generated from the tape. Most are nearly valid, because they usually carry the current
+/// epochs. After each command the metadata must be consistent, and a rejected command must change nothing. The final
+/// metadata must survive encoding and decoding. Returns the number of accepted commands.
 pub fn metadata(tape: &[u8]) -> usize {
     let mut draws = Seed::new(0).stream("metadata", 0).behind(tape);
     let mut metadata = Metadata::default();

@@ -1,5 +1,5 @@
-//! Fuzz target for three whole nodes in a loop, as an application would drive them. Messages are delayed, repeated,
-//! lost and, in every second tape, corrupted.
+//! Fuzz target for three complete nodes, driven in a loop as an application would drive them. Messages are delayed,
+//! duplicated, lost and, for half of the tapes, corrupted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,8 +33,8 @@ const STEPS_MAX: usize = 4000;
 /// Maximum number of messages in flight. If there are more, the oldest are lost.
 const WIRE_MAX: usize = 96;
 
-/// Runs what the tape decides. No node panics, the invariants of each node hold after each step, and no node raises
-/// an alarm about a peer unless messages are corrupted. Returns the number of requests that succeeded.
+/// Runs the steps of a tape. No node may panic, the invariants of each node must hold after each step, and no node may
+/// raise an alarm about a peer unless messages are corrupted. Returns the number of requests that succeeded.
 pub fn node(tape: &[u8]) -> usize {
     let mut world = World::new(Seed::new(0).stream("node", 0).behind(tape));
     for _ in 0..(tape.len() / 2).min(STEPS_MAX) {

@@ -7,10 +7,11 @@ use rivven_cluster::partition::hash;
 use rivven_cluster::partition::planner::{Placement, Plan, PlanNode, PlanNodeState, plan};
 use rivven_cluster::rng::{Seed, Stream};
 
-/// Makes a plan for the nodes and partitions that the tape decides. The plan is possible, its number of moves is
-/// correct and not below the bound, and the order of the arguments does not matter. Once it is executed, a second
-/// plan changes nothing, if the first one could fulfil all requirements. Returns the number of partitions that
-/// change.
+/// Plans the placement of nodes and partitions generated from the tape.
+///
+/// The plan must be feasible, report its number of moves correctly, respect the lower bound on moves, and not depend on
+/// the order of the arguments. If it satisfies all constraints, planning again after executing it must change nothing.
+/// Returns the number of partitions that change.
 pub fn planner(tape: &[u8]) -> usize {
     let mut draws = Seed::new(0).stream("planner", 0).behind(tape);
     let nodes = nodes(&mut draws);
@@ -34,7 +35,7 @@ pub fn planner(tape: &[u8]) -> usize {
         assert!(held(node.id, &placements) <= most.max(had), "{node:?} was given more than it takes");
     }
     let again = plan(&nodes, &placements).expect("it was possible before");
-    // If not all requirements could be fulfilled, a second plan may in rare cases find one more place.
+    // If some constraints are unsatisfied, a second plan can in rare cases place one more replica.
     if planned.certificate.unsatisfied.is_empty() {
         assert_eq!(again.changes, [], "a plan for what is planned changes something");
     }

@@ -1,5 +1,5 @@
-//! Fuzz target for three Raft state machines. Messages are delayed, repeated and lost, and processes crash. The logs
-//! are never compacted, and the membership never changes: the `cluster` target covers that.
+//! Fuzz target for three Raft members. Messages are delayed, duplicated and lost, and processes crash. The logs are
+//! never compacted, and the membership never changes; the `cluster` target covers both.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -48,10 +48,11 @@ struct World {
     has_lied: bool,
 }
 
-/// Runs what the tape decides: timers fire, messages arrive late, repeatedly or never, disks write, processes crash,
-/// clients propose, and in one tape of four some messages are falsified. There is one leader per term, all members
-/// apply the same entries, and an applied entry is on the disks of a majority. Returns the number of committed
-/// entries.
+/// Runs the steps of a tape: timers fire, messages are delayed, duplicated or lost, writes complete, processes crash,
+/// and clients propose commands. For a quarter of the tapes, some messages are also forged.
+///
+/// Each term must have at most one leader, all members must apply the same entries, and an applied entry must be
+/// durable on a quorum. Returns the number of committed entries.
 pub fn raft(tape: &[u8]) -> usize {
     let draws = Seed::new(0).stream("raft", 0).behind(tape);
     let mut world = World::new(draws);

@@ -8,10 +8,11 @@ use rivven_sim::storage::suite::{Life, RedbRig, Rig, SegmentRig, Step, carry_out
 /// Maximum number of steps that a tape decides.
 const STEPS_MAX: usize = 200;
 
-/// Runs what the tape decides: its first half contains the writes of a node, its second half the faults of the disk.
-/// The power fails, syncs fail, bits change, and the store is opened again. It then contains what was written, with
-/// or without the write in progress, or reports why it cannot. A disk with changed bits is rejected, or read as one
-/// of its earlier states. Returns the number of steps.
+/// Runs the steps of a tape, whose first half determines the writes and whose second half determines the disk faults.
+///
+/// After a power loss or a failed sync, the reopened store must contain everything that was written, with or without
+/// the write in progress, or return an error. After bit flips, it must reject the disk or return one of its earlier
+/// states. Returns the number of steps.
 pub fn storage(tape: &[u8]) -> usize {
     let (life, fate) = tape.split_at(tape.len() / 2);
     let life = Life::of(Seed::new(0).stream("storage life", 0).behind(life));

@@ -3,8 +3,8 @@
 use bytes::BytesMut;
 use rivven_cluster::wire::{Decoded, decode};
 
-/// Decodes any bytes as a stream of frames. Decoding never panics and always makes progress, and each decoded frame
-/// can be encoded and decoded again. Returns the number of frames.
+/// Decodes arbitrary bytes as a stream of frames. Decoding must not panic and must make progress, and each frame must
+/// survive a round trip. Returns the number of frames.
 pub fn wire(bytes: &[u8]) -> usize {
     let mut buffer = BytesMut::from(bytes);
     let mut frames = 0;

@@ -1,6 +1,6 @@
-//! Fuzz targets that run the simulations, with the input of the fuzzer instead of a seed.
+//! Fuzz targets that run the simulator's worlds from a tape instead of a seed.
 //!
-//! All checks of the simulations run after each step. A violation is a bug.
+//! Each target checks all invariants of its world, and panics on a violation.
 
 use rivven_sim::replicas;
 use rivven_sim::scenario::Scenario;
@@ -14,14 +14,14 @@ pub fn replica(tape: &[u8]) -> usize {
     1
 }
 
-/// Runs a few members of SWIM. The tape decides what happens to them.
+/// Runs a few SWIM members. The tape determines their faults.
 pub fn swim(tape: &[u8]) -> usize {
     let outcome = chaos::play_tape(tape);
     assert_eq!(outcome.violation, None);
     1
 }
 
-/// Runs a whole simulated cluster. The tape decides its shape and each fault.
+/// Runs a cluster in the pure world. The tape determines its shape and its fault plan.
 pub fn cluster(tape: &[u8]) -> usize {
     let scenario = Scenario::of_tape(tape);
     let report = world::run(&scenario, Options::default());

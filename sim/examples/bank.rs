@@ -1,5 +1,4 @@
-//! Runs your own state machine in the simulator: a bank, whose clients transfer money while faults hit the cluster, and while its
-//! program is upgraded.
+//! Simulates a custom state machine: a bank whose clients transfer money during faults and a rolling upgrade.
 //!
 //! ```text
 //! cargo run --release -p rivven-sim --example bank
@@ -17,9 +16,9 @@ use rivven_sim::world::pure::World;
 /// Balances of the accounts. A transfer never makes one negative.
 struct Bank {
     accounts: [u64; 4],
-    /// Money that was ever created.
+    /// Total amount of money created.
     created: u64,
-    /// Latest version of the rules that this program knows.
+    /// Latest state machine version that this release supports.
     latest: u16,
 }
 
@@ -32,13 +31,13 @@ impl StateMachine for Bank {
         self.apply_in(&Context::new(index, 1), command)
     }
 
-    /// Carries out a transfer, and answers whether it was done.
+    /// Applies a transfer, and returns whether it succeeded.
     ///
-    /// A command has three bytes: the account that pays, the account that receives, and the amount. Since version 2, a client
-    /// cannot transfer money to itself.
+    /// A command has three bytes: the source account, the destination account and the amount. From version 2 on, the
+    /// two accounts must differ.
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
         let &[from, to, amount] = command else { return Bytes::from_static(b"what?") };
-        // Without the first condition, the nodes would differ during the upgrade: try it.
+        // Without the version check, the nodes would diverge during the upgrade.
         if context.version >= 2 && from % 4 == to % 4 {
             return Bytes::from_static(b"no");
         }
@@ -97,13 +96,13 @@ impl Application for Transfers {
         Bank { accounts: [0; 4], created: 0, latest: release }
     }
 
-    /// If a run fails, its description has these words instead of bytes.
+    /// Violations and reports show this description instead of raw bytes.
     fn describe_command(&self, command: &[u8]) -> Option<String> {
         let &[from, to, amount] = command else { return None };
         Some(format!("transfer {amount} from account {} to {}", from % 4, to % 4))
     }
 
-    /// A rule of the bank: no money is lost.
+    /// The invariant of the bank: transfers conserve money.
     fn check(&self, bank: &Bank) -> Result<(), String> {
         let (found, created) = (bank.accounts.iter().sum::<u64>(), bank.created);
         if found == created {

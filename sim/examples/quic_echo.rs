@@ -27,7 +27,7 @@ pub async fn serve(endpoint: Endpoint) {
     }
 }
 
-/// Sends back each message, until the connection ends.
+/// Echoes each message until the connection closes.
 async fn echo(connection: &Connection) -> turmoil::Result {
     loop {
         let (mut reply, mut request) = connection.accept_bi().await?;
@@ -52,7 +52,7 @@ async fn ask(endpoint: Endpoint) -> turmoil::Result {
     Ok(())
 }
 
-/// Outcome of a run. All runs of a seed have the same one.
+/// Outcome of a run, which is the same for every run of a seed.
 #[derive(Debug, Eq, PartialEq)]
 pub struct Outcome {
     /// Hash of all packets, with their times.

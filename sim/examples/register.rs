@@ -1,11 +1,13 @@
-//! A register on one node that answers before its disk has the value. `rivven_sim::guide::protocol` explains it.
+//! A single-node register with a deliberate bug: it acknowledges a write before the value is durable.
+//!
+//! The tutorial in `sim/src/guide/protocol.md` explains it.
 
 use std::collections::VecDeque;
 
 use rivven_sim::protocol::{self, Instant, Machine, Protocol, RegisterAction, RegisterCall, RequestId};
 use rivven_sim::protocol::{Setting, Start, Stream};
 
-/// Input of the node. The value that a client writes is the number of its request.
+/// Input of the node. A write stores the ID of its request as the value.
 #[derive(Clone, Debug, Hash)]
 pub(crate) enum Event {
     Write(RequestId),
@@ -16,7 +18,7 @@ pub(crate) enum Event {
 /// Output of the node. Its records on disk and its replies to clients are numbers.
 type Action = protocol::Action<Event, u64, u64>;
 
-/// State machine of the only node.
+/// The sans-IO machine of the only node.
 #[derive(Clone, Hash)]
 pub(crate) struct Node {
     value: u64,

@@ -1,4 +1,4 @@
-//! Two-phase commit with a planted bug: the coordinator, node 1, sends decisions before they are durable on its disk.
+//! Two-phase commit with a deliberate bug: the coordinator, node 1, sends a decision before it is durable.
 //!
 //! After a power loss it aborts transactions that other nodes have committed. The simulator finds the bug with
 //! `cargo run -p rivven-sim --example two_phase_commit`.
@@ -9,7 +9,7 @@ use rivven_sim::protocol::{self, Instant, Machine, Protocol, RequestId, Start, S
 
 const COORDINATOR: u64 = 1;
 
-/// Input of a node. The ID of a transaction is that of the request that began it. `Decide` has `true` for a commit.
+/// Input of a node. A transaction has the ID of the request that started it. `Decide` carries `true` for a commit.
 #[derive(Clone, Debug, Hash)]
 pub(crate) enum Event {
     Begin(RequestId),

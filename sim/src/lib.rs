@@ -1,33 +1,38 @@
-//! Simulates distributed systems from one seed, with faults, and checks their rules.
+//! A deterministic simulator for distributed systems, which injects faults and checks invariants.
 //!
-//! There are three things to simulate: any [protocol] whose nodes are state machines, any program that uses
-//! [QUIC](quic), and whole rivven clusters. The rest of this page is about clusters.
+//! | To simulate | Use |
+//! |---|---|
+//! | a rivven cluster | the `rivven-sim` binary, or [`world::run`] |
+//! | your own state machine on a rivven cluster | [`Application`](workload::app::Application) |
+//! | your own store | the [storage suite](storage::suite) |
+//! | your own sans-IO protocol | [`Protocol`](protocol::Protocol), and its [tutorial](guide::protocol) |
+//! | your own application that uses quinn | [`Network`](quic::Network) |
 //!
-//! The seed of a run decides the size of the cluster, what its clients do, which faults hit and when, and every
-//! random draw of every part. A run is played in one of two worlds. In the pure world, the machines run alone on a
-//! queue of events, much faster than real time. In the turmoil world, the production driver, quinn, rustls and redb
-//! run on a simulated socket, disk and clock.
+//! The [guide] has examples, and lists the faults, workloads and invariants.
+//!
+//! # How a cluster is simulated
+//!
+//! The seed determines the size of the cluster, the client requests, the faults and every random choice. A scenario
+//! runs in one of two worlds. The pure world runs the sans-IO nodes on an event queue, much faster than real time. The
+//! turmoil world also runs the production driver, quinn and rustls, on a simulated socket, disk and clock.
 //!
 //! ```text
-//!   seed ─► Scenario: shape, plan of faults ──► JSON file, edited, shrunk, pinned
+//!   seed ─► Scenario: shape, fault plan ──► JSON file: edit it, shrink it, keep it
 //!              │
-//!              ▼             ┌ pure:    queue ─ Node ─ disk (batches, or a real store on faulty blocks)
+//!              ▼             ┌ pure:    event queue ─ Node ─ store on a simulated disk
 //!           world::run ──────┤
-//!              │             └ turmoil: hosts ─ driver ─ quinn, rustls, store ─ socket, device, clock
+//!              │             └ turmoil: hosts ─ driver ─ quinn, rustls, store ─ simulated socket, disk, clock
 //!              │
-//!              ├─► faults::NetworkFaults: the fate of each message  (the same for both worlds)
-//!              ├─► history: what clients called, and the outcomes
+//!              ├─► faults::NetworkFaults: drops, delays and duplicates messages, in both worlds
+//!              ├─► history: client requests and their outcomes
 //!              ├─► trace: every input and output ─► one hash
-//!              └─► checkers: one rule per file ─► the first violation ─► shrink
+//!              └─► checkers: the first violated invariant ─► shrink
 //! ```
 //!
-//! The [guide] shows how to use the simulator, and how to simulate your own state machine.
+//! # What makes runs deterministic
 //!
-//! # What makes runs reproducible
-//!
-//! All `select!`s are biased and all maps are ordered. Nothing reads the system's time or random numbers: TLS draws its
-//! keys from the seed, too. Writes of a dying process do not reach its disk, but messages that it has sent still
-//! arrive.
+//! Every `select!` is biased, and every map is ordered. No simulated code reads the system clock or the system's random
+//! numbers; even the TLS keys are derived from the seed.
 #![warn(unused_qualifications)]
 
 pub mod checkers;

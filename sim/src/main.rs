@@ -1,4 +1,4 @@
-//! `rivven-sim`: runs seeds, shrinks those that fail, and measures the simulator itself.
+//! `rivven-sim`: the command line of the simulator.
 #![expect(
     clippy::disallowed_types,
     reason = "the command line writes files, starts builds and tells how long things took"
@@ -14,9 +14,11 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// Runs whole clusters from one seed, with faults, and checks their guarantees.
+/// Deterministic simulator for rivven clusters: injects faults and checks invariants, reproducibly from a seed.
 ///
-/// Exit codes: 0 no violation, 1 a violation or a gap in the coverage, 2 wrong usage or another error.
+/// Without a command, it runs seeds 1 to 100 in the pure world.
+///
+/// Exit codes: 0 no violation, 1 a violation or a coverage gap, 2 invalid usage or another error.
 #[derive(Parser)]
 #[command(name = "rivven-sim", version)]
 struct Arguments {
@@ -26,38 +28,38 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run one seed, and print its faults, its results and the hash of its trace.
+    /// Run one seed, and print its faults, its result and its trace hash.
     Run(cli::run::Arguments),
-    /// Run a scenario file that `run --save` or `shrink --save` has written, or replay a recorded node.
+    /// Run a saved scenario file, or replay a flight recording.
     Replay(cli::run::ReplayArguments),
-    /// Draw a run as one HTML file: events, messages, faults, and what led to a violation.
+    /// Draw a run or a flight recording as an HTML timeline.
     Report(cli::report::Arguments),
-    /// Run many seeds, and print each failing one with the command that replays it.
+    /// Run many seeds, and print a replay command for each one that fails.
     Sweep(cli::sweep::Arguments),
-    /// Find the smallest scenario that breaks the same rule as a seed or a file.
+    /// Reduce a failing seed or scenario to a minimal one that violates the same invariant.
     Shrink(cli::shrink::Arguments),
-    /// Find the time from which a violation was inevitable, whatever the random delays and losses.
+    /// Find the moment at which a violation became inevitable.
     #[command(visible_alias = "point-of-no-return")]
     Inevitable(cli::inevitable::Arguments),
-    /// Add up the saved shards of a sweep, and check the result as one sweep.
+    /// Combine the saved shards of a sweep, and evaluate them as one sweep.
     Merge(cli::merge::Arguments),
     /// Run seeds until one fails, shrink it, and print the result as one line of JSON.
     Hunt(cli::hunt::Arguments),
-    /// Add known bugs to the code, one at a time, and check that the simulator finds each.
+    /// Inject known bugs, one at a time, and check that each is detected.
     Mutants(cli::mutants::Arguments),
-    /// Test the replicas of one partition and its metadata with random faults.
+    /// Test the replication of one partition under random faults.
     Replicas(cli::replicas::Arguments),
-    /// Test the threads of one node's log with random faults.
+    /// Test the threads of one node's store under power losses and failed syncs.
     Stores(cli::parts::Arguments),
-    /// Test one consumer group with random faults, from many seeds.
+    /// Test one consumer group under random faults.
     Groups(cli::parts::Arguments),
-    /// Test three nodes under load, with rules about time, from many seeds.
+    /// Test the latency bounds of three nodes under load.
     Load(cli::parts::Arguments),
-    /// Upgrade clusters from earlier releases, one node after the other.
+    /// Test rolling upgrades from earlier releases (needs the full git history).
     Releases(cli::releases::Arguments),
-    /// Try every order of events in a small cluster.
+    /// Try every order of a few events, with three replicas or three SWIM members.
     Explore(cli::explore::Arguments),
-    /// Measure SWIM membership alone, for any number of members, against the published results.
+    /// Compare SWIM membership with theory at any cluster size, or test it under random faults.
     Swim(cli::swim::Arguments),
 }
 

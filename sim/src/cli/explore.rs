@@ -8,15 +8,21 @@ use super::hunt::one_by_one;
 /// The arguments of `explore`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The small world to explore.
+    /// World to explore.
     #[arg(long, value_enum, default_value_t = Which::Replicas)]
     world: Which,
     /// Maximum number of states to visit for each set of limits.
     #[arg(long, default_value_t = 10_000_000)]
     states: u64,
-    /// Limit how often an event may happen, as WHAT=COUNT, instead of using the limits of the tests; may be repeated.
-    /// Limits that are not given are 0. Replicas: records, crashes, disks, fences, elections, lags, repeats. Members: lost,
-    /// timers, crashes, leaves, words, repeats.
+    /// Allow an event to happen up to COUNT times, instead of using the built-in limits; may be repeated.
+    ///
+    /// Events that you do not name never happen.
+    ///
+    /// For replicas, WHAT is records, crashes, disks (restarts with an empty disk), fences, elections, lags (a follower
+    /// exceeds the allowed lag) or repeats (duplicated messages).
+    ///
+    /// For members, WHAT is lost (initial timeouts of a member whose messages are all lost), timers, crashes, leaves,
+    /// words (metadata changes) or repeats (duplicated messages).
     #[arg(long, value_name = "WHAT=COUNT")]
     allow: Vec<String>,
     /// Stop at the first violation, and print it as one line of JSON.
@@ -27,13 +33,13 @@ pub struct Arguments {
 /// A small world.
 #[derive(Clone, Copy, clap::ValueEnum)]
 pub enum Which {
-    /// Three replicas of one partition, and the metadata.
+    /// Three replicas of one partition, with their metadata.
     Replicas,
     /// Three members of a SWIM cluster.
     Members,
 }
 
-/// Explores the small world. Returns whether no rule was broken.
+/// Explores the small world. Returns whether all invariants held.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     match arguments.world {
         Which::Replicas => {
@@ -73,7 +79,7 @@ fn all<B: Copy + core::fmt::Debug, W: SmallWorld>(
 
 fn print<E: core::fmt::Debug>(explored: &Explored<E>) {
     let Explored { states, steps, is_all, violation } = explored;
-    let all = if *is_all { "all that there are" } else { "and there are more" };
+    let all = if *is_all { "search complete" } else { "search incomplete" };
     println!("  {states} states ({all}), {steps} events tried");
     if let Some((path, text)) = violation {
         path.iter().for_each(|event| println!("  {event:?}"));
@@ -88,7 +94,7 @@ fn parse<B: Default>(
 ) -> Result<Option<B>, String> {
     let mut budget = B::default();
     for text in allow {
-        let wrong = || format!("--allow {text}: not WHAT=COUNT with a count up to 255, see --help");
+        let wrong = || format!("invalid --allow {text}: expected WHAT=COUNT with a count up to 255; see --help");
         let (name, count) = text.split_once('=').ok_or_else(wrong)?;
         *count_of(&mut budget, name).ok_or_else(wrong)? = count.parse().map_err(|_| wrong())?;
     }

@@ -1,4 +1,4 @@
-//! `replay --flight` and `report --flight`: replays a recording of a node in production.
+//! `replay --flight` and `report --flight`: replay the flight recording of a production node.
 
 use core::time::Duration;
 use std::path::{Path, PathBuf};
@@ -10,22 +10,22 @@ use rivven_sim::flight::{Ending, Played, replay};
 use rivven_sim::observe::trace::Trace;
 use rivven_sim::report::{Caption, Verdict, brief};
 
-/// Arguments for a flight, and for a branch of it.
+/// Arguments that select a flight recording, and optionally an input to omit from it.
 #[derive(clap::Args)]
 pub struct FlightArguments {
-    /// Recording of a node, as `rivven-cluster record` writes it.
+    /// Flight recording of a node, such as one written by `rivven-cluster record`.
     #[arg(long, value_name = "FILE")]
     pub flight: Option<PathBuf>,
-    /// Lose this input of the recording, counted from 1, and let the node continue without it.
+    /// Omit this input of the recording (counted from 1), and show how the node behaves without it.
     #[arg(long, value_name = "INPUT", requires = "flight")]
     branch: Option<usize>,
-    /// Time for which the node continues after the end of the recording, in seconds.
+    /// With --branch, keep the node running for this many seconds after the recording ends.
     #[arg(long, value_name = "SECONDS", default_value_t = 5, requires = "branch")]
     then: u64,
 }
 
-/// Replays a flight and prints the result. Returns whether it is the same as the recording, and the caption of a
-/// picture.
+/// Replays a flight recording and prints the result. Returns whether the replay matched the recording, and a caption
+/// for the report.
 pub fn play(path: &Path, arguments: &FlightArguments, mut trace: Trace) -> Result<(bool, Caption), String> {
     let flight = load(path)?;
     let mut lines = about(path, &flight);
@@ -50,7 +50,7 @@ pub fn play(path: &Path, arguments: &FlightArguments, mut trace: Trace) -> Resul
     if let Some(input) = arguments.branch {
         command = format!("{command} --branch {input} --then {}", arguments.then);
     }
-    let title = format!("a flight of node {}", flight.node());
+    let title = format!("flight recording of node {}", flight.node());
     Ok((is_same, Caption { title, command, about: lines, verdict }))
 }
 
@@ -64,8 +64,8 @@ fn about(path: &Path, flight: &Flight) -> Vec<String> {
     let (begins, ends) = flight.times();
     let inputs = flight.steps.iter().filter(|step| matches!(step, Step::Input(..)));
     let payloads = match flight.payloads {
-        Payloads::Hashed => "payloads are hashes",
-        Payloads::Whole => "payloads are whole",
+        Payloads::Hashed => "payloads are hashed",
+        Payloads::Whole => "payloads are included",
     };
     vec![
         format!("{}: node {}, {}", path.display(), flight.node(), flight.reason),
@@ -81,15 +81,15 @@ fn about(path: &Path, flight: &Flight) -> Vec<String> {
 fn ended(flight: &Flight, played: &Played) -> Vec<String> {
     let Played { ending, steps, outputs, unsaid } = played;
     let mut lines = vec![match ending {
-        Ending::Same => format!("it says the same again: {outputs} outputs of {steps} steps"),
+        Ending::Same => format!("the replay matches the recording: {outputs} outputs in {steps} steps"),
         Ending::PanickedAgain(text) => {
-            format!("it says the same again, {outputs} outputs, and panics as it did: {text}")
+            format!("the replay matches the recording ({outputs} outputs), and panics again: {text}")
         }
         Ending::PanickedOutside => {
-            format!("it says the same again, {outputs} outputs, up to where its state machine panicked")
+            format!("the replay matches the recording ({outputs} outputs) up to the state machine's panic")
         }
         Ending::PanicsNoMore => {
-            format!("it says the same again, {outputs} outputs, and does not panic any more")
+            format!("the replay matches the recording ({outputs} outputs), but does not panic")
         }
         Ending::Differs(step, difference) => {
             format!("step {step} of {} DIFFERS\n{difference}", flight.steps.len())
@@ -97,7 +97,7 @@ fn ended(flight: &Flight, played: &Played) -> Vec<String> {
         Ending::Broken(step, text) => format!("step {step} of {}: BROKEN: {text}", flight.steps.len()),
     }];
     if *unsaid > 0 {
-        lines.push(format!("the state machine was asked {unsaid} times for what it had not said"));
+        lines.push(format!("{unsaid} calls to the state machine have no result in the recording"));
     }
     lines
 }
@@ -105,7 +105,7 @@ fn ended(flight: &Flight, played: &Played) -> Vec<String> {
 fn verdict(flight: &Flight, played: &Played) -> Option<Verdict> {
     let (rule, text) = match &played.ending {
         Ending::Same => return None,
-        Ending::PanicsNoMore => ("panic", "the recorded node panicked, and this one does not".to_owned()),
+        Ending::PanicsNoMore => ("panic", "the recorded node panicked, but the replay does not".to_owned()),
         Ending::PanickedAgain(text) => ("panic", text.clone()),
         Ending::PanickedOutside => ("panic", flight.reason.to_string()),
         Ending::Differs(step, difference) => {
@@ -119,22 +119,22 @@ fn verdict(flight: &Flight, played: &Played) -> Option<Verdict> {
 fn turned(branched: &Branched, arguments: &FlightArguments) -> Vec<String> {
     let Branched { lost, at, parting, unread, broken, standings: [now, then] } = branched;
     let number = arguments.branch.unwrap_or_default();
-    let mut lines = vec![format!("without input {number}, of {:.3} s: {}", at.as_secs_f64(), brief(lost))];
+    let mut lines = vec![format!("omitting input {number} at {:.3} s: {}", at.as_secs_f64(), brief(lost))];
     match parting {
-        None => lines.push("it says what it said then".to_owned()),
+        None => lines.push("all outputs match the recording".to_owned()),
         Some(Parting { at, now, then }) => {
             let or_nothing = |output: &Option<_>| output.as_ref().map_or("nothing".to_owned(), brief);
-            lines.push(format!("it says something else first at {:.3} s", at.as_secs_f64()));
-            lines.push(format!("  then: {}", or_nothing(then)));
-            lines.push(format!("  now:  {}", or_nothing(now)));
+            lines.push(format!("the outputs first differ at {:.3} s", at.as_secs_f64()));
+            lines.push(format!("  recorded: {}", or_nothing(then)));
+            lines.push(format!("  replayed: {}", or_nothing(now)));
         }
     }
     let stands = |standing: &Option<SoftState>| {
-        standing.map_or("not said".to_owned(), |stands| format!("{} in term {}", stands.role, stands.term))
+        standing.map_or("unknown".to_owned(), |stands| format!("{} in term {}", stands.role, stands.term))
     };
-    lines.push(format!("in the end: {}; then: {}", stands(now), stands(then)));
+    lines.push(format!("final role: {}; in the recording: {}", stands(now), stands(then)));
     if *unread > 0 {
-        lines.push(format!("{unread} reads of records found nothing: the branch has no disk for them"));
+        lines.push(format!("{unread} record reads returned nothing, because a branch has no partition logs"));
     }
     lines.extend(broken.iter().map(|text| format!("BROKEN: {text}")));
     lines

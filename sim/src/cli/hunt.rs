@@ -1,4 +1,4 @@
-//! `hunt`: finds the first seed that fails, shrinks it, and prints one line of JSON for other programs.
+//! `hunt`: finds the first seed that fails, shrinks it, and prints one line of JSON for scripts.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
@@ -24,22 +24,22 @@ pub struct Arguments {
     /// First seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// World in which the seeds are played.
+    /// World to run the seeds in.
     #[arg(long, default_value_t = WorldKind::Pure)]
     world: WorldKind,
-    /// Leave out this kind of fault; may be repeated.
+    /// Do not inject this kind of fault; may be repeated.
     #[arg(long, value_name = "KIND")]
     without: Vec<FaultKind>,
-    /// Skip seeds without this kind of fault; may be repeated.
+    /// Run only seeds whose plan has this kind of fault; if repeated, any of the kinds is enough.
     #[arg(long, value_name = "KIND")]
     only: Vec<FaultKind>,
-    /// Do not check this rule; may be repeated.
-    #[arg(long, value_name = "RULE")]
+    /// Do not check this invariant; may be repeated.
+    #[arg(long, value_name = "INVARIANT")]
     ignore: Vec<Rule>,
-    /// Maximum number of runs for shrinking; 0 skips it.
+    /// Maximum number of runs to spend on shrinking; 0 disables shrinking.
     #[arg(long, default_value_t = 300)]
     runs: u64,
-    /// Number of runs in parallel. The default is the number of processors.
+    /// Number of runs in parallel. The default is the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
 }
@@ -51,11 +51,11 @@ pub struct Catch {
     pub seeds: u64,
     /// The first failing seed, if one failed.
     pub seed: Option<u64>,
-    /// Rule that it breaks.
+    /// The invariant that this seed violates.
     pub rule: Option<String>,
     /// Time of the hunt in seconds, without shrinking.
     pub seconds: f64,
-    /// Processor time of the hunt in seconds, without shrinking.
+    /// CPU time of the hunt in seconds, without shrinking.
     #[serde(default)]
     pub processor_seconds: f64,
     /// Time of shrinking in seconds.
@@ -115,7 +115,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     Ok(found.seed.is_none())
 }
 
-/// Finds the first broken seed in a test without a plan of faults. `play` returns the violation of a seed.
+/// Finds the first failing seed of a world that has no fault plan. `play` returns the violation of a seed.
 pub fn one_by_one(from: u64, seeds: u64, play: impl Fn(u64) -> Option<String>) -> Result<bool, String> {
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
@@ -134,7 +134,7 @@ pub fn one_by_one(from: u64, seeds: u64, play: impl Fn(u64) -> Option<String>) -
     Ok(catch.seed.is_none())
 }
 
-/// Returns the processor time of this process.
+/// Returns the CPU time of this process in seconds.
 fn processor_seconds() -> f64 {
     use rustix::time::{ClockId, clock_gettime};
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default().as_secs_f64()

@@ -1,4 +1,4 @@
-//! `inevitable`: finds the time from which a violation was inevitable.
+//! `inevitable`: finds the moment at which a violation became inevitable.
 
 use core::time::Duration;
 use std::path::PathBuf;
@@ -23,8 +23,8 @@ pub struct Arguments {
     plan: Option<PathBuf>,
     #[command(flatten)]
     search: inevitable::SearchArguments,
-    /// Do not check this rule; may be repeated.
-    #[arg(long, value_name = "RULE")]
+    /// Do not check this invariant; may be repeated.
+    #[arg(long, value_name = "INVARIANT")]
     ignore: Vec<Rule>,
 }
 
@@ -33,17 +33,17 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let scenario = match (&arguments.plan, arguments.seed) {
         (Some(path), _) => super::load(path)?,
         (None, Some(seed)) => Scenario::draw(seed, WorldKind::Pure),
-        (None, None) => return Err("say which seed, or which file".to_owned()),
+        (None, None) => return Err("specify a seed or a scenario file".to_owned()),
     };
     if scenario.world != WorldKind::Pure {
-        return Err("random choices can be changed in the pure world only".to_owned());
+        return Err("`inevitable` supports only scenarios of the pure world".to_owned());
     }
     let picture = Arc::new(Mutex::new(Picture::new(usize::MAX)));
     let ignored = arguments.ignore.iter().copied().collect();
     let options = Options { ignored, picture: Some(Arc::clone(&picture)), ..Options::default() };
     let report = world::run(&scenario, options);
     let Some(violation) = &report.violation else {
-        println!("no violation: there is nothing to ask");
+        println!("no violation: there is nothing to analyze");
         return Ok(true);
     };
     println!("VIOLATION {violation}");

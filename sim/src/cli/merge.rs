@@ -1,4 +1,4 @@
-//! `merge`: adds up the saved shards of a sweep.
+//! `merge`: combines the saved shards of a sweep.
 
 use std::path::PathBuf;
 
@@ -7,12 +7,12 @@ use rivven_sim::search::shards::{Shard, merge};
 /// The arguments of `merge`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Files that `sweep --shard I/N --save FILE` has written, one for each shard.
+    /// Files written by `sweep --shard I/N --save FILE`, one for each shard.
     #[arg(required = true)]
     files: Vec<PathBuf>,
 }
 
-/// Adds up the shards, and checks the result as one sweep.
+/// Combines the shards, and evaluates them as one sweep.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let read = |path: &PathBuf| {
         let place = path.display();
@@ -22,7 +22,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let shards = arguments.files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
     let count = shards.len();
     let (order, summary, took) = merge(shards).map_err(|error| error.to_string())?;
-    println!("{count} shards; the times are theirs, added up");
+    println!("merged {count} shards; times are the sum over all shards");
     for (seed, violation) in &summary.violations {
         println!("seed {seed}: VIOLATION {violation}");
     }

@@ -21,7 +21,7 @@ use rivven_sim::checkers::Rule;
 use rivven_sim::faults::FaultKind;
 use rivven_sim::scenario::Scenario;
 
-/// Returns the commit of the source tree that this program was built from, if the tree is still there.
+/// Returns the current commit of the source tree from which this binary was built, if that tree still exists.
 pub fn commit() -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let output = std::process::Command::new("git")
@@ -48,7 +48,7 @@ pub fn save(path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-/// Formats the flags that leave out kinds of faults and rules.
+/// Formats the `--without` and `--ignore` flags for a replay command.
 pub fn flags(without: &[FaultKind], ignored: &[Rule]) -> String {
     let without = without.iter().map(|kind| format!(" --without {kind}"));
     without.chain(ignored.iter().map(|rule| format!(" --ignore {rule}"))).collect()

@@ -1,8 +1,8 @@
-//! `mutants`: tests the simulator itself. It adds known bugs to the code, one at a time, and each must be found.
+//! `mutants`: tests the simulator itself, by injecting known bugs one at a time and checking that each is detected.
 //!
-//! The source tree is copied, and the copy is built [with all mutants in it](joined). Then its own `hunt` searches for a
-//! failing seed with each of them. A bug that only a malicious peer or a very rare event would show is checked by a test
-//! instead. Production code needs no hooks for this: a mutant is a piece of text and its replacement.
+//! The command copies the source tree and builds the copy [with all mutants in it](joined). It then enables one mutant
+//! at a time, and runs that build's `hunt` to search for a failing seed. A mutant that seeds do not reach names a test
+//! that must fail instead. Production code needs no hooks, because a mutant is a text replacement.
 
 mod joined;
 mod workshop;
@@ -20,7 +20,7 @@ use super::hunt::Catch;
 /// The arguments of `mutants`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// List of mutants. The default is the list of the project.
+    /// File that lists the mutants. The default is sim/mutants.toml in the source tree.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Test only the mutant with this ID; may be repeated.
@@ -29,26 +29,26 @@ pub struct Arguments {
     /// Maximum number of seeds for each mutant.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// Maximum number of runs for shrinking; 0 skips it, and takes a fifth of the time.
+    /// Maximum number of runs to spend on shrinking; 0 disables shrinking, which is much faster.
     #[arg(long, default_value_t = 300)]
     runs: u64,
-    /// Source tree to copy. The default is the tree that this program was built from.
-    #[arg(long, value_name = "FOLDER")]
+    /// Source tree to copy. The default is the tree from which this binary was built.
+    #[arg(long, value_name = "DIR")]
     tree: Option<PathBuf>,
-    /// Hunt each mutant again without each kind of fault in its shrunk plan, and show which mutants escape.
+    /// Show which mutants escape detection if one kind of fault in their shrunk plan is left out.
     #[arg(long)]
     ablate: bool,
-    /// Do not test the tree without mutants first. Use this if it has just passed its tests.
+    /// Skip the control run without mutants. Use this if the tree has just passed its tests.
     #[arg(long)]
     without_control: bool,
-    /// Hunt with a release build. It takes longer to build and finds each bug sooner, which pays off for a long list.
+    /// Use a release build, which takes longer to compile but pays off for many mutants.
     #[arg(long)]
     release: bool,
-    /// Show how much processor time each mutant survives, and the distribution. Each hunt has one thread then.
+    /// Show the CPU time needed to detect each mutant, and its distribution. Runs each search on one thread.
     #[arg(long)]
     cost: bool,
-    /// Write each shrunk scenario into this folder.
-    #[arg(long, value_name = "FOLDER")]
+    /// Write each shrunk scenario to this directory.
+    #[arg(long, value_name = "DIR")]
     plans: Option<PathBuf>,
 }
 
@@ -73,7 +73,7 @@ enum Stage {
     Store,
     /// One consumer group, with random faults. A seed takes a few milliseconds.
     Group,
-    /// Three nodes under load, with rules about time.
+    /// Three nodes under load, with latency bounds.
     Load,
     /// Three members, with every order of events.
     SmallMembers,
@@ -200,7 +200,7 @@ fn find(text: &str, mutant: &Mutant) -> Result<Range<usize>, String> {
     match (places.next(), places.count()) {
         (Some((start, _)), 0) => Ok(start..start + mutant.find.len()),
         (first, more) => Err(format!(
-            "mutant {} no longer applies: its text is {} times in {}, not once",
+            "mutant {} no longer applies: its `find` text occurs {} times in {}, but must occur once",
             mutant.id,
             usize::from(first.is_some()) + more,
             mutant.file.display()
@@ -227,7 +227,7 @@ fn print_ablation(results: &[(&Mutant, Verdict)]) {
         let names: Vec<&str> = those.map(|(mutant, _)| mutant.id.as_str()).collect();
         if names.is_empty() { "-".to_owned() } else { names.join(", ") }
     };
-    println!("\nwithout these faults, these mutants escape; these die of something else");
+    println!("\nfor each kind of fault: mutants that escape without it; mutants that are still detected");
     for kind in FaultKind::ALL {
         println!("{:<16} {}; {}", kind.name(), ids(kind, false), ids(kind, true));
     }
@@ -243,7 +243,7 @@ fn print_costs(results: &[(&Mutant, Verdict)]) {
     let Some(last) = costs.len().checked_sub(1) else { return };
     let part = |percent: usize| costs[last * percent / 100];
     println!(
-        "\nprocessor time until one of {} simulated mutants dies: half within {:.2} s, 90 % within {:.2} s, \
+        "\nCPU time to detect each of {} simulated mutants: half within {:.2} s, 90 % within {:.2} s, \
          95 % within {:.2} s, all within {:.2} s",
         costs.len(),
         part(50),

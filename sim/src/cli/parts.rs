@@ -1,4 +1,4 @@
-//! `stores`, `groups` and `load`: test one part alone with random faults, from many seeds.
+//! `stores`, `groups` and `load`: run many seeds of one component world.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -26,7 +26,7 @@ pub struct Arguments {
     /// Stop at the first seed that fails, and print it as one line of JSON.
     #[arg(long)]
     hunt: bool,
-    /// Print every event of the first seed.
+    /// Run only the first seed, and print what happens in it.
     #[arg(long, conflicts_with = "hunt")]
     narrate: bool,
 }
@@ -34,7 +34,7 @@ pub struct Arguments {
 /// How often each event happened in a run, and the rule that it broke.
 type Played = (Vec<(&'static str, u64)>, Option<String>);
 
-/// Tests the threads of one node's segment log. Returns whether no rule was broken.
+/// Tests the threads of one node's segment log. Returns whether all invariants held.
 pub fn stores(arguments: &Arguments) -> Result<bool, String> {
     run("stores", arguments, |seed, narrates| {
         let outcome = threads::play(seed, narrates);
@@ -45,7 +45,7 @@ pub fn stores(arguments: &Arguments) -> Result<bool, String> {
     })
 }
 
-/// Tests one consumer group. Returns whether no rule was broken.
+/// Tests one consumer group. Returns whether all invariants held.
 pub fn groups(arguments: &Arguments) -> Result<bool, String> {
     run("groups", arguments, |seed, narrates| {
         let outcome = groups::play(seed, narrates);
@@ -53,7 +53,7 @@ pub fn groups(arguments: &Arguments) -> Result<bool, String> {
     })
 }
 
-/// Tests three nodes under load. Returns whether no rule was broken.
+/// Tests three nodes under load. Returns whether all invariants held.
 pub fn load(arguments: &Arguments) -> Result<bool, String> {
     run("load", arguments, |seed, narrates| {
         let (disturbance, violation) = load::play(seed);
@@ -66,7 +66,7 @@ pub fn load(arguments: &Arguments) -> Result<bool, String> {
 
 fn run(command: &str, arguments: &Arguments, play: fn(u64, bool) -> Played) -> Result<bool, String> {
     let Arguments { seed: from, seeds, .. } = *arguments;
-    let end = from.checked_add(seeds).filter(|end| *end > from).ok_or("--seeds: at least 1")?;
+    let end = from.checked_add(seeds).filter(|end| *end > from).ok_or("--seeds must be at least 1, and the last seed must fit into 64 bits")?;
     // Panics are reported as violations, so they are not printed.
     std::panic::set_hook(Box::new(|_| {}));
     if arguments.narrate {

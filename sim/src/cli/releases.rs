@@ -1,4 +1,4 @@
-//! `releases`: upgrades simulated clusters whose nodes run an earlier release at first, one node after the other.
+//! `releases`: tests rolling upgrades of simulated clusters whose nodes start on an earlier release.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -14,16 +14,16 @@ use rivven_sim::world::{Options, run as run_scenario};
 /// The arguments of `releases`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Commit of a release; may be repeated. The default is all releases.
+    /// Git commit of the release to upgrade from; may be repeated. The default is a built-in list of releases.
     #[arg(long, value_name = "COMMIT")]
     release: Vec<String>,
-    /// Number of seeds for each release. Only a part of them has an upgrade.
+    /// Number of seeds for each release. Seeds whose scenario has no upgrade are skipped.
     #[arg(long, default_value_t = 300)]
     seeds: u64,
     /// First seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Number of runs in parallel. The default is the number of processors.
+    /// Number of runs in parallel. The default is the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
 }
@@ -49,9 +49,9 @@ serde = { version = "1", features = ["derive"] }
 exclude = ["tree"]
 "#;
 
-/// Runs the seeds with each release. Returns whether no rule was broken.
+/// Runs the seeds with each release. Returns whether all invariants held.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let end = arguments.from.checked_add(arguments.seeds).ok_or("--from and --seeds: too large")?;
+    let end = arguments.from.checked_add(arguments.seeds).ok_or("--from plus --seeds must fit into 64 bits")?;
     let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let named: Vec<&str> = arguments.release.iter().map(String::as_str).collect();
     let mut is_sound = true;
@@ -125,7 +125,7 @@ fn build(commit: &str) -> Result<Release, String> {
 fn release(program: PathBuf) -> Result<Release, String> {
     let output = Command::new(&program).arg("feature-level").output().map_err(|error| error.to_string())?;
     let level = String::from_utf8_lossy(&output.stdout).trim().parse();
-    let feature_level = level.map_err(|error| format!("{} names no level: {error}", program.display()))?;
+    let feature_level = level.map_err(|error| format!("{} did not print its feature level: {error}", program.display()))?;
     Ok(Release { program, feature_level })
 }
 

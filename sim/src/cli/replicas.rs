@@ -1,4 +1,4 @@
-//! `replicas`: tests one partition with random faults, from many seeds.
+//! `replicas`: tests the replication of one partition under random faults.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,25 +19,25 @@ pub struct Arguments {
     /// Number of seeds.
     #[arg(long, default_value_t = 10_000)]
     seeds: u64,
-    /// Number of steps in each seed before all faults end.
+    /// Number of steps with faults in each seed, after which the partition must recover.
     #[arg(long, default_value_t = 600)]
     steps: u64,
     /// Stop at the first seed that fails, and print it as one line of JSON.
     #[arg(long)]
     hunt: bool,
-    /// Print every step of the first seed or of the scenario.
+    /// Run only the first seed or the scenario, and print every step.
     #[arg(long, conflicts_with = "hunt")]
     narrate: bool,
-    /// Play the scenario with this name instead of seeds; `list` prints all names.
+    /// Run this named scenario instead of seeds; `--scenario list` prints all names.
     #[arg(long, value_name = "NAME", conflicts_with = "hunt")]
     scenario: Option<String>,
 }
 
-/// Plays the seeds. Returns whether no rule was broken.
+/// Runs the seeds. Returns whether all invariants held.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let Arguments { seed, seeds, steps, .. } = *arguments;
     if seeds == 0 || steps == 0 || seed.checked_add(seeds).is_none() {
-        return Err("--seeds and --steps: at least 1 each".to_owned());
+        return Err("--seeds and --steps must be at least 1, and the last seed must fit into 64 bits".to_owned());
     }
     if let Some(name) = &arguments.scenario {
         return act(name, arguments.narrate);
@@ -66,7 +66,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     Ok(report(&broken, steps) && is_covered)
 }
 
-/// Plays the scenario with this name, or prints all names.
+/// Runs the scenario with this name, or prints all names.
 fn act(name: &str, narrates: bool) -> Result<bool, String> {
     if name == "list" {
         SCENARIOS.iter().for_each(|scenario| println!("{}", scenario.name));
@@ -74,9 +74,9 @@ fn act(name: &str, narrates: bool) -> Result<bool, String> {
     }
     let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name);
     let scenario =
-        scenario.ok_or_else(|| format!("--scenario: no history is called {name:?}; see `list`"))?;
+        scenario.ok_or_else(|| format!("unknown scenario {name:?}; `--scenario list` prints all names"))?;
     scenario.play(narrates);
-    println!("{name}: as it must be");
+    println!("{name}: passed");
     Ok(true)
 }
 
@@ -90,7 +90,7 @@ fn report(broken: &[(u64, String)], steps: u64) -> bool {
     broken.is_empty()
 }
 
-/// Plays all seeds on all processors.
+/// Runs all seeds on all processors.
 fn sweep(from: u64, seeds: u64, steps: u64) -> (Counts, Vec<(u64, String)>) {
     let next = AtomicU64::new(from);
     let all = Mutex::new((Counts::default(), Vec::new()));

@@ -1,4 +1,4 @@
-//! `report`: draws a run as a picture.
+//! `report`: draws a run as an HTML timeline.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -13,10 +13,10 @@ use rivven_sim::world::{self, Options, Report};
 /// The arguments of `report`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Seed of the run. With a scenario file, the default is its own seed.
+    /// Seed of the run. With --plan, the default is the seed in the file.
     #[arg(long, required_unless_present_any = ["plan", "flight"])]
     seed: Option<u64>,
-    /// World in which the run is played. The default is that of the scenario file, or else `pure`.
+    /// World to run in. The default is the world in the --plan file, or else `pure`.
     #[arg(long)]
     world: Option<WorldKind>,
     /// Draw this scenario file.
@@ -24,18 +24,18 @@ pub struct Arguments {
     plan: Option<PathBuf>,
     #[command(flatten)]
     flight: super::flight::FlightArguments,
-    /// File for the picture.
+    /// Write the HTML to this file.
     #[arg(long, value_name = "FILE", default_value = "report.html")]
     out: PathBuf,
-    /// Maximum number of events to draw. Only the last ones are kept.
+    /// Draw only the last N events.
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     events: usize,
-    /// Do not check this rule; may be repeated.
-    #[arg(long, value_name = "RULE")]
+    /// Do not check this invariant; may be repeated.
+    #[arg(long, value_name = "INVARIANT")]
     ignore: Vec<Rule>,
 }
 
-/// Plays a run and draws it. Succeeds also if the run has a violation, because the picture is there to explain it.
+/// Runs a scenario and draws it. A violation is not a failure of this command, whose purpose is to explain it.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     if let Some(path) = &arguments.flight.flight {
         let picture = Arc::new(Mutex::new(Picture::new(arguments.events)));

@@ -1,4 +1,4 @@
-//! `run` and `replay`: play one scenario, and print its faults, its results and the hash of its trace.
+//! `run` and `replay`: run one scenario, and print its faults, its result and its trace hash.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -18,13 +18,13 @@ pub struct Arguments {
     /// Seed of the run.
     #[arg(long)]
     seed: u64,
-    /// World in which the run is played. The default is that of the scenario file, or else `pure`.
+    /// World to run in. The default is the world in the --plan file, or else `pure`.
     #[arg(long)]
     world: Option<WorldKind>,
-    /// Take shape and faults from this scenario file instead of the seed.
+    /// Take the cluster shape and the fault plan from this scenario file instead of deriving them from the seed.
     #[arg(long, value_name = "FILE")]
     plan: Option<PathBuf>,
-    /// Leave out this kind of fault; may be repeated.
+    /// Do not inject this kind of fault; may be repeated.
     #[arg(long, value_name = "KIND")]
     without: Vec<FaultKind>,
     /// Write the scenario to this file, so that you can edit it and `replay` it.
@@ -37,7 +37,7 @@ pub struct Arguments {
 /// The arguments of `replay`.
 #[derive(clap::Args)]
 pub struct ReplayArguments {
-    /// The scenario file.
+    /// Scenario file written by `run --save` or `shrink --save`.
     #[arg(required_unless_present = "flight", conflicts_with = "flight")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -52,11 +52,11 @@ struct Outputs {
     /// Write every record of the trace to this file, one per line.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Write the calls of the clients and their outcomes to this file, one JSON object per line.
+    /// Write the client requests and their outcomes to this file, one JSON object per line.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Do not check this rule; may be repeated.
-    #[arg(long, value_name = "RULE")]
+    /// Do not check this invariant; may be repeated.
+    #[arg(long, value_name = "INVARIANT")]
     ignore: Vec<Rule>,
 }
 
@@ -90,7 +90,7 @@ pub fn replay(arguments: ReplayArguments) -> Result<bool, String> {
         let trace = Trace::new(trace_file(&arguments.outputs)?, None);
         return Ok(super::flight::play(path, &arguments.flight, trace)?.0);
     }
-    let Some(file) = &arguments.file else { return Err("say which file".to_owned()) };
+    let Some(file) = &arguments.file else { return Err("specify a scenario file or --flight".to_owned()) };
     let flags = super::flags(&[], &arguments.outputs.ignore);
     let replay = format!("cargo run --release -p rivven-sim -- replay {}{flags}", file.display());
     play(&super::load(file)?, arguments.outputs, &replay)
@@ -144,14 +144,14 @@ fn print(scenario: &Scenario, report: &Report, replay: &str) {
         counts.unknown
     );
     println!(
-        "{} of {} faults had an effect (- had none); {} elections, {} restarts",
+        "{} of {} faults had an effect (- marks the others); {} elections, {} restarts",
         report.effects.effective(),
         faults.len(),
         report.elections,
         report.restarts
     );
     if report.forgiven {
-        println!("a disk lost data that it had synced: from then on only panics counted");
+        println!("a disk lost synced data; from then on, only `invariant` and `stored` were checked");
     }
     match &report.violation {
         None => println!("no violation"),

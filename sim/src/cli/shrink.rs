@@ -1,4 +1,4 @@
-//! `shrink`: finds the smallest scenario that breaks the same rule, and prints it as a test and as a file.
+//! `shrink`: reduces a failing scenario to a minimal one, and prints it as a regression test.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -23,10 +23,10 @@ pub struct Arguments {
     /// Write the shrunk scenario to this file.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
-    /// Do not check this rule; may be repeated.
-    #[arg(long, value_name = "RULE")]
+    /// Do not check this invariant; may be repeated.
+    #[arg(long, value_name = "INVARIANT")]
     ignore: Vec<Rule>,
-    /// Maximum number of runs.
+    /// Maximum number of runs to spend on shrinking.
     #[arg(long, default_value_t = 1000)]
     runs: u64,
     /// Also show for each fault of the original plan whether the run still fails without it.
@@ -39,7 +39,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let scenario = match (&arguments.file, arguments.seed) {
         (Some(path), _) => super::load(path)?,
         (None, Some(seed)) => Scenario::draw(seed, arguments.world),
-        (None, None) => return Err("say which seed, or which file".to_owned()),
+        (None, None) => return Err("specify a seed or a scenario file".to_owned()),
     };
     let ignored: BTreeSet<Rule> = arguments.ignore.iter().copied().collect();
     let play = |scenario: &Scenario| {

@@ -25,29 +25,29 @@ pub struct Arguments {
     /// First seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// World in which the seeds are played.
+    /// World to run the seeds in.
     #[arg(long, default_value_t = WorldKind::Pure)]
     world: WorldKind,
-    /// Number of runs in parallel. The default is the number of processors.
+    /// Number of runs in parallel. The default is the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
-    /// Run only shard I of N, to divide a sweep among machines.
+    /// Run only shard I of N (counted from 1), to divide a sweep among hosts.
     #[arg(long, value_name = "I/N", value_parser = parse_shard, default_value = "1/1")]
     shard: (u64, u64),
-    /// Stop after this number of minutes, even if seeds are left.
+    /// Stop after this many minutes, even if seeds remain.
     #[arg(long)]
     minutes: Option<u64>,
-    /// Leave out this kind of fault; may be repeated.
+    /// Do not inject this kind of fault; may be repeated.
     #[arg(long, value_name = "KIND")]
     without: Vec<FaultKind>,
-    /// Skip seeds without this kind of fault; may be repeated.
+    /// Run only seeds whose plan has this kind of fault; if repeated, any of the kinds is enough.
     #[arg(long, value_name = "KIND")]
     only: Vec<FaultKind>,
-    /// Print the hash of each seed's trace.
+    /// Print the trace hash of each seed.
     #[arg(long)]
     hashes: bool,
-    /// Do not check this rule; may be repeated.
-    #[arg(long, value_name = "RULE")]
+    /// Do not check this invariant; may be repeated.
+    #[arg(long, value_name = "INVARIANT")]
     ignore: Vec<Rule>,
     /// Write the result to this file, for `merge`.
     #[arg(long, value_name = "FILE")]
@@ -159,7 +159,7 @@ pub fn print(summary: &Summary, world: WorldKind, took: Duration) {
     }
     let each = |count: u64| in_float(count) / seeds;
     println!(
-        "a seed, on average: {:.1} simulated seconds, {:.0} acknowledged commands, {:.1} faults that had an effect",
+        "average per seed: {:.1} simulated seconds, {:.0} acknowledged commands, {:.1} faults that had an effect",
         simulated / seeds,
         each(summary.counts.done),
         each(summary.effective_faults)
@@ -173,18 +173,18 @@ pub fn print(summary: &Summary, world: WorldKind, took: Duration) {
     for kind in &summary.planned {
         println!("  {:<18} {:>12}", kind.name(), summary.effects.of(*kind));
     }
-    println!("rare places:");
+    println!("coverage marks:");
     for mark in Mark::ALL.iter().filter(|mark| mark.is_of(world)) {
         println!("  {:<60} {:>12}", mark.to_string(), summary.marks.of(*mark));
     }
     if summary.forgiven > 0 {
         println!(
-            "in {} runs a disk lost data that it had synced, which no protocol survives",
+            "in {} runs a disk lost synced data, which Raft does not tolerate; most checks were skipped",
             summary.forgiven
         );
     }
     if summary.undecided > 0 {
-        println!("in {} runs the search for a linearization was given up", summary.undecided);
+        println!("in {} runs the linearizability check reached its step limit", summary.undecided);
     }
     print_verdict(summary, world);
 }

@@ -22,16 +22,16 @@ pub struct Arguments {
     /// Seed of all random draws.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Number of crashes for the average detection time.
+    /// Number of crashes over which the detection time is averaged.
     #[arg(long)]
     crashes: Option<usize>,
-    /// Test a few members with random faults instead, from this number of seeds, beginning at --seed.
+    /// Instead of measuring, test a few members under random faults for this many seeds, starting at --seed.
     #[arg(long, value_name = "SEEDS")]
     chaos: Option<u64>,
-    /// The same as --chaos, but stop at the first seed that fails, and print it as one line of JSON.
+    /// Like --chaos, but stop at the first seed that fails, and print it as one line of JSON.
     #[arg(long, value_name = "SEEDS")]
     hunt: Option<u64>,
-    /// Add experiments that take minutes, with 100 members: hours of loss, and the experiment of the Lifeguard paper.
+    /// Add experiments that take minutes: hours of simulated packet loss, and the experiment from the Lifeguard paper.
     #[arg(long)]
     long: bool,
     /// Run only this measurement; may be repeated.
@@ -42,17 +42,17 @@ pub struct Arguments {
 /// A measurement that can be run alone.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Measurement {
-    /// Simulated seconds per second, and the memory of a quiet cluster.
+    /// Simulation speed and memory use of an idle cluster.
     Speed,
-    /// Messages per member and period.
+    /// Messages per member and protocol period.
     Load,
     /// Time until a crash is detected.
     Detection,
     /// Time until an update has reached all members.
     News,
-    /// Time until a newcomer knows all members, and all know it.
+    /// Time until a joining member knows all members, and all members know it.
     Join,
-    /// Time until two separated halves are one cluster again.
+    /// Time until the halves of a partitioned cluster have merged again.
     Merge,
     /// Members that join and leave.
     Churn,
@@ -68,7 +68,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         return one_by_one(seed, seeds, |seed| chaos::play(seed).violation);
     }
     if members < 4 {
-        return Err("--members: at least 4".to_owned());
+        return Err(format!("--members must be at least 4, but is {members}"));
     }
     println!("{members} members, seed {seed}");
     let mut missed = 0;
@@ -91,7 +91,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     }
     println!(
         "{}",
-        if missed == 0 { "every gate holds".to_owned() } else { format!("{missed} gates missed") }
+        if missed == 0 { "all results are as expected".to_owned() } else { format!("{missed} results are not as expected") }
     );
     Ok(missed == 0)
 }
@@ -116,7 +116,7 @@ fn measure(what: Measurement, members: usize, seed: u64, crashes: Option<usize>)
     }
 }
 
-/// Tests a few members with random faults from each seed. Returns whether no rule was broken.
+/// Tests a few members with random faults from each seed. Returns whether all invariants held.
 fn run_with_faults(from: u64, seeds: u64) -> bool {
     std::panic::set_hook(Box::new(|_| {}));
     let began = Instant::now();
@@ -150,10 +150,10 @@ fn speed(members: usize, seed: u64) -> Gate {
     let took = began.elapsed().as_secs_f64();
     let per_period = took * 1e6 / seconds / f64::from(u32::try_from(members).unwrap_or(u32::MAX));
     Gate {
-        name: "simulated seconds a second, quiet".to_owned(),
+        name: "simulated seconds per second, idle".to_owned(),
         expected: "(reported)".to_owned(),
         measured: format!(
-            "{:.0}, {} events; {per_period:.2} us a member and period, the world included; {}",
+            "{:.0}, {} events; {per_period:.2} us per member and period, including the simulator; {}",
             seconds / took,
             world.events - events,
             peak_memory()

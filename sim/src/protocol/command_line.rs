@@ -1,4 +1,4 @@
-//! The command line of a protocol: gives your own program commands like those of `rivven-sim`.
+//! The command line for a user's protocol, with commands like those of `rivven-sim`.
 
 #![expect(clippy::disallowed_types, reason = "it writes traces, and says how long a sweep took")]
 #![expect(clippy::disallowed_methods, reason = "it reads and writes scenario files")]
@@ -23,68 +23,70 @@ use super::{as_test, run, shrink, sweep};
 use crate::faults::Window;
 use crate::search::shards::parse_shard;
 
-/// Simulates a protocol with random faults, and checks its rules.
+/// Simulates a protocol under random faults, and checks its invariants.
 ///
-/// Exit codes: 0 if no rule is broken, 1 if a rule is broken or a sweep missed a mark, 2 if the command line or a file
-/// is invalid. `report` and `inevitable` also return 0 if a rule is broken, because they explain the violation.
+/// Without a command, it runs seeds 1 to 100.
+///
+/// Exit codes: 0 no violation, 1 a violation or a coverage gap, 2 an invalid command line or file. `report` and
+/// `inevitable` exit with 0 even if the run has a violation.
 #[derive(Parser)]
 struct Arguments {
-    /// Without a command, the seeds from 1 to 100 are run.
+    /// The default is a sweep of seeds 1 to 100.
     #[command(subcommand)]
     command: Option<Command>,
 }
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run one seed, and print its faults, the broken rule, and the hash of the trace.
+    /// Run one seed, and print its faults, its result and its trace hash.
     Run {
-        /// The seed.
+        /// Seed of the run.
         #[arg(long)]
         seed: u64,
-        /// Write the scenario to this file, to edit it and `replay` it.
+        /// Write the scenario to this file, so that you can edit it and `replay` it.
         #[arg(long, value_name = "FILE")]
         save: Option<PathBuf>,
         /// Write all events of the run to this file, one per line.
         #[arg(long, value_name = "FILE")]
         trace: Option<PathBuf>,
     },
-    /// Run a scenario file that `run` or `shrink` has saved.
+    /// Run a saved scenario file.
     Replay {
-        /// The file.
+        /// Scenario file written by `run --save` or `shrink --save`.
         file: PathBuf,
         /// Write all events of the run to this file, one per line.
         #[arg(long, value_name = "FILE")]
         trace: Option<PathBuf>,
     },
-    /// Run many seeds, and print those that fail with the command that replays each.
+    /// Run many seeds, and print a replay command for each one that fails.
     Sweep(SweepArguments),
-    /// Shrink a failing seed or file to as few faults as possible that still break the same rule.
+    /// Reduce a failing seed or scenario to a minimal one that violates the same invariant.
     Shrink {
         #[command(flatten)]
         which: Which,
-        /// Write the smaller scenario to this file.
+        /// Write the shrunk scenario to this file.
         #[arg(long, value_name = "FILE")]
         save: Option<PathBuf>,
-        /// Maximum number of runs.
+        /// Maximum number of runs to spend on shrinking.
         #[arg(long, default_value_t = 1000)]
         runs: u64,
     },
-    /// Draw a run as one HTML file: events, messages, faults, and what led to a violation.
+    /// Draw a run as an HTML timeline.
     Report(ReportArguments),
-    /// Find the time from which a violation was inevitable, whatever the random delays and losses.
+    /// Find the moment at which a violation became inevitable.
     #[command(visible_alias = "point-of-no-return")]
     Inevitable(InevitableArguments),
-    /// Try every order of events in a small world.
+    /// Try every order of a few requests and faults.
     Explore(ExploreArguments),
 }
 
-/// The run that a command plays: a seed or a scenario file.
+/// Selects a run by its seed or by a scenario file.
 #[derive(Args)]
 struct Which {
-    /// The seed.
+    /// Seed of the run.
     #[arg(long, required_unless_present = "file")]
     seed: Option<u64>,
-    /// A scenario file, instead of a seed.
+    /// Scenario file, instead of a seed.
     #[arg(long, value_name = "FILE", conflicts_with = "seed")]
     file: Option<PathBuf>,
 }
@@ -94,13 +96,13 @@ struct SweepArguments {
     /// Number of seeds.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: u64,
-    /// The first seed.
+    /// First seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Run only the i-th of n shards, as i/n.
+    /// Run only shard I of N (counted from 1), to divide a sweep among hosts.
     #[arg(long, value_name = "I/N", value_parser = parse_shard, default_value = "1/1")]
     shard: (u64, u64),
-    /// Number of threads. The default is the number of processors.
+    /// Number of runs in parallel. The default is the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
 }
@@ -116,13 +118,13 @@ pub fn main<P: Protocol + Sync>(protocol: &P) -> ExitCode {
     ExitCode::from(command_line(protocol, std::env::args_os()))
 }
 
-/// Runs the command line of a protocol with these arguments, and returns the exit code.
+/// Runs the command line of a protocol with the given arguments, and returns the exit code.
 ///
-/// The first argument is the name of the program.
+/// The first argument is the name of the binary.
 ///
 /// # Panics
 ///
-/// As [`main`].
+/// In the same cases as [`main`].
 pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterator<Item = OsString>) -> u8 {
     protocol.setting().assert_sound();
     let arguments: Vec<OsString> = arguments.into_iter().collect();
@@ -160,7 +162,7 @@ impl Which {
         match (&self.file, self.seed) {
             (Some(file), _) => load(protocol, file),
             (None, Some(seed)) => Ok(Scenario::draw(protocol, seed)),
-            (None, None) => Err("say which seed, or which file".to_owned()),
+            (None, None) => Err("specify a seed or a scenario file".to_owned()),
         }
     }
 }
@@ -278,7 +280,7 @@ fn print<P: Protocol>(protocol: &P, summary: &Summary) {
         println!("NOT COVERED: {mark}");
     }
     if summary.undecided > 0 {
-        println!("in {} runs the search for an order of calls was given up", summary.undecided);
+        println!("in {} runs the linearizability check reached its step limit", summary.undecided);
     }
     let failing: Vec<String> = summary.violations.iter().map(|(seed, _)| seed.to_string()).collect();
     match failing.len() {

@@ -1,4 +1,4 @@
-//! Plays a scenario with one event queue for all nodes, disks, timers, clients and faults.
+//! Runs a scenario with one event queue for all nodes, disks, timers, clients and faults.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ const EVENTS_AT_ONCE_MAX: u64 = 1_000_000;
 /// Result of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// The first rule that was broken.
+    /// The violation that ended the run, if any.
     pub violation: Option<Violation>,
     /// Time that passed in the simulation.
     pub simulated: Duration,
@@ -46,12 +46,12 @@ pub struct Report {
     pub hash: u64,
 }
 
-/// Plays a scenario. Records all events in the trace, unless it is [off](Trace::off).
+/// Runs a scenario. Records all events in `trace`, unless it is [off](Trace::off).
 pub fn run<P: Protocol>(protocol: &P, scenario: &Scenario, trace: Trace) -> Report {
     run_with(protocol, scenario, trace, None)
 }
 
-/// Plays a scenario as [`run`] does. `redraw` is a time and the seed for all random draws from then on.
+/// Runs a scenario as [`run`] does. `redraw` is a time and the seed for all random draws from then on.
 pub(super) fn run_with<P: Protocol>(
     protocol: &P,
     scenario: &Scenario,
@@ -167,7 +167,7 @@ impl<P: Protocol> Run<'_, P> {
             at_once = if at == self.world.now { at_once + 1 } else { 0 };
             assert!(
                 at_once < EVENTS_AT_ONCE_MAX,
-                "time does not advance; does a deadline stay after its timeout?"
+                "time does not advance; `handle_timeout` must move or clear the deadline"
             );
             self.world.now = at;
             self.happen(event)?;

@@ -24,9 +24,9 @@ use crate::world::caught;
 /// Number of random draws from which the possible requests of a client are collected.
 const DRAWS: u64 = 8;
 
-/// A protocol whose states can be copied and compared.
+/// A protocol whose states can be cloned and hashed, as [`explore()`] requires.
 ///
-/// Every protocol has this trait if it and all its types are `Clone` and `Hash`.
+/// It is implemented automatically if the protocol and all its types implement `Clone` and `Hash`.
 pub trait Explorable:
     Hash + Protocol<Machine: Machine<Input: Hash> + Clone + Hash, Record: Hash, Reply: Hash>
 {
@@ -40,7 +40,7 @@ impl<P> Explorable for P where
 /// The function [`explore()`] for a protocol, or `None` if the protocol does not support it.
 pub type Explorer<P> = Option<fn(&P, u64, Limits, u64) -> Explored<String>>;
 
-/// Maximum number of events of each kind. The number of states grows fast with each limit.
+/// How often [`explore()`] lets each kind of event happen. The number of states grows quickly with each limit.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct Limits {
     /// Number of requests.
@@ -63,12 +63,12 @@ impl Default for Limits {
     }
 }
 
-/// Tries every order of events, until a rule is broken or `states_max` states were seen.
+/// Tries every order of events, until an invariant is violated or `states_max` states have been visited.
 ///
-/// A violation comes with a description of the shortest sequence of events that was found.
+/// For a violation, the result describes the shortest sequence of events that the search found.
 ///
-/// Random seeds find likely bugs. This search also finds very unlikely ones, but only in a small world. From each
-/// state, it tries each event that can happen next:
+/// Random seeds find likely bugs. This search also finds very unlikely ones, but only within small limits. From each
+/// state, it tries every event that can happen next:
 ///
 /// | event | its limit |
 /// |---|---|
@@ -81,12 +81,12 @@ impl Default for Limits {
 /// | a process is killed, and starts again | [`kills`](Limits::kills) |
 /// | a node loses power and records that are not durable, and starts again | [`power_losses`](Limits::power_losses) |
 ///
-/// Faults that the protocol does not [survive](Protocol::survives) are left out. Answers to clients arrive at once, and
-/// so do messages from a node to itself. Time passes only when a timer fires, and all clocks run at the same rate. The
-/// processes use a fixed seed for their random draws.
+/// The search omits faults that the protocol does not [tolerate](Protocol::survives). Replies to clients arrive
+/// immediately, and so do messages from a node to itself. Time passes only when a timer fires, and all clocks run at
+/// the same rate. The processes use a fixed seed for their random choices.
 ///
-/// The rules are checked after each event. When all requests were sent, and no message, sync or timer is pending, the
-/// rules for the end of a run are checked, too.
+/// [`Protocol::check`] and the linearizability check run after each event. [`Protocol::check_end`] runs once all
+/// requests have been sent and no message, sync or timer is pending.
 ///
 /// # Panics
 ///

@@ -1,11 +1,11 @@
-//! Simulates any protocol whose nodes are [`Machine`]s, including your own.
+//! Simulates your own protocol, whose nodes are sans-IO [`Machine`]s.
 //!
 //! You implement one trait, [`Protocol`]. It defines how a node starts, what its outputs do, which requests clients
-//! send, and which rules must hold. The engine simulates the network, the disks, the clocks and the faults. A seed
+//! send, and which invariants must hold. The engine simulates the network, the disks, the clocks and the faults. A seed
 //! determines the whole run:
 //!
 //! ```text
-//!   seed ─► Scenario: number of nodes, plan of faults ──► JSON file: edit it, shrink it, keep it
+//!   seed ─► Scenario: number of nodes, fault plan ──► JSON file: edit it, shrink it, keep it
 //!              │
 //!              ▼            ┌─► network: delay, loss, copies, partitions ─┐
 //!   clients ─► Machine ─► Action ─► disk: written, synced, lost ──────────┤─► inputs ─► Machine
@@ -13,24 +13,24 @@
 //!   crashes, restarts, pauses
 //! ```
 //!
-//! A run has three phases. In the first, faults come in bursts, with quiet periods between them. In the second, there
-//! are no faults, and the protocol has time to recover. In the third, each new request must be answered before the run
-//! ends.
+//! A run has three phases. In the first, faults arrive in bursts, with quiet periods between them. In the second, the
+//! faults have ended, and the protocol has time to recover. In the third, every new request must be answered before the
+//! run ends.
+//!
+//! [`main`] gives your protocol a command line. The [tutorial](crate::guide::protocol) shows every step, from an empty
+//! crate to a minimal failing scenario.
 //!
 //! # What the engine guarantees
 //!
 //! - **Network.** Messages from one host to another arrive in order, unless a [reordering](FaultKind::Reordering) lets
 //!   some overtake others. The second copy of a [duplicated](FaultKind::Duplication) message may arrive after newer
-//!   messages. A crash of the sender does not stop the messages that it has already sent. A message to a node that is
-//!   down is lost. The network never duplicates an answer to a client.
-//! - **Disk.** A [written](Action::Write) record survives if the process is killed, and the next process finds it. It
-//!   survives a loss of power only if a [sync](Action::Sync) covered it. So a process that finds a record must sync
-//!   before it relies on it.
-//! - **Clocks.** The clock of a process starts at zero and never goes back. It may drift or jump ahead.
+//!   messages. Messages in flight still arrive if their sender crashes. A message to a node that is down is lost. The
+//!   network never duplicates a reply to a client.
+//! - **Disk.** A [written](Action::Write) record survives if the process is killed, and the next process reads it. It
+//!   is guaranteed to survive a power loss only after a [sync](Action::Sync). A process that recovers a record must
+//!   therefore sync before it relies on that record.
+//! - **Clocks.** The clock of a process starts at zero and is monotonic. It may drift or jump forward.
 //! - **Atomicity.** A process is never interrupted between an input and the last of its outputs.
-//!
-//! [`main`] adds a command line to your protocol. The [guide](crate::guide::protocol) shows every step, from an empty
-//! crate to a failure with as few faults as possible.
 
 mod command_line;
 mod disk;
@@ -68,78 +68,77 @@ pub use crate::search::inevitable::{Answer, Question};
 pub use crate::search::shrink::Shrunk;
 pub use crate::workload::app::{RegisterAction, RegisterCall};
 
-/// Input of the machine of a protocol.
+/// The input type of a protocol's machine.
 pub type Input<P> = <<P as Protocol>::Machine as Machine>::Input;
-/// Output of the machine of a protocol.
+/// The output type of a protocol's machine.
 pub type Output<P> = <<P as Protocol>::Machine as Machine>::Output;
-/// Action of a node of a protocol.
+/// The [`Action`] type of a protocol.
 pub type ActionOf<P> = Action<Input<P>, <P as Protocol>::Record, <P as Protocol>::Reply>;
 
 /// Describes a protocol to the simulator. Nodes are numbered from 1.
 ///
-/// Each run gets its own clone. So the fields may hold state for the checks, such as all decisions so far.
+/// Each run gets its own clone, so the fields may hold state for the checks, such as all decisions made so far.
 pub trait Protocol: Clone {
-    /// The state machine that runs on each node.
+    /// The sans-IO machine that runs on each node.
     type Machine: Machine<Input: Clone + Debug, Output: Debug>;
     /// A record on the disk of a node.
     type Record: Clone + Debug;
-    /// The answer to a request of a client.
+    /// The reply to a client request.
     type Reply: Clone + Debug;
 
-    /// Function behind the command `explore`. Set it to `Some(explore)` to enable the command. The protocol must then
-    /// be [`Explorable`].
+    /// Enables the `explore` command if set to `Some(explore)`, which requires the protocol to be [`Explorable`].
     const EXPLORE: Explorer<Self> = None;
 
-    /// Starts the process of a node, for the first time or after a crash.
+    /// Creates the machine of a node, at its first start and after each crash.
     fn start(&self, start: &Start<'_, Self::Record>) -> Self::Machine;
 
-    /// Translates an output of a node's machine into actions, such as to send, write, wait or reply.
+    /// Translates an output of a node's machine into the actions that the simulator performs.
     fn actions(&mut self, node: u64, output: Output<Self>) -> Vec<ActionOf<Self>>;
 
-    /// Draws the next request of a client, and the node that receives it. Returns `None` to send no request this time.
+    /// Generates the next client request, and picks the node that receives it. Returns `None` to skip this request.
     fn request(&self, _id: RequestId, _nodes: u64, _choices: &mut Stream) -> Option<(u64, Input<Self>)> {
         None
     }
 
-    /// Checks the rules that must hold after every step of a node.
+    /// Checks the invariants that must hold after every step of a node.
     ///
     /// # Errors
     ///
-    /// The violation, if a rule is broken.
+    /// Returns the [`Violation`] if an invariant does not hold. The run then ends.
     fn check(&mut self, _world: &World<Self>) -> Verdict {
         Ok(())
     }
 
-    /// Checks the rules that must hold at the end of a run, long after the last fault.
+    /// Checks the invariants that must hold at the end of a run, long after the last fault.
     ///
     /// # Errors
     ///
-    /// The violation, if a rule is broken.
+    /// Returns the [`Violation`] if an invariant does not hold.
     fn check_end(&mut self, _world: &World<Self>) -> Verdict {
         Ok(())
     }
 
-    /// Describes the state of a node for the [report](crate::report), for example with its `Debug` text.
+    /// Describes the state of a node for the [timeline](crate::report), for example with its `Debug` output.
     fn describe(&self, _machine: &Self::Machine) -> String {
         String::new()
     }
 
-    /// Describes a request as a call of a register. Returns `None` if it is not one, or if the reply rejects it.
+    /// Describes a request as a register operation, so that the engine can check it for linearizability.
     ///
-    /// The engine checks that the history of each register is linearizable. The reply is `None` if the client got no
-    /// answer.
+    /// `reply` is `None` if the client received no reply. Return `None` if the request is not a register operation, or
+    /// if the reply says that it was rejected.
     fn register(&self, _request: &Input<Self>, _reply: Option<&Self::Reply>) -> Option<RegisterCall> {
         None
     }
 
-    /// Returns whether the protocol must survive faults of this kind, one of [`KINDS`].
+    /// Returns whether the protocol must tolerate faults of this kind, which is one of [`KINDS`].
     ///
-    /// The simulator draws only faults of the kinds that the protocol must survive.
+    /// The simulator injects only the kinds for which this returns `true`. By default, it injects all of them.
     fn survives(&self, _kind: FaultKind) -> bool {
         true
     }
 
-    /// Returns the [marks](Action::Mark) that a sweep must reach.
+    /// Returns the [coverage marks](Action::Mark) that a sweep of 500 seeds or more must reach.
     fn marks(&self) -> &'static [&'static str] {
         &[]
     }
@@ -150,7 +149,7 @@ pub trait Protocol: Clone {
     }
 }
 
-/// Information for a process that starts.
+/// The arguments of [`Protocol::start`].
 #[derive(Clone, Copy, Debug)]
 pub struct Start<'a, R> {
     /// Number of the node, from 1.
@@ -159,11 +158,11 @@ pub struct Start<'a, R> {
     pub nodes: u64,
     /// The records on the disk, in the order in which they were written. The last ones may not be durable yet.
     pub records: &'a [R],
-    /// Seed for the random draws of this process.
+    /// Seed for the random choices of this process.
     pub seed: Seed,
 }
 
-/// An action of a node.
+/// An effect that the simulator performs for a node. `I` is the input type, `R` the record type and `A` the reply type.
 #[derive(Clone, Debug, Eq, Hash, PartialEq)]
 pub enum Action<I, R, A> {
     /// Sends a message, which becomes an input of another node.
@@ -175,31 +174,31 @@ pub enum Action<I, R, A> {
     },
     /// Writes a record. It becomes durable with the next sync.
     Write(R),
-    /// Makes all records durable that were written so far. When the sync is done, the node gets this input.
+    /// Makes all records written so far durable. The node receives this input when the sync completes.
     Sync(I),
-    /// Sets a timer on the clock of the node. When it fires, the node gets an input. A crash cancels the timer.
+    /// Sets a timer on the node's clock. The node receives an input when it fires. A crash cancels the timer.
     Wait {
         /// Time until the timer fires.
         after: Duration,
         /// Input for the node.
         input: I,
     },
-    /// Answers a request of a client. Only the first answer counts.
+    /// Replies to a client request. The client ignores all replies but the first that arrives.
     Reply {
         /// ID of the request.
         to: RequestId,
-        /// The answer.
+        /// The reply.
         reply: A,
     },
-    /// Counts that the node reached a rare case. A sweep reports the total.
+    /// Records a coverage mark: the node has reached a rare case. A sweep prints the total of each mark.
     Mark(&'static str),
 }
 
-/// Number of a request of a client, from 1.
+/// Identifies a client request. Requests are numbered from 1.
 #[derive(Clone, Copy, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 pub struct RequestId(pub u64);
 
-/// Number of nodes, delays and duration of the runs. Times are in milliseconds, unless a field name has another unit.
+/// The size, latencies and duration of a run. Times are in milliseconds unless the field name says otherwise.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Setting {
     /// Minimum and maximum number of nodes. The maximum is at most 60.
@@ -249,24 +248,24 @@ impl Setting {
     }
 }
 
-/// A broken rule. [`shrink`] and [`inevitable`] look for violations with the same `rule`, and ignore `what`.
+/// A violated invariant. [`shrink`] and [`inevitable`] compare violations by `rule`, and ignore `what`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Violation {
-    /// Name of the rule, such as `atomicity`.
+    /// Name of the invariant, such as `atomicity`.
     pub rule: String,
     /// Description of what happened.
     pub what: String,
 }
 
 impl Violation {
-    /// Name of the rule that no machine and no check panics.
+    /// Name of the invariant that no machine or check panics.
     pub const PANIC: &str = "panic";
-    /// Name of the rule that each request is answered if all faults ended long before it.
+    /// Name of the invariant that every request sent after [`Setting::recovered_by`] is answered.
     pub const LIVENESS: &str = "liveness";
-    /// Name of the rule that some order of the calls of a register explains their results.
+    /// Name of the invariant that the history of each register is linearizable.
     pub const LINEARIZABILITY: &str = "linearizability";
 
-    /// Creates a violation of the rule of this name.
+    /// Creates a violation of the invariant named `rule`.
     pub fn new(rule: impl Into<String>, what: impl Into<String>) -> Violation {
         Violation { rule: rule.into(), what: what.into() }
     }
@@ -281,11 +280,11 @@ impl fmt::Display for Violation {
 /// Result of a check.
 pub type Verdict = Result<(), Violation>;
 
-/// Checks one rule. `what` describes what happened if the rule is broken.
+/// Checks one invariant, like an `assert!` that returns a [`Verdict`].
 ///
 /// # Errors
 ///
-/// A violation of `rule`, unless `holds`.
+/// If `holds` is false, returns a violation of the invariant named `rule`, with the description from `what`.
 pub fn ensure(holds: bool, rule: &str, what: impl FnOnce() -> String) -> Verdict {
     if holds { Ok(()) } else { Err(Violation::new(rule, what())) }
 }

@@ -1,4 +1,4 @@
-//! A scenario: the seed, the number of nodes and the plan of faults of a run, in a form that you can save and edit.
+//! The scenario of a run: its seed, number of nodes and fault plan, in a form that can be saved and edited.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ pub struct Scenario {
     pub seed: u64,
     /// Number of nodes.
     pub nodes: u64,
-    /// Plan of faults, with their start and end times.
+    /// The fault plan: each fault with its start and end time.
     pub faults: Vec<Window>,
 }
 
@@ -56,7 +56,7 @@ pub enum ScenarioError {
     /// The text is not JSON, or its fields are not those of a scenario.
     #[error("not a scenario: {0}")]
     Syntax(#[from] serde_json::Error),
-    /// Another version of the simulator wrote the file.
+    /// The file has a format version that this simulator does not support.
     #[error("the scenario has format {0}, and this simulator reads format {FORMAT}")]
     Format(u64),
     /// A value is outside its range.
@@ -65,7 +65,7 @@ pub enum ScenarioError {
 }
 
 impl Scenario {
-    /// Draws the number of nodes and the faults from a seed.
+    /// Derives the number of nodes and the fault plan from a seed.
     ///
     /// # Panics
     ///
@@ -80,7 +80,7 @@ impl Scenario {
         Scenario { format: FORMAT, seed, nodes, faults }
     }
 
-    /// Parses a scenario that [`to_text`](Scenario::to_text) or [`to_line`](Scenario::to_line) returned, and checks it.
+    /// Parses and validates the output of [`to_text`](Scenario::to_text) or [`to_line`](Scenario::to_line).
     ///
     /// # Errors
     ///
@@ -94,7 +94,7 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// Returns the scenario as JSON, on several lines.
+    /// Returns the scenario as pretty-printed JSON.
     #[must_use]
     pub fn to_text(&self) -> String {
         serde_json::to_string_pretty(self).expect("a scenario has only plain fields")
@@ -114,13 +114,13 @@ impl Scenario {
     fn check<P: Protocol>(&self, protocol: &P) -> Result<(), String> {
         let setting = protocol.setting();
         if !setting.nodes.contains(&self.nodes) {
-            return Err(format!("{} nodes; the protocol has {:?}", self.nodes, setting.nodes));
+            return Err(format!("it has {} nodes, but the protocol allows {:?}", self.nodes, setting.nodes));
         }
         let mut ids = BTreeSet::new();
         for Window { id, begins, ends, fault } in &self.faults {
             let kind = fault.kind();
             if !KINDS.contains(&kind) {
-                return Err(format!("fault {id}: the engine has no {kind}"));
+                return Err(format!("fault {id}: {kind} is not supported for custom protocols"));
             }
             if let Some(node) = fault.nodes().into_iter().find(|node| !(1..=self.nodes).contains(node)) {
                 return Err(format!("fault {id}: there is no node {node}"));
@@ -135,7 +135,7 @@ impl Scenario {
                 ));
             }
             if !ids.insert(id) || *id > u64::from(u32::MAX) {
-                return Err(format!("fault {id}: the id is too large, or another fault has it"));
+                return Err(format!("fault {id}: the ID is too large or not unique"));
             }
         }
         Ok(())

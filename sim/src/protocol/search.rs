@@ -1,4 +1,4 @@
-//! Searches for failing seeds, for the fewest faults that still fail, and for the time of the cause.
+//! Sweeps seeds, shrinks a failing scenario, and finds the moment at which its violation became inevitable.
 
 use core::ops::{Range, RangeInclusive};
 use core::time::Duration;
@@ -13,19 +13,19 @@ use crate::search::inevitable::search;
 use crate::search::shrink::{Shrunk, shrink_any};
 use crate::search::sweep::{COVERING_SEEDS, each_seed};
 
-/// Seeds of a sweep, with the shard and the threads that run them.
+/// The seeds that a [`sweep`] runs. A range such as `1..=100` converts into it.
 #[derive(Clone, Debug)]
 pub struct Seeds {
     /// Seeds of all shards.
     pub range: Range<u64>,
-    /// Number of the shard to run, from 1, and number of all shards.
+    /// The shard to run (counted from 1), and the total number of shards.
     pub shard: (u64, u64),
     /// Number of threads.
     pub jobs: usize,
 }
 
 impl From<RangeInclusive<u64>> for Seeds {
-    /// Selects all seeds of the range, with one thread for each processor.
+    /// Selects all seeds of the range, with one thread per CPU.
     fn from(range: RangeInclusive<u64>) -> Seeds {
         let jobs = std::thread::available_parallelism().map_or(1, usize::from);
         Seeds { range: *range.start()..range.end().saturating_add(1), shard: (1, 1), jobs }
@@ -50,7 +50,7 @@ pub struct Summary {
     /// Number of times that each [mark](super::Action::Mark) was reached. A mark that the protocol lists is included
     /// even if the number is 0.
     pub marks: BTreeMap<&'static str, u64>,
-    /// Seeds that broke a rule, in ascending order.
+    /// The failing seeds with their violations, in ascending order.
     pub violations: Vec<(u64, Violation)>,
 }
 
@@ -68,8 +68,9 @@ impl Summary {
         self.violations.extend(report.violation.iter().map(|violation| (seed, violation.clone())));
     }
 
-    /// Returns the marks that no run has reached. Returns none after fewer than 50 seeds, which may be too few to reach
-    /// all.
+    /// Returns the coverage marks that no run reached.
+    ///
+    /// The result is empty after fewer than 500 seeds, which may be too few to reach every mark.
     #[must_use]
     pub fn missed_marks(&self) -> Vec<&'static str> {
         let missed = self.marks.iter().filter(|(_, count)| **count == 0 && self.seeds >= COVERING_SEEDS);
@@ -77,7 +78,7 @@ impl Summary {
     }
 }
 
-/// Runs many seeds. Calls `each` after every run, and stops when it returns false.
+/// Runs many seeds in parallel. Calls `each` after every run, and stops early if it returns `false`.
 pub fn sweep<P: Protocol + Sync>(
     protocol: &P,
     seeds: impl Into<Seeds>,
@@ -97,9 +98,9 @@ pub fn sweep<P: Protocol + Sync>(
     summary
 }
 
-/// Finds a small scenario that breaks the same rule, in at most `runs_max` runs.
+/// Reduces a failing scenario to a smaller one that violates the same invariant, in at most `runs_max` runs.
 ///
-/// Returns `None` if `scenario` breaks no rule.
+/// Returns `None` if `scenario` passes.
 pub fn shrink<P: Protocol>(
     protocol: &P,
     scenario: &Scenario,
@@ -118,10 +119,10 @@ pub fn shrink<P: Protocol>(
     Some(shrink_any(scenario, violation, runs_max, &fails))
 }
 
-/// Searches for the time from which the violation of a scenario was inevitable.
+/// Finds the moment at which the violation of a scenario became inevitable.
 ///
-/// It replays the scenario up to different times, and continues from each of them with other random draws. Returns
-/// `None` if `scenario` breaks no rule.
+/// It replays the scenario up to various points in time, and continues from each with different random choices. Returns
+/// `None` if `scenario` passes.
 pub fn inevitable<P: Protocol + Sync>(
     protocol: &P,
     scenario: &Scenario,
@@ -137,9 +138,9 @@ pub fn inevitable<P: Protocol + Sync>(
     Some(search(report.simulated, question, &breaks))
 }
 
-/// Returns the source code of a test for a failing scenario.
+/// Returns the source code of a regression test for a failing scenario.
 ///
-/// The test calls a function `passes`, which you write. It must play the scenario and assert that no rule is broken.
+/// The test calls a function `passes`, which you provide. It must run the scenario and assert that it has no violation.
 #[must_use]
 pub fn as_test(shrunk: &Shrunk<Scenario, Violation>) -> String {
     let Violation { rule, what } = &shrunk.violation;

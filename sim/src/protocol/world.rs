@@ -1,4 +1,4 @@
-//! The state that the rules of a protocol can check: nodes, disks, and the requests of clients with their answers.
+//! The state that a protocol's checks can inspect: nodes, disks, and client requests with their replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::engine::NodeEvent;
 use super::{Input, Protocol, RequestId, Start};
 use crate::runtime::clock::Skew;
 
-/// All nodes and all requests of a run.
+/// The nodes, disks and client requests of a run, as [`Protocol::check`] sees them.
 pub struct World<P: Protocol> {
     /// Time since the start of the run, in nanoseconds.
     pub(super) now: u64,
@@ -23,20 +23,20 @@ pub struct World<P: Protocol> {
 pub struct Process<'a, M> {
     /// Number of the node, from 1.
     pub node: u64,
-    /// State machine of the process.
+    /// The machine of the process.
     pub machine: &'a M,
     /// Time on the clock of the process. Clocks of different processes are not comparable.
     pub now: Instant,
 }
 
-/// A request of a client.
+/// A client request, with its reply if one has arrived.
 #[derive(Clone)]
 pub struct Request<P: Protocol> {
     /// Input for the node that receives the request. The network may lose it.
     pub input: Input<P>,
     /// Time at which the client sent the request, since the start of the run.
     pub called: Instant,
-    /// Time at which the first answer arrived, since the start of the run, and the answer.
+    /// The arrival time of the first reply, since the start of the run, and that reply.
     pub reply: Option<(Instant, P::Reply)>,
 }
 

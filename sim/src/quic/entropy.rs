@@ -28,10 +28,10 @@ pub(crate) fn begin(seed: Seed) {
     STREAM.set(Some(seed.stream("tls", 0)));
 }
 
-/// Returns the cryptographic provider of TLS, with the random numbers of the run.
+/// Returns a rustls crypto provider that takes its random numbers from the seed of the run.
 ///
-/// Use it for a TLS configuration of your own, so that it is reproducible. Its keys must be Ed25519, since RSA and
-/// ECDSA signatures contain random numbers of the system.
+/// Build your own TLS configurations with it to keep them deterministic. Use Ed25519 keys, because RSA and ECDSA
+/// signatures take random numbers from the operating system.
 pub fn provider() -> Arc<CryptoProvider> {
     let crypto =
         CryptoProvider { secure_random: &Seeded, kx_groups: vec![&SeededX25519], ..ring::default_provider() };

@@ -1,8 +1,8 @@
-//! QUIC for any program on [turmoil]'s simulated network: the same seed sends the same packets.
+//! Deterministic QUIC on [turmoil]'s simulated network, for any application that uses quinn.
 //!
-//! A [`Network`] opens ordinary [`quinn::Endpoint`]s on the hosts of a simulation. quinn and TLS are the real ones.
-//! Only the socket, the clock and the random numbers are simulated. So the seed decides all keys, all connection IDs
-//! and each byte of each packet.
+//! A [`Network`] opens ordinary [`quinn::Endpoint`]s on the hosts of a simulation. quinn and rustls run unmodified, and
+//! only the socket, the clock and the source of randomness are simulated. The seed therefore determines every key,
+//! every connection ID and every byte of every packet.
 //!
 //! ```
 //! use rivven_sim::faults::Fault;
@@ -41,23 +41,24 @@
 //! # }
 //! ```
 //!
-//! `examples/quic_echo.rs` is a complete program.
+//! `sim/examples/quic_echo.rs` is a complete example.
 //!
 //! # Faults
 //!
-//! | from | faults |
+//! | Source | Faults |
 //! |---|---|
-//! | [`Network::with_fault`] | one network fault of [`Fault`], such as loss, delay, duplication, damage, a black hole |
-//! | [`Network::with_random_faults`] | random network faults, drawn from the seed |
-//! | [turmoil] | `partition`, `hold`, latencies and failing links, by name; `crash` and `bounce` of a host |
+//! | [`Network::with_fault`] | one network [`Fault`], such as loss, delay, duplication, corruption or a partition |
+//! | [`Network::with_random_faults`] | random network faults, derived from the seed |
+//! | [turmoil] | `partition`, `hold`, latencies and failing links between named hosts; `crash` and `bounce` of a host |
 //!
-//! # What a reproducible program needs
+//! # Keeping your code deterministic
 //!
-//! - `biased;` in each `tokio::select!`, time from tokio, and no decision that depends on the order of a `HashMap`.
-//! - TLS configurations of its own are built with [`provider`], and pass through [`Network::server_config`] and
+//! - Use `biased;` in every `tokio::select!`, take the time from tokio, and do not depend on the iteration order of a
+//!   `HashMap`.
+//! - Build your own TLS configurations with [`provider`], and convert them with [`Network::server_config`] and
 //!   [`Network::client_config`].
-//! - Congestion control without random numbers: quinn's BBR draws them from the system.
-//! - Only one simulation at a time on a thread, since TLS has one source of random numbers for each thread.
+//! - Do not use quinn's BBR congestion controller, which takes random numbers from the operating system.
+//! - Run only one simulation at a time on a thread, because the random numbers for TLS are thread-local.
 
 pub(crate) mod clock;
 pub(crate) mod entropy;
@@ -111,9 +112,9 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network between `hosts`, which have the same names in the simulation.
+    /// Creates a network between `hosts`. Use the same host names in the turmoil simulation.
     ///
-    /// Faults refer to the hosts by number, from 1.
+    /// Faults refer to a host by its position in `hosts`, counted from 1.
     ///
     /// # Panics
     ///
@@ -122,7 +123,7 @@ impl Network {
     pub fn new<Name: Into<String>>(seed: u64, hosts: impl IntoIterator<Item = Name>) -> Network {
         let (seed, hosts) = (Seed::new(seed), hosts.into_iter().map(Into::into).collect::<Arc<[String]>>());
         let nodes = u64::try_from(hosts.len()).unwrap_or(u64::MAX);
-        assert!(nodes <= NODES_MAX_LARGE, "{nodes} hosts are too many: there can be {NODES_MAX_LARGE}");
+        assert!(nodes <= NODES_MAX_LARGE, "{nodes} hosts exceed the limit of {NODES_MAX_LARGE}");
         let network_faults =
             Arc::new(Mutex::new(NetworkFaults::new(seed.child("weather", 0), nodes, LATENCY_MICROS)));
         let effects = Arc::default();
@@ -133,14 +134,14 @@ impl Network {
         Network { seed, hosts, datagrams, plan, effects, trace, configured: Arc::default(), start }
     }
 
-    /// Adds a fault that lasts for a range of milliseconds after the start of the simulation.
+    /// Adds a fault that is active `during` this range, in milliseconds since the start of the simulation.
     ///
     /// # Panics
     ///
     /// If the fault does not affect datagrams, has a number that is out of range, or names a host that does not exist.
     #[must_use]
     pub fn with_fault(self, during: Range<u64>, fault: Fault) -> Network {
-        assert!(affects_datagrams(fault.kind()), "{} is no fault between QUIC endpoints", fault.kind());
+        assert!(affects_datagrams(fault.kind()), "{} is not a datagram fault", fault.kind());
         assert!(fault.has_sound_sizes(), "a number of {fault:?} is out of range");
         let nodes = 1..=self.nodes();
         assert!(
@@ -151,7 +152,7 @@ impl Network {
         self
     }
 
-    /// Adds random faults, drawn from the seed. They come in bursts. All end by `until` milliseconds after the start.
+    /// Adds bursts of random faults, derived from the seed. All of them end by `until` milliseconds after the start.
     #[must_use]
     pub fn with_random_faults(self, until: u64) -> Network {
         let shape =
@@ -173,7 +174,7 @@ impl Network {
         self
     }
 
-    /// Returns a builder for the simulation, seeded and without latencies of its own.
+    /// Returns a seeded turmoil builder. Its own latency is zero, because the network adds the latencies.
     #[must_use]
     pub fn simulation(&self) -> turmoil::Builder {
         let mut builder = turmoil::Builder::new();
@@ -185,7 +186,7 @@ impl Network {
         builder
     }
 
-    /// Opens an endpoint that accepts and opens connections. Call it on `host`, with 0 for any free port.
+    /// Opens a client and server endpoint. Call it from the turmoil host named `host`. Port 0 selects a free port.
     ///
     /// All hosts share one certificate, which contains their names, and trust it. To use other certificates, call
     /// [`Endpoint::set_server_config`] and [`Endpoint::set_default_client_config`].
@@ -218,7 +219,7 @@ impl Network {
         Ok(endpoint)
     }
 
-    /// Turns a TLS configuration into one for endpoints that accept connections, with tokens that follow from the seed.
+    /// Converts a TLS configuration into a quinn server configuration whose tokens are derived from the seed.
     ///
     /// # Errors
     ///
@@ -227,7 +228,7 @@ impl Network {
         tls::server_config(self.seed, tls)
     }
 
-    /// Turns a TLS configuration into one for opening connections, with connection IDs that follow from the seed.
+    /// Converts a TLS configuration into a quinn client configuration whose connection IDs are derived from the seed.
     ///
     /// # Errors
     ///

@@ -174,7 +174,7 @@ impl Workshop {
             };
             let catch = self.hunt(&sound, world.control_seeds(), 0, None)?;
             if let (Some(seed), Some(rule)) = (catch.seed, catch.rule) {
-                return Err(format!("without any mutant seed {seed} breaks {rule}: repair that first"));
+                return Err(format!("seed {seed} violates {rule} without any mutant; fix that first"));
             }
         }
         Ok(())
@@ -373,7 +373,7 @@ fn run_within(command: &mut Command, limit: Duration) -> Result<Output, String> 
             Ok(Some(_)) => return child.wait_with_output().map_err(|error| error.to_string()),
             Ok(None) if started.elapsed() > limit => {
                 let _ = child.kill();
-                return Err(format!("the hunt took longer than {limit:?} and was ended"));
+                return Err(format!("the hunt took longer than {limit:?} and was stopped"));
             }
             Ok(None) => std::thread::sleep(Duration::from_millis(10)),
             Err(error) => return Err(error.to_string()),

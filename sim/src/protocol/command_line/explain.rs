@@ -19,7 +19,7 @@ pub(super) struct ReportArguments {
     /// Write the HTML to this file.
     #[arg(long, value_name = "FILE", default_value = "report.html")]
     out: PathBuf,
-    /// Maximum number of events to draw. Only the last ones are kept.
+    /// Draw only the last N events.
     #[arg(long, value_name = "N", default_value_t = 100_000)]
     events: usize,
 }
@@ -32,7 +32,7 @@ pub(super) struct InevitableArguments {
     search: SearchArguments,
 }
 
-/// Plays a scenario, and returns its report and its picture. The picture has at most `events` events.
+/// Runs a scenario, and returns its report and its picture. The picture has at most `events` events.
 fn picture_of<P: Protocol>(
     protocol: &P,
     scenario: &Scenario,
@@ -90,7 +90,7 @@ pub(super) fn ask<P: Protocol + Sync>(protocol: &P, arguments: &InevitableArgume
     let question = arguments.search.question(BTreeSet::new());
     match inevitable(protocol, &scenario, &question) {
         Some(answer) => print!("{}", answer.to_text(&lock(&picture))),
-        None => println!("no violation: there is nothing to ask"),
+        None => println!("no violation: there is nothing to analyze"),
     }
     Ok(true)
 }

@@ -9,33 +9,33 @@ pub(super) struct ExploreArguments {
     /// Maximum number of states to visit.
     #[arg(long, default_value_t = 1_000_000)]
     states: u64,
-    /// Number of nodes. The default is the minimum of the protocol.
+    /// Number of nodes. The default is the smallest number that the protocol allows.
     #[arg(long)]
     nodes: Option<u64>,
-    /// Limit how often an event may happen, as WHAT=COUNT; may be repeated. WHAT is requests, timers, losses, copies, kills
-    /// or power-losses.
+    /// Allow an event to happen up to COUNT times; may be repeated. WHAT is requests, timers, losses, copies
+    /// (duplicated messages), kills or power-losses.
     #[arg(long, value_name = "WHAT=COUNT")]
     limit: Vec<String>,
 }
 
-/// Tries every order of events, and prints the result. Returns whether no rule was broken.
+/// Tries every order of events, and prints the result. Returns whether all invariants held.
 pub(super) fn explore<P: Protocol>(protocol: &P, arguments: &ExploreArguments) -> Result<bool, String> {
     let Some(explore) = P::EXPLORE else {
         return Err(
-            "this protocol cannot be explored yet: set `Protocol::EXPLORE` to `Some(explore)`".to_owned()
+            "`explore` is not enabled for this protocol; set `Protocol::EXPLORE` to `Some(explore)`".to_owned()
         );
     };
     let range = protocol.setting().nodes;
     let nodes = arguments.nodes.unwrap_or(*range.start());
     if !range.contains(&nodes) {
-        return Err(format!("--nodes {nodes}: the protocol has {range:?}"));
+        return Err(format!("--nodes {nodes} is outside the protocol's range {range:?}"));
     }
     let limits = parse(&arguments.limit)?;
     let Limits { requests, timers, losses, copies, kills, power_losses } = limits;
     print!("nodes: {nodes}; at most requests: {requests}, timers: {timers}, losses: {losses}, ");
     println!("copies: {copies}, kills: {kills}, power-losses: {power_losses}");
     let Explored { states, steps, is_all, violation } = explore(protocol, nodes, limits, arguments.states);
-    let all = if is_all { "all that there are" } else { "and there are more" };
+    let all = if is_all { "search complete" } else { "search incomplete" };
     println!("{states} states ({all}), {steps} events tried");
     match &violation {
         None => println!("no violation"),
@@ -51,7 +51,7 @@ pub(super) fn explore<P: Protocol>(protocol: &P, arguments: &ExploreArguments) -
 fn parse(given: &[String]) -> Result<Limits, String> {
     let mut limits = Limits::default();
     for text in given {
-        let wrong = || format!("--limit {text}: not WHAT=COUNT with a count up to 255, see --help");
+        let wrong = || format!("invalid --limit {text}: expected WHAT=COUNT with a count up to 255; see --help");
         let (what, count) = text.split_once('=').ok_or_else(wrong)?;
         let limit = match what {
             "requests" => &mut limits.requests,
