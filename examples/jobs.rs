@@ -1,12 +1,12 @@
-//! A queue of jobs whose workers may crash: a job that was not finished goes to another worker.
+//! A job queue that reassigns the jobs of a crashed worker.
 //!
 //! ```text
 //! cargo run --release --example jobs
 //! ```
 //!
-//! A worker takes jobs in the session of its lease. When the lease ends, every node returns the jobs of this session to the queue,
-//! at the same place of the log. So no program has to watch the workers. In a real system each worker is a process, and
-//! `RaftConfig` contains addresses, a data folder and certificates.
+//! A worker takes jobs in the session of its lease. When the lease ends, every node returns the worker's jobs to the
+//! queue at the same log index, so no separate process has to monitor the workers. The example runs three nodes and two
+//! workers in one process.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -15,28 +15,27 @@ use std::time::Duration;
 use rivven_cluster::client::ClientSession;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::WithMap;
-use rivven_cluster::quic::{RaftConfig, RaftNode};
 use rivven_cluster::state_machine::{Context, Rules};
-use rivven_cluster::typed::{Replicated, Typed};
+use rivven_cluster::{RaftConfig, RaftNode, Replicated, Typed};
 use serde::{Deserialize, Serialize};
 
-/// Jobs that are not finished, each with the session of its worker. They are numbered by the index of their command.
+/// The unfinished jobs, each with the session of its worker. The ID of a job is the log index of its `Submit`.
 #[derive(Clone, Default, Deserialize, Serialize)]
 struct Jobs(BTreeMap<LogIndex, (String, Option<LogIndex>)>);
 
 #[derive(Deserialize, Serialize)]
 enum Command {
     Submit(String),
-    /// Takes the first job that no worker has.
+    /// Assigns the oldest unassigned job to the session that sends this command.
     Take,
     Finish(LogIndex),
 }
 
 #[derive(Deserialize, Serialize)]
 enum Query {
-    /// Whether there is a job to take. Waits until there is one.
+    /// Returns 1 if a job is unassigned, and 0 otherwise. It is a long poll: see `waits`.
     IsWaiting,
-    /// How many jobs are not finished.
+    /// Returns the number of unfinished jobs.
     Count,
 }
 
@@ -59,18 +58,18 @@ impl Replicated for Jobs {
 
     fn apply(&mut self, context: &Context, command: Command) -> Option<(LogIndex, String)> {
         match command {
-            Command::Submit(what) => {
-                self.0.insert(context.index, (what, None));
+            Command::Submit(task) => {
+                self.0.insert(context.index, (task, None));
                 None
             }
             Command::Take => {
                 let job = self.first_waiting()?;
-                let (what, worker) = self.0.get_mut(&job)?;
+                let (task, worker) = self.0.get_mut(&job)?;
                 *worker = context.session;
-                Some((job, what.clone()))
+                Some((job, task.clone()))
             }
             Command::Finish(job) => {
-                // A worker whose lease has ended may have lost the job to another one.
+                // Only the worker to which the job is assigned may finish it.
                 if self.0.get(&job).is_some_and(|(_, worker)| *worker == context.session) {
                     self.0.remove(&job);
                 }
@@ -98,12 +97,12 @@ impl Replicated for Jobs {
     }
 }
 
-/// Waits for a job, and takes it.
+/// Waits until a job is available, and takes it.
 async fn take(worker: &ClientSession) -> Result<(LogIndex, String), Box<dyn Error>> {
     let jobs = worker.typed::<Jobs>();
     loop {
         jobs.watch(&Query::IsWaiting).await?;
-        // Another worker may have been faster.
+        // The long poll may have timed out, or another worker may have taken the job first.
         if let Some(job) = jobs.apply(&Command::Take).await? {
             return Ok(job);
         }
@@ -122,13 +121,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     client.typed::<Jobs>().apply(&Command::Submit("peel potatoes".into())).await?;
 
     let first = nodes[1].client().lease(Duration::from_secs(2)).await?;
-    let (job, what) = take(first.session()).await?;
-    println!("the first worker takes job {job}: {what}");
-    drop(first); // as if it had crashed, but without the 2 s
+    let (job, task) = take(first.session()).await?;
+    println!("the first worker takes job {job}: {task}");
+    drop(first); // ends the lease immediately; after a crash, it would expire within 2 s
 
     let second = nodes[2].client().lease(Duration::from_secs(2)).await?;
-    let (again, what) = take(second.session()).await?;
-    println!("the second worker takes job {again}: {what}");
+    let (again, task) = take(second.session()).await?;
+    println!("the second worker takes job {again}: {task}");
     assert_eq!(job, again);
     second.session().typed::<Jobs>().apply(&Command::Finish(again)).await?;
     assert_eq!(client.typed::<Jobs>().query(&Query::Count).await?, 0);

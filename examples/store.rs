@@ -1,31 +1,30 @@
-//! A replicated store with a state machine of its own, in its second version. The example runs all nodes in one process.
+//! A replicated store with its own state machine, in version 2.
 //!
 //! ```text
 //! cargo run --release --example store
 //! ```
 //!
-//! The example defines a state, its commands and its queries. The library does everything else, over QUIC with mutual
-//! TLS, and each node has a log on disk. In a real system each node is a process, and `RaftConfig` contains
-//! addresses, a data folder and certificates.
+//! The example defines a state, its commands and its queries, and runs three nodes in one process. They communicate
+//! over QUIC with mutual TLS, and each has its own log on disk. In production, each node runs in its own process and
+//! starts with `RaftNode::from_file`.
 //!
-//! Version 2 has one more command, and corrects a bug of version 1. During the upgrade, nodes of both versions execute the same
-//! log. So the bug stays until the last node is upgraded, and for all earlier commands.
+//! Version 2 adds a command and fixes a bug. During a rolling upgrade, old and new binaries apply the same log, so the
+//! fix applies only to commands after the point at which the cluster activates version 2.
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::Duration;
 
 use rivven_cluster::kv::WithMap;
-use rivven_cluster::quic::{RaftConfig, RaftNode};
 use rivven_cluster::state_machine::{Context, Rules};
-use rivven_cluster::typed::{Replicated, Typed};
+use rivven_cluster::{RaftConfig, RaftNode, Replicated, Typed};
 use serde::{Deserialize, Serialize};
 
-/// The replicated state: equal logs give equal maps.
+/// The replicated state. A `BTreeMap` has a deterministic order and encoding.
 #[derive(Clone, Default, Deserialize, Serialize)]
 struct Store(BTreeMap<String, String>);
 
-/// Commands that change the state. Each one goes through the log. New ones come last.
+/// Commands change the state, and go through the Raft log. New variants must be added at the end.
 #[derive(Deserialize, Serialize)]
 enum Command {
     Set {
@@ -36,13 +35,13 @@ enum Command {
         key: String,
         more: String,
     },
-    /// Since version 2.
+    /// Added in version 2.
     Delete {
         key: String,
     },
 }
 
-/// Queries that read the state. Any node answers them, without an entry in the log.
+/// Queries read the state. Any node can answer them, and they add no log entry.
 #[derive(Deserialize, Serialize)]
 enum Query {
     Get { key: String },
@@ -51,7 +50,7 @@ enum Query {
 
 impl Replicated for Store {
     type Command = Command;
-    /// The value that the key had before.
+    /// The previous value of the key.
     type Answer = Option<String>;
     type Query = Query;
     type Reply = Option<String>;
@@ -72,7 +71,7 @@ impl Replicated for Store {
             Command::Set { key, value } => self.0.insert(key, value),
             Command::Append { key, more } => {
                 let before = self.0.get(&key).cloned();
-                // Version 1 forgot the comma.
+                // The bug of version 1 was to omit the comma.
                 let comma = if context.version >= 2 && before.is_some() { ", " } else { "" };
                 self.0.entry(key).or_default().push_str(&format!("{comma}{more}"));
                 before
@@ -98,25 +97,25 @@ fn config(node_id: u64) -> RaftConfig {
 async fn main() -> Result<(), Box<dyn Error>> {
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        // The built-in map is beside the store, so locks and elections work, too.
-        let machine = WithMap::new(Typed::new(Store::default()));
-        nodes.push(RaftNode::with_state_machine(config(id), machine).await?);
+        // `WithMap` adds the built-in key-value store, which locks and elections need.
+        let state = WithMap::new(Typed::new(Store::default()));
+        nodes.push(RaftNode::with_state_machine(config(id), state).await?);
     }
 
-    // In a session, a command is executed once, however often the client has to send it.
+    // In a session, a command is applied exactly once, even if the client retries it.
     let session = nodes[0].client().open_session(Duration::from_secs(60)).await?;
     let store = session.typed::<Store>();
     for (key, value) in [("tea", "green"), ("coffee", "black"), ("water", "still")] {
         store.apply(&Command::Set { key: key.into(), value: value.into() }).await?;
     }
-    // It waits until version 2 is in force.
-    let was = store.apply(&Command::Delete { key: "water".into() }).await?;
-    println!("water was {was:?}");
+    // This command needs version 2, so the client retries it until that version is active.
+    let previous = store.apply(&Command::Delete { key: "water".into() }).await?;
+    println!("deleted water, which was {previous:?}");
     let lock = nodes[1].client().lock("kettle", Duration::from_secs(10)).await?;
     store.apply(&Command::Append { key: "tea".into(), more: "hot".into() }).await?;
     lock.release().await?;
 
-    // A read through any node sees all writes that were acknowledged before.
+    // Queries are linearizable: every node sees all writes that were acknowledged before the query.
     for (number, node) in (1..).zip(&nodes) {
         let store = node.client().typed::<Store>();
         let tea = store.query(&Query::Get { key: "tea".into() }).await?;

@@ -1,11 +1,11 @@
-# Three nodes. The chapter "joining" of the guide has the commands that found the cluster and fill the Secret.
+# A cluster of three nodes. src/guide/joining.md has the commands that bootstrap it and create the Secret.
 apiVersion: v1
 kind: Service
 metadata:
   name: rivven
 spec:
   clusterIP: None
-  # Nodes must find each other before they can be ready.
+  # Nodes must resolve each other before they can become ready.
   publishNotReadyAddresses: true
   selector: { app: rivven }
   ports:
@@ -29,7 +29,7 @@ metadata:
 spec:
   serviceName: rivven
   replicas: 3
-  # No pod is ready without a majority, so none may wait for another.
+  # A pod becomes ready only when there is a quorum, so all pods must start at once.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app: rivven }
@@ -46,10 +46,11 @@ spec:
             matchLabels: { app: rivven }
       containers:
         - name: rivven
-          # Your own image, with the program on its PATH.
+          # Replace this with your own image, which must have the binary on its PATH.
           image: rivven-cluster:0.1.3
           workingDir: /data
-          # With an empty volume, the node joins by itself, and replaces the member that had its address.
+          # On an empty volume, the node joins automatically and replaces the member that had its address.
+          # The address resolves only in this namespace; see the guide for clients in other namespaces.
           command:
             - rivven-cluster
             - run
@@ -62,7 +63,7 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: { fieldPath: metadata.name }
-          # An hour to join, or to read a long log.
+          # Allows one hour to join the cluster or to replay a long log.
           startupProbe:
             httpGet: { path: /health, port: 9100 }
             periodSeconds: 2
@@ -77,7 +78,7 @@ spec:
             - { name: data, mountPath: /data }
             - { name: secret, mountPath: /secret, readOnly: true }
       volumes:
-        # Has token, ca.pem and ca.key. It does not exist before the cluster is founded.
+        # Contains token, ca.pem and ca.key. It is optional because you create it after the bootstrap.
         - name: secret
           secret: { secretName: rivven, optional: true, defaultMode: 288 } # 0440
   volumeClaimTemplates:
