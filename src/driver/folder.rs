@@ -89,12 +89,12 @@ pub(super) fn is_lost(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(5 | 61 | 74 | 84 | 117))
 }
 
-/// Converts an error of a folder.
+/// Converts an error of a directory.
 pub(super) fn failed<F: Folder>(folder: &F, error: &io::Error) -> StorageError {
     StorageError::Failed { place: folder.place(), reason: error.to_string() }
 }
 
-/// Name of the lock file, which a process locks while it uses the folder.
+/// Name of the lock file, which a process locks while it uses the directory.
 const LOCK: &str = "lock";
 
 /// A [`Folder`] in the real file system, locked against other processes.
@@ -102,7 +102,7 @@ const LOCK: &str = "lock";
 #[expect(clippy::disallowed_types, reason = "the file is locked as long as anybody holds it")]
 pub struct SystemFolder {
     path: PathBuf,
-    /// `None` if the folder is opened only to read it and has no lock file, or if it comes from `of_others`.
+    /// `None` if the directory is opened only to read it and has no lock file, or if it comes from `of_others`.
     _lock: Option<Arc<fs::File>>,
     is_writable: bool,
 }
@@ -130,7 +130,7 @@ impl SystemFolder {
         Ok(SystemFolder { path: path.to_owned(), _lock: Some(Arc::new(lock)), is_writable: true })
     }
 
-    /// Opens the folder for [`SystemFolder::look`].
+    /// Opens the directory for [`SystemFolder::look`].
     #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(super) fn open_to_read(path: &Path) -> Result<SystemFolder, StorageError> {
         fs::read_dir(path).map_err(|error| cannot_open(path, &error))?;
@@ -139,14 +139,14 @@ impl SystemFolder {
                 is_free(path, lock.try_lock_shared())?;
                 Some(Arc::new(lock))
             }
-            // The folder is a copy without the lock file.
+            // The directory is a copy without the lock file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(cannot_open(path, &error)),
         };
         Ok(SystemFolder { path: path.to_owned(), _lock: lock, is_writable: false })
     }
 
-    /// Returns a folder that is neither created nor locked, such as one for backups or one that holds a redb file.
+    /// Returns a directory that is neither created nor locked, such as one for backups or one that holds a redb file.
     pub(super) fn of_others(path: &Path) -> SystemFolder {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         SystemFolder { path: path.to_owned(), _lock: None, is_writable: true }
@@ -174,8 +174,8 @@ fn is_free(path: &Path, locked: Result<(), fs::TryLockError>) -> Result<(), Stor
     }
 }
 
-/// Checks whether a failed sync of a parent folder can be ignored: the system cannot sync this folder, or the process
-/// may not. In both cases this process has not created it either.
+/// Returns whether a failed sync of a parent directory can be ignored, because it is unsupported or not permitted. In
+/// either case, this process did not create that directory.
 fn needs_no_sync(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
     matches!(error.kind(), InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported)
@@ -216,7 +216,7 @@ impl Folder for SystemFolder {
         let path = self.path.canonicalize()?;
         let device = path.metadata()?.dev();
         for above in path.ancestors().skip(1) {
-            // At the boundary of another file system, there are no more folders that were created with this one.
+            // At the boundary of another file system, there are no more directories that were created with this one.
             let synced = fs::File::open(above).and_then(|folder| {
                 let is_same = folder.metadata()?.dev() == device;
                 if is_same { folder.sync_all().map(|()| true) } else { Ok(false) }

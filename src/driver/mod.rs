@@ -588,7 +588,7 @@ fn applied<S: StateMachine>(node: &Node<S>) -> LogIndex {
     node.indexes().map_or(LogIndex::default(), |indexes| indexes.applied)
 }
 
-/// Waits for the first running job to finish; for ever if there is none.
+/// Waits for the first running job to finish; forever if there is none.
 async fn finished(jobs: &mut Vec<PendingInput>) -> Input {
     let first = |context: &mut Context<'_>| {
         let done = jobs.iter_mut().enumerate().find_map(|(index, job)| match job.as_mut().poll(context) {

@@ -18,7 +18,7 @@ use crate::node::{Caller, Event, Input, Node, Output, Request};
 use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
-/// Maximum number of flights in a folder. The oldest ones are removed.
+/// Maximum number of flights in a directory. The oldest ones are removed.
 const FILES_MAX: usize = 8;
 /// Minimum time between two flights that are written because of an alarm.
 const ALARM_INTERVAL: Duration = Duration::from_secs(600);

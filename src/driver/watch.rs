@@ -53,7 +53,7 @@ pub struct Watched {
     pub members: watch::Receiver<Option<Membership>>,
     /// Index of the last applied command that changed topics, partitions or nodes.
     ///
-    /// Fetch the metadata itself with [`Request::Metadata`](crate::node::Request::Metadata). Copying it for every
+    /// Fetch the metadata itself with [`Request::Metadata`](crate::node::Request::Metadata). Copying it forevery
     /// change would be too expensive in a cluster with many partitions.
     pub metadata: watch::Receiver<LogIndex>,
 }

@@ -32,7 +32,7 @@ pub struct Observed {
     pub at: Instant,
 }
 
-/// The processes, their folder and their certificates. Dropping it kills what still runs.
+/// The processes, their directory and their certificates. Dropping it kills what still runs.
 pub struct Cluster {
     /// Path of the executable of the nodes.
     program: PathBuf,
@@ -45,7 +45,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the nodes, with their data in a new folder in `place`. Appends `more` to the configuration of each.
+    /// Starts the nodes, with their data in a new directory in `place`. Appends `more` to the configuration of each.
     pub async fn start(place: &Path, more: &str) -> Result<Cluster, Failure> {
         Cluster::start_program(&std::env::current_exe()?, place, more).await
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Maximum number of lines that wait for a reader.
 const LINES_MAX: usize = 8192;
-/// Maximum time that the program waits at its end until the last lines are written.
+/// Maximum time that the process waits at its end until the last lines are written.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Events of a node, on the standard output.
@@ -64,7 +64,7 @@ impl Lines {
     }
 
     fn write(&self, mut file: File, lines: &Receiver<Message>) {
-        // A node goes on when its output is closed, or goes to a full disk.
+        // A node keeps running when its output is closed or goes to a full disk.
         for message in lines {
             match message {
                 Message::Text(text) => _ = file.write_all(&text),

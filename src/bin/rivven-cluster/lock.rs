@@ -41,14 +41,14 @@ use crate::values::duration;
 const NOT_FREE: u8 = 123;
 /// Exit code if the lease was lost.
 const LEASE_LOST: u8 = 124;
-/// Exit code if the command was not started, because this program did not get the lock.
+/// Exit code if the command was not started, because this process did not get the lock.
 const NOT_HELD: u8 = 125;
 /// Maximum time between SIGTERM and SIGKILL.
 const GRACE_MAX: Duration = Duration::from_secs(10);
-/// Maximum time that this program spends on the release at its end. After that, the lock ends with its lease.
+/// Maximum time that this process spends on the release at its end. After that, the lock ends with its lease.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Signals that are passed on to the command: all that would end this program otherwise, except SIGKILL.
+/// Signals that are passed on to the command: all that would end this process otherwise, except SIGKILL.
 const PASSED_ON: [SignalKind; 7] = [
     SignalKind::hangup(),
     SignalKind::interrupt(),
@@ -122,7 +122,7 @@ pub struct ElectOptions {
     command: Vec<OsString>,
 }
 
-/// Options for everything that is held under a lease.
+/// Options foreverything that is held under a lease.
 #[derive(clap::Args)]
 struct Terms {
     /// Lease TTL: time until others take over if this process crashes or is cut off, such as `10s` or `5m`.
@@ -156,7 +156,7 @@ impl Terms {
     }
 }
 
-/// What this program waits for.
+/// What this process waits for.
 enum Wish {
     Lock,
     SharedLock,
@@ -198,7 +198,7 @@ pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
     Ok(exit(elected.await))
 }
 
-/// Returns an exit code that differs from those of most commands, if this program failed.
+/// Returns an exit code that differs from those of most commands, if this process failed.
 fn exit(ended: Result<u8, Failure>) -> ExitCode {
     let code = ended.unwrap_or_else(|failure| {
         eprintln!("error: {failure}");
@@ -422,7 +422,7 @@ async fn lost(lease: &Lease, ttl: Duration) -> Instant {
             () = sleep(ttl / 10) => {}
         }
     }
-    // If the lease is lost before its time, the cluster has ended it, and another program may already hold the lock.
+    // If the lease is lost before its time, the cluster has ended it, and another process may already hold the lock.
     let now = Instant::now();
     if now < ends { now } else { ends + (ttl / 20).min(GRACE_MAX) }
 }

@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Signals that this program handles.
+/// Signals that this process handles.
 pub struct Signals(Vec<(SignalKind, Signal)>);
 
 impl Signals {

@@ -6,11 +6,11 @@ use std::sync::mpsc::{Sender, channel};
 
 use sd_notify::NotifyState;
 
-/// Connection to the program that has started this one.
+/// Connection to the process that has started this one.
 pub struct Supervisor(Option<Sender<NotifyState<'static>>>);
 
 impl Supervisor {
-    /// Connects, if the program was started by systemd as a service of type `notify`.
+    /// Connects, if the process was started by systemd as a service of type `notify`.
     pub fn connect() -> Supervisor {
         if std::env::var_os("NOTIFY_SOCKET").is_none() {
             return Supervisor(None);

@@ -49,7 +49,7 @@ pub fn size(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| "use a size such as `1000000`, `500MB` or `2GiB`".to_owned())
 }
 
-/// Parses a path that is to be created, and warns if it looks like the standard output or the home folder.
+/// Parses a path that is to be created, and warns if it looks like the standard output or the home directory.
 pub fn created() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(|path| {
         if path.as_os_str() == "-" {

@@ -19,9 +19,9 @@ use crate::driver::folder::{Bytes, Folder, SystemFolder, failed};
 use crate::driver::segments::{SegmentStorage, is_of_store};
 use crate::driver::storage::{Owner, Storage, StorageError};
 
-/// Name of the marker file in a folder to which a backup is being restored.
+/// Name of the marker file in a directory to which a backup is being restored.
 const BEGUN: &str = "restore.begun";
-/// Files that an empty folder may contain: the lock of a node that has not started, and a folder of new file
+/// Files that an empty directory may contain: the lock of a node that has not started, and a directory of new file
 /// systems.
 const NOTHING: [&str; 2] = ["lock", "lost+found"];
 /// Size of the write buffer, in bytes.

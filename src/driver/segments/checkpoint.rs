@@ -93,7 +93,7 @@ fn advance<F: Folder>(folder: &F, owner: u64, full: &[Full], most: u64) -> Optio
 /// Runs the jobs that bring the checkpoint forward, one at a time.
 pub(super) struct Checkpoints<F: Folder> {
     folder: F,
-    /// Receives the length of the checkpoint when the running job has released the folder.
+    /// Receives the length of the checkpoint when the running job has released the directory.
     job: Option<mpsc::Receiver<Option<u64>>>,
     /// Number of the segment that was the current one when the last job began.
     begun_in: u64,
@@ -130,7 +130,7 @@ impl<F: Folder> Checkpoints<F> {
     }
 }
 
-/// Releases the folder, so that it can be opened again at once.
+/// Releases the directory, so that it can be opened again at once.
 impl<F: Folder> Drop for Checkpoints<F> {
     fn drop(&mut self) {
         if let Some(job) = self.job.take() {

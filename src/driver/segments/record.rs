@@ -42,7 +42,7 @@ pub(super) struct Segment {
 pub(super) enum HeaderError {
     /// The header was not written completely.
     Torn,
-    /// Another version of the program wrote it, in this format.
+    /// Another release wrote it, in this format.
     Format(u32),
 }
 

@@ -37,7 +37,7 @@ pub(super) enum Scope<'a> {
     SinceCheckpoint(&'a dyn Fn(Progress)),
 }
 
-/// Content of a folder with a segment log.
+/// Content of a directory with a segment log.
 pub(super) struct Found<F: Folder> {
     pub(super) spares: Spares,
     pub(super) current: Current<F>,

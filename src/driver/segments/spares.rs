@@ -157,7 +157,7 @@ impl Spares {
 /// Otherwise a batch waits until a file of zeros is written and synced, on all nodes at the same time.
 pub(super) struct Supply<F: Folder> {
     folder: F,
-    /// Closes when the running job has ended and has released the folder.
+    /// Closes when the running job has ended and has released the directory.
     job: Option<mpsc::Receiver<()>>,
     /// Number of the last segment for which a job was started.
     segment: u64,
@@ -205,7 +205,7 @@ impl<F: Folder> Supply<F> {
     }
 }
 
-/// Releases the folder, so that it can be opened again at once.
+/// Releases the directory, so that it can be opened again at once.
 impl<F: Folder> Drop for Supply<F> {
     fn drop(&mut self) {
         self.wait();

@@ -43,7 +43,7 @@ struct Compared {
     other_ops_s: f64,
     /// Rate of this build, divided by that of the other one in the same turn.
     ratio: Spread,
-    /// The same for the processor time of the nodes per operation.
+    /// The same for the CPU time of the nodes per operation.
     cpu_ratio: Spread,
 }
 
@@ -57,7 +57,7 @@ struct Spread {
 
 /// Measures all rows on nodes of this build and of `program`, and prints them.
 pub async fn compare(program: &Path, place: &Path, options: &Options) -> Result<(), Failure> {
-    // A name without a folder would be searched in PATH.
+    // A name without a directory would be searched in PATH.
     let program = fs::canonicalize(program)
         .map_err(|error| Failure(format!("cannot find {}: {error}", program.display())))?;
     let config = format!("{ELECTIONS}{PARTITIONING}");

@@ -18,15 +18,15 @@ const WRITERS: u32 = 3;
 const BLOCK_BYTES: usize = 4096;
 /// Size in bytes of the part of each file that is overwritten.
 const SPAN_BYTES: u64 = 16 * 1024 * 1024;
-/// The kernel counts processor time in hundredths of a second, on all Linux systems.
+/// The kernel counts CPU time in hundredths of a second, on all Linux systems.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Returns the processor time that some processes have used, in seconds, with all their threads.
+/// Returns the CPU time that some processes have used, in seconds, with all their threads.
 pub fn cpu_of(processes: &[u32]) -> Result<f64, Failure> {
     processes.iter().map(|process| cpu(&format!("/proc/{process}/stat"))).sum()
 }
 
-/// Returns the processor time that this process has used, in seconds.
+/// Returns the CPU time that this process has used, in seconds.
 pub fn own_cpu() -> Result<f64, Failure> {
     cpu("/proc/self/stat")
 }

@@ -31,7 +31,7 @@ pub const AGAIN: Duration = Duration::from_millis(20);
 /// Time after which processes that do not end are reported. The system cannot end one that waits for a broken disk.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A command that is running below its [guard](super::guard). If this program ends, the guard kills it.
+/// A command that is running below its [guard](super::guard). If this process ends, the guard kills it.
 pub struct Running {
     guard: Child,
     has_own_group: bool,
@@ -63,7 +63,7 @@ impl Running {
         Ok(exit_code(status))
     }
 
-    /// Passes on a signal that this program received.
+    /// Passes on a signal that this process received.
     pub fn forward(&self, signal: SignalKind) {
         // A terminal sends these to the whole process group. Many programs stop at once when they get them twice.
         let is_of_terminal = [SignalKind::interrupt(), SignalKind::quit()].contains(&signal);

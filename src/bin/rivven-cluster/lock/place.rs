@@ -19,7 +19,7 @@ use crate::access::Access;
 use crate::kv::ABSENT;
 use crate::output::print_json;
 
-/// A program in the queue of a lock, as users see it.
+/// A holder or waiter of a lock, as `--show` prints it.
 #[derive(Serialize)]
 struct Place {
     holds: bool,
