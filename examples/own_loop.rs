@@ -1,40 +1,37 @@
-//! Nodes and a client in a custom loop, without tokio, QUIC or files.
+//! Three sans-IO nodes and a client in one loop, with a simulated network, disk and clock.
 //!
 //! ```text
 //! cargo run --release --example own_loop
 //! ```
 //!
-//! Three nodes form a cluster and execute the commands of a client. Then one of them crashes, and is started again from its disk.
-//! The example shows everything that a driver must do for a
-//! node. It passes in the events and the current time, handles all outputs before it sleeps, makes a batch durable before it
-//! confirms it, and calls `handle_timeout` at the deadline. The client is driven in the same way: it finds the leader, and
-//! decides when a request is sent again. The network is a queue, the disk a value, and time only a number, so the loop never
-//! waits. With a socket, a file and a clock instead, it becomes a broker.
+//! The nodes bootstrap a cluster and apply a client's commands. Then one of them crashes and restarts from its disk. The
+//! network is a queue, each disk is a value and the clock is a number, so the loop never blocks and every run is the same.
+//! The client is a sans-IO machine too: it finds the leader and decides when to retry.
+//!
+//! `tcp_node.rs` drives a node with real sockets and a real file.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
 use rivven_cluster::client::{ClientError, ClientInput, ClientMachine, ClientOutput, Nodes};
 use rivven_cluster::id::{NodeId, PeerName, RequestId};
 use rivven_cluster::kv::{self, KeyValue};
-use rivven_cluster::machine::Machine;
-use rivven_cluster::node::{Caller, Config, Durable, Input, LinkState, Node, Output, Peer, Reply, Request};
-use rivven_cluster::rng::Seed;
-use rivven_cluster::session::Proposal;
-use rivven_cluster::time::Instant;
+use rivven_cluster::proto::machine::Machine;
+use rivven_cluster::proto::node::{Caller, Config, Durable, Input, LinkState, Node, Output, Peer};
+use rivven_cluster::proto::node::{Reply, Request};
+use rivven_cluster::proto::{rng::Seed, session::Proposal, time::Instant};
 
 const NODES: u64 = 3;
 
 fn id(node: u64) -> NodeId {
-    NodeId::new(node).expect("ids count from 1")
+    NodeId::new(node).expect("node IDs start at 1")
 }
 
 fn name(node: u64) -> PeerName {
     format!("node{node}.example:9093").parse().expect("a host and a port")
 }
 
-/// Starts a process from what is on its disk. Each start needs another seed.
+/// Starts a node from its disk. The seed must differ between nodes and between starts.
 fn start(node: u64, disk: &Durable, now: Instant) -> Node<KeyValue> {
     let config =
         Config::new(id(node), name(node), (1..=NODES).filter(|peer| *peer != node).map(name).collect());
@@ -49,16 +46,16 @@ struct World {
     now: Instant,
     /// Inputs in flight, each with the node that receives it.
     under_way: VecDeque<(u64, Input)>,
-    /// What each node has made durable.
+    /// The durable state of each node.
     disks: BTreeMap<u64, Durable>,
-    /// Requests of the client at the nodes, each with its number and that of the attempt.
+    /// Requests that are pending at the nodes, each with the client's request ID and attempt number.
     asked: BTreeMap<RequestId, (u64, u64)>,
     /// Replies on their way to the client.
     replies: Vec<(RequestId, Reply)>,
 }
 
 impl World {
-    /// Carries out all outputs of a node.
+    /// Performs all outputs of a node.
     fn drain(&mut self, number: u64, node: &mut Node<KeyValue>) {
         while let Some(output) = node.poll() {
             match output {
@@ -71,12 +68,13 @@ impl World {
                         .find(|peer| to == Peer::Node(id(*peer)) || to == Peer::Address(name(*peer)));
                     self.under_way.extend(to.map(|to| (to, Input::Message { from: id(number), message })));
                 }
-                // All connections are up from the start, and there is no gossip and no partition.
+                // All connections are up from the start, and gossip and partitions are off.
                 Output::Dial(_) | Output::HangUp(_) | Output::Gossip(_) | Output::Read { .. } => {}
                 Output::Reply { id, reply } => self.replies.push((id, reply)),
                 Output::Event(event) => println!("{:>10}  node {number}: {event:?}", self.now),
-                // `poll_job` returns its job after the drain.
+                // This only announces a job, which `poll_job` returns below.
                 Output::BuildSnapshot => {}
+                // A later batch contains the snapshot, and `Durable::apply` keeps it.
                 Output::SaveSnapshot(_) => self.under_way.push_back((number, Input::SnapshotSaved)),
             }
         }
@@ -121,7 +119,7 @@ impl World {
         }
     }
 
-    /// Carries out a request of the client.
+    /// Submits a request to the client, and runs the loop until it completes.
     fn ask(
         &mut self,
         nodes: &mut BTreeMap<u64, Node<KeyValue>>,
@@ -158,20 +156,20 @@ fn main() -> Result<(), ClientError> {
     let mut client = ClientMachine::new(Nodes::new((1..=NODES).map(name).collect()), Seed::new(9));
     for cup in 0..5 {
         if cup == 3 {
-            // What was on its way to the process is lost.
+            // The crash loses the inputs that were in flight to the node.
             world.under_way.retain(|(number, _)| *number != 1);
             nodes.insert(1, start(1, &world.disks[&1], world.now));
             world.connect(1);
-            println!("{:>10}  node 1 has crashed, and starts again", world.now);
+            println!("{:>10}  node 1 crashed and restarted", world.now);
         }
-        let command = kv::Command::Put { key: "tea".into(), value: Bytes::from(format!("cup {cup}")) };
+        let command = kv::Command::Put { key: "tea".into(), value: format!("cup {cup}").into() };
         let request = Request::Propose(Proposal::Command(command.encode()));
         if let Reply::Done { at, .. } = world.ask(&mut nodes, &mut client, cup, request)? {
             println!("{:>10}  command {cup} is committed at index {}", world.now, at.index);
         }
     }
     let tea = world.ask(&mut nodes, &mut client, 5, Request::Query { query: "tea".into() })?;
-    let Reply::Answer { answer, .. } = tea else { panic!("a query is not answered with {tea:?}") };
+    let Reply::Answer { answer, .. } = tea else { panic!("unexpected reply to a query: {tea:?}") };
     assert_eq!(kv::Answer::decode(&answer), Ok(kv::Answer::Value(Some("cup 4".into()))));
     assert!(world.disks.values().all(|disk| disk.snapshot.is_some()), "all three are members");
     Ok(())
