@@ -1,9 +1,9 @@
 //! The sans-IO protocols, for applications that bring their own event loop, transport and storage.
 //!
-//! Nothing in this module opens a socket, reads a clock, touches a disk or draws from the operating system's random source. A
-//! protocol implements [`Machine`](machine::Machine): you pass in inputs and the current time, and poll for the messages to
-//! send and the data to write. Equal inputs produce equal outputs, so the production driver, the simulator and the fuzzer all run
-//! the same code. None of it needs a Cargo feature.
+//! Nothing in this module opens a socket, reads a clock, touches a disk or draws from the operating system's random
+//! source. A protocol implements [`Machine`](machine::Machine): you pass in inputs and the current time, and poll for
+//! the messages to send and the data to write. The protocols are deterministic, and the production driver, the
+//! simulator and the fuzzer all run the same code. None of it needs a Cargo feature.
 //!
 //! | To embed | Use | Example |
 //! |---|---|---|
@@ -23,20 +23,26 @@ pub use crate::{
 pub mod client {
     //! The sans-IO logic of the clients: retries, sessions, leases, locks, producers and consumers.
     //!
-    //! | machine | decides |
+    //! Start with [`ClientMachine`], which finds the leader, retries requests and manages sessions over a transport
+    //! that you provide. [`Group`] is one member of a consumer group. Both implement
+    //! [`Machine`](crate::machine::Machine). The other types are smaller building blocks that you drive through their
+    //! own methods.
+    //!
+    //! | To | Use |
     //! |---|---|
-    //! | [`Call`] | after each attempt: whether the request is sent again, or how it ended |
-    //! | [`Nodes`] | which node gets the next request |
-    //! | [`Numbers`] | the numbers of a session's commands, by which each is executed once |
-    //! | [`LeaseTime`] | when a lease is renewed, and until when its program may rely on it |
-    //! | [`Place`] | when a participant of a queue may go on: locks, elections, semaphores and barriers |
-    //! | [`Holding`] | that the key of a participant is gone |
-    //! | [`Namespace`] | the prefix of all keys of a client |
-    //! | [`WatchPosition`] | which changes a watch asks for next |
-    //! | [`PartitionCall`] | as `Call`, for a request to the leader of a partition |
-    //! | [`Stamps`] | the stamps of a producer's batches, by which each is written once |
-    //! | [`Reader`] | what a consumer asks for next, and whether the log is still that of its [`RecordPosition`](crate::client::RecordPosition) |
-    //! | [`Group`] | which partitions a member of a consumer group reads, and what it commits |
+    //! | send requests with retries and sessions | [`ClientMachine`] |
+    //! | decide whether to retry one request | [`Call`] |
+    //! | choose the node for the next request | [`Nodes`] |
+    //! | assign sequence numbers to the commands of a session | [`Numbers`] |
+    //! | compute when a lease must be renewed, and when it is lost | [`LeaseTime`] |
+    //! | wait for a lock, an election, a semaphore or a barrier | [`Place`] |
+    //! | detect that the key of a lock holder was deleted | [`Holding`] |
+    //! | add a prefix to all keys | [`Namespace`] |
+    //! | resume a watch without missing a change | [`WatchPosition`] |
+    //! | decide whether to retry a request to a partition leader | [`PartitionCall`] |
+    //! | assign producer IDs and sequence numbers to batches | [`Stamps`] |
+    //! | read a partition, and detect that its log has diverged | [`Reader`] |
+    //! | rebalance partitions and commit positions in a consumer group | [`Group`] |
 
     #[doc(inline)]
     pub use crate::client::{

@@ -1,4 +1,4 @@
-//! The rules by which a request is repeated: a state machine without IO, for one request.
+//! Sans-IO retry logic for one request.
 //!
 //! ```text
 //!   begin: choose a node ─► send ─► answered ─┬─► Done
@@ -6,10 +6,9 @@
 //!             └───────────────────────────────┴─► Pause
 //! ```
 //!
-//! A request ends in one of three ways: it was carried out; it certainly was *not*, so a repetition is safe; or its outcome
-//! is unknown. The last happens when the connection or the leader is lost after the request was sent. Then a query is sent
-//! again, and so is a command that is executed once however often it arrives, such as those of a session. No other command
-//! is.
+//! A request has one of three outcomes: it succeeded, it certainly had no effect, or its outcome is unknown. The last
+//! happens when the connection or the leader is lost after the request was sent. The client then retries queries and
+//! idempotent commands, such as those of a session, but no other command.
 
 use core::time::Duration;
 
@@ -23,18 +22,19 @@ use crate::time::Instant;
 use crate::wire::REQUEST_BYTES_MAX;
 
 /// Reason for a failure before the first attempt.
-const NO_ATTEMPT: &str = "no node was asked in time";
+const NO_ATTEMPT: &str = "the request timed out before its first attempt";
 /// Shortest and longest pause before another attempt, in milliseconds.
 const PAUSE: (u64, u64) = (10, 60);
 
-/// Reason why an attempt failed.
+/// The reason why one attempt of a request failed, as the transport reports it.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(alias = "AttemptError")]
 pub enum Failure {
     /// The request was not sent, or certainly changed nothing.
     NotSent(String),
-    /// The node does not accept the client's certificate, so the request was not sent and never will be.
+    /// The node rejected the client's certificate, so the request was not sent, and a retry at this node is useless.
     Refused(String),
-    /// The request was sent, but no answer came.
+    /// The request was sent, but no reply arrived. It may have taken effect.
     Lost(String),
     /// The request has this many bytes, more than any node accepts.
     TooLarge(usize),
@@ -50,14 +50,14 @@ impl From<Failure> for ClientError {
     }
 }
 
-/// What the client does after an attempt.
+/// The next step of a [`Call`] after an attempt.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Next {
-    /// Nothing: this is the outcome.
+    /// The request has completed with this result.
     Done(Result<Reply, ClientError>),
-    /// It sends the request again at once.
+    /// Retry immediately.
     AtOnce,
-    /// It sends the request again after a [pause](Call::pause).
+    /// Retry after a [backoff](Call::pause).
     Pause,
 }
 
@@ -89,8 +89,13 @@ impl Attempts {
     }
 }
 
-/// One request, from its first attempt to its outcome.
+/// The retry state of one request, from its first attempt to its outcome.
+///
+/// Call [`begin`](Self::begin) to get a node, send the request there, and pass the result to
+/// [`answered`](Self::answered). Repeat until that returns [`Next::Done`]. After an attempt with an unknown outcome,
+/// only queries and idempotent commands are retried.
 #[derive(Clone, Debug)]
+#[doc(alias = "RetryState")]
 pub struct Call {
     attempts: Attempts,
     is_proposal: bool,
@@ -109,7 +114,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// Begins a request, which is repeated until this time.
+    /// Creates the state for a request that may be retried until the deadline `until`.
     #[must_use]
     pub fn new(request: &Request, until: Instant) -> Call {
         let (may_repeat, is_read) = match request {
@@ -144,11 +149,11 @@ impl Call {
         }
     }
 
-    /// Begins an attempt, and returns the address of the node that gets the request.
+    /// Starts an attempt, and returns the address of the node to send it to.
     ///
     /// # Errors
     ///
-    /// The outcome, if the time for the request is over.
+    /// Returns the final error of the request if its deadline has passed, or if `nodes` is empty.
     pub fn begin(&mut self, now: Instant, nodes: &mut Nodes) -> Result<PeerName, ClientError> {
         if now >= self.until {
             return Err(self.give_up());
@@ -159,7 +164,7 @@ impl Call {
         own.or_else(|| nodes.choose(now)).ok_or_else(|| self.give_up())
     }
 
-    /// Handles the outcome of an attempt at the node with this address.
+    /// Handles the outcome of an attempt at `address`, and returns the next step.
     pub fn answered(
         &mut self,
         now: Instant,
@@ -170,7 +175,7 @@ impl Call {
         let (why, may_have_happened) = match outcome {
             Ok(Reply::Rejected(rejection)) => return self.rejected(now, rejection, address, nodes),
             Ok(Reply::Unknown) => {
-                let why = "it cannot report the outcome: it no longer leads, or has no room for the answer";
+                let why = "the node lost its leadership, or had no memory for the response";
                 (why.to_owned(), true)
             }
             Ok(reply) => {
@@ -240,14 +245,14 @@ impl Call {
         if self.has_followed { Next::AtOnce } else { Next::Pause }
     }
 
-    /// Returns the outcome of a request whose time is over.
+    /// Returns the error for a request that is not retried again.
     fn give_up(&self) -> ClientError {
         let reason = self.attempts.reason();
         let is_unknown = self.may_have_happened() && !self.is_read;
         if is_unknown { ClientError::Unknown(reason) } else { ClientError::Unavailable(reason) }
     }
 
-    /// Returns whether an attempt without an answer may have been carried out.
+    /// Returns whether a failed attempt may have taken effect.
     #[must_use]
     pub fn may_have_happened(&self) -> bool {
         self.attempts.may_have_happened
@@ -258,12 +263,12 @@ impl Call {
         self.sent
     }
 
-    /// Returns the time at which the client gives up.
+    /// Returns the deadline of the request.
     pub(super) fn until(&self) -> Instant {
         self.until
     }
 
-    /// Draws the pause before another attempt, so that many clients do not come at once.
+    /// Returns a random backoff of 10 to 60 ms, so that clients do not retry in lockstep.
     #[must_use]
     pub fn pause(choices: &mut Stream) -> Duration {
         Duration::from_millis(choices.between(PAUSE.0, PAUSE.1))

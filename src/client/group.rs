@@ -1,27 +1,29 @@
-//! One member of a consumer group, for one session: a state machine without IO.
+//! One member of a consumer group, for the duration of one session, as a sans-IO machine.
 //!
 //! # The problem
 //!
-//! Consumers with one name share the partitions of a topic. Each partition needs one owner at a time, and the next owner must
-//! continue where the last one stopped, although that one may only be paused.
+//! The members of a group share the partitions of a topic. Each partition needs one owner at a time, and the next owner
+//! must continue where the previous one stopped, even though that one may only be paused.
 //!
 //! # The idea
 //!
-//! Everything is in the [map](keys), so nodes know nothing of groups. A member has a key that ends with its session and lists its
-//! partitions. All members watch these keys, and each computes its own [share]. There is no coordinator, and no moment in which
-//! all stop (as in KIP-429).
+//! All state is in the [key-value store](keys), so nodes know nothing about groups. Each member has an ephemeral key
+//! that lists its partitions. All members watch these keys, and each computes its own [share]. There is no coordinator,
+//! and rebalancing is incremental, as in KIP-429.
 //!
 //! ```text
-//!   take      read the positions ─► read the members: no owner? ─► if the positions are unchanged: write them, and the own key
-//!   commit    if the own key exists: write the positions, and the changes of the program
-//!   give up   stop reading ─► the program finishes its records ─► commit, with the own key
+//!   acquire   read the positions ─► read the members: no owner? ─► if the positions are unchanged:
+//!                                                                  write them and the member's key
+//!   commit    if the member's key exists: write the positions and the application's changes
+//!   revoke    stop reading ─► the application finishes its records ─► commit and update the member's key
 //! ```
 //!
-//! Each owner wrote the position when it took the partition. If that was before the first read, the second one shows the owner.
-//! If it was later, the condition fails. So there is one owner. A member that has lost its key changes nothing any more.
+//! Each owner writes the position when it acquires a partition. If that happened before the first read, the second read
+//! shows the owner. If it happened later, the condition fails. A partition therefore has at most one owner, and a
+//! member that has lost its key cannot change anything.
 //!
-//! A member has one transaction in progress. If its outcome is unknown, the driver drops the machine and the session, and joins
-//! again. The stored positions then show what has happened.
+//! A member has at most one transaction in flight. If its outcome is unknown, the driver drops the machine and the
+//! session, and rejoins. The stored positions then show whether it was applied.
 
 mod keys;
 mod share;
@@ -47,21 +49,29 @@ pub use self::keys::{GroupKeys, GroupMember};
 /// Maximum number of positions in one transaction, beside the key of the member.
 const POSITIONS_MAX: usize = OPERATIONS_MAX - 1;
 
-/// Configuration of a member.
+/// The configuration of a member of a consumer group.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(alias = "GroupConfig")]
 pub struct GroupSettings {
-    /// Name under which operators see the member. It need not be unique.
+    /// The name under which operators see the member. It does not have to be unique.
     pub member: String,
-    /// Whether a new group leaves out the records that exist. Partitions that are added later are always read from their start.
+    /// Whether a new group starts at the end of each partition instead of its start. Defaults to `false`.
+    ///
+    /// Partitions that are added later are always read from their start.
     pub begins_at_end: bool,
-    /// Whether a log that differs from the position is an error. By default the member goes on at the first record that differs.
+    /// Whether a diverged log or a recreated topic is an error. Defaults to `false`.
+    ///
+    /// By default, the member reports an event and continues at the first record that differs.
     pub stops_at_difference: bool,
-    /// Lifetime of its lease: the others take over this long after a crash. 10 s by default.
+    /// The lifetime of the member's lease, after which the others take over from a crashed member. Defaults to 10 s.
+    #[doc(alias = "session_timeout")]
     pub lifetime: Duration,
-    /// Maximum time between finishing records and committing them. 2.5 s by default.
+    /// The interval at which processed records are committed. Defaults to 2.5 s.
     pub commit_interval: Duration,
-    /// Time that the program has to finish the records of a partition that it must give up. After it, the next owner gets them,
-    /// too. 60 s by default.
+    /// The time that the application has to finish the records of a revoked partition. Defaults to 60 s.
+    ///
+    /// After that, the next owner receives those records, too.
+    #[doc(alias = "rebalance_timeout")]
     pub hand_over_within: Duration,
 }
 
@@ -78,14 +88,14 @@ impl Default for GroupSettings {
     }
 }
 
-/// Consecutive records of one partition.
+/// A batch of consecutive records from one partition, as a group member receives it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupRecords {
-    /// The records.
+    /// The records, in offset order.
     pub records: Vec<Consumed>,
-    /// Their partition, and the position after them.
+    /// The partition of the records, and the position after the last one.
     pub position: RecordPosition,
-    /// Fencing token: each later owner of the partition has a higher one.
+    /// The fencing token of this owner. Each later owner of the partition has a higher one.
     pub token: LogIndex,
 }
 
@@ -96,50 +106,59 @@ pub enum GroupInput {
     Partitions(u32),
     /// Result of [`GroupOutput::Scan`].
     Scanned(Page),
-    /// Result of [`GroupOutput::Watch`]; `None` if the map has forgotten these changes.
+    /// Result of [`GroupOutput::Watch`], or `None` if the changes have been compacted.
     Watched(Option<Changes>),
     /// Result of [`GroupOutput::Transact`].
     Transacted(Transacted),
-    /// Records of a partition. If there are none, the reader is at its end and reads on. Otherwise it waits for
-    /// [`GroupOutput::Continue`].
+    /// Records that were read from a partition.
+    ///
+    /// An empty batch means that the reader is at the end of the log and keeps polling. After any other batch, the
+    /// reader must wait for [`GroupOutput::Continue`].
     Read(GroupRecords),
-    /// The program has finished the records that it has [taken](Group::take).
+    /// The application has processed the records that it has [taken](Group::take).
     Finished,
-    /// Commit everything, also the records that the program has taken, together with these changes. Their `otherwise` is ignored.
+    /// Commit all records that the application has taken, atomically with this transaction. Its `otherwise` is ignored.
     Commit(Transaction),
-    /// Commit what is finished, and leave the group.
+    /// Commit the processed records, and leave the group.
     Leave,
 }
 
 /// Output of a [`Group`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum GroupOutput {
-    /// Read keys, linearizably.
+    /// Run this scan as a linearizable query.
     Scan(Scan),
     /// Wait for the changes of these keys after this index.
     Watch(Range, LogIndex),
-    /// Execute a transaction in the session.
+    /// Apply this transaction in the member's session.
     Transact(Transaction),
-    /// Begin to read a partition.
+    /// Start reading a partition.
     Start {
         /// Number of the partition.
         number: u32,
-        /// Token for its [`GroupRecords`].
+        /// Fencing token to put into its [`GroupRecords`].
         token: LogIndex,
-        /// Position of the group; `None` for the start of the log.
+        /// Committed position of the group, or `None` for the start of the log.
         position: Option<RecordPosition>,
     },
     /// Read the next records of a partition.
     Continue(u32),
     /// Stop reading a partition.
     Stop(u32),
-    /// Result of [`GroupInput::Commit`]. If the conditions of the program are not met, nothing was committed with them.
+    /// Result of [`GroupInput::Commit`]. If its conditions were not met, the position was not committed either.
     Committed(Transacted),
-    /// The member has left, or was removed ([`ClientError::LeaseLost`]), or cannot read a key. This is the last output.
+    /// The member has left, was removed ([`ClientError::LeaseLost`]), or cannot decode a value. This is the last
+    /// output.
     Ended(Result<(), ClientError>),
 }
 
-/// One member of a consumer group, from its first transaction to the end of its session.
+/// A sans-IO member of a consumer group, for the duration of one session.
+///
+/// It decides which partitions the member reads and what it commits. The group has no coordinator: members watch each
+/// other's ephemeral keys in the key-value store, and acquire and revoke partitions with transactions.
+///
+/// Drive it as a [`Machine`], and get records with [`take`](Self::take). If the outcome of a transaction is unknown,
+/// drop the machine and its session, and join again.
 #[derive(Clone, Debug)]
 pub struct Group {
     keys: GroupKeys,
@@ -153,18 +172,18 @@ pub struct Group {
     watch: Watch,
     share: Option<Share>,
     owned: BTreeMap<u32, Owned>,
-    /// Partitions that are to be given up, each with the time until which the program may work on it.
+    /// Revoked partitions, each with the deadline for the application to finish its records.
     revoked: BTreeMap<u32, Instant>,
-    /// Records that wait for the program; one answer of each partition at most.
+    /// Records that wait for the application; at most one batch per partition.
     ready: VecDeque<GroupRecords>,
-    /// Position after the records that the program has taken.
+    /// Position after the records that the application has taken.
     in_work: Option<RecordPosition>,
-    /// Positions after finished records that are not committed yet, and the time at which they are.
+    /// Positions after processed records that are not committed yet. They are committed at `commit_at`.
     finished: BTreeMap<u32, RecordPosition>,
     commit_at: Instant,
     /// Partition at which a commit continues that needs several transactions.
     commit_from: u32,
-    /// Commit that the program waits for, with the position after its records.
+    /// Commit that the application waits for, with the position after its records.
     ordered: Option<(Transaction, Option<RecordPosition>)>,
     is_leaving: bool,
     step: Step,
@@ -195,7 +214,7 @@ enum Step {
     Taking(Vec<(u32, Option<RecordPosition>)>),
     /// Any transaction of which only the success matters.
     Writing,
-    /// With the number of the program's operations, and the positions that are written beside them.
+    /// With the number of the application's operations, and the positions that are written with them.
     Committing(usize, Vec<RecordPosition>),
     Leaving,
     Ended,
@@ -237,7 +256,9 @@ impl Group {
         group
     }
 
-    /// Takes the next records for the program, if it has finished the last ones. Poll the machine afterwards.
+    /// Returns the next batch, if one is ready and the application has finished the previous one.
+    ///
+    /// Poll the machine afterwards.
     pub fn take(&mut self) -> Option<GroupRecords> {
         if self.in_work.is_some() || self.is_committing() {
             return None;
@@ -248,19 +269,19 @@ impl Group {
         Some(next)
     }
 
-    /// Returns whether the program has taken records, and their partition has not been given up since.
+    /// Returns whether the application has taken unfinished records of a partition that the member still owns.
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.in_work.is_some()
     }
 
-    /// Returns whether a [`GroupInput::Commit`] has no result yet. No other one may be passed until then.
+    /// Returns whether a [`GroupInput::Commit`] is in progress. Do not pass another one while it is.
     #[must_use]
     pub fn is_committing(&self) -> bool {
         self.ordered.is_some() || matches!(self.step, Step::Committing(..))
     }
 
-    /// Returns whether the member has its whole share, and the program has taken all records that exist in it.
+    /// Returns whether the member owns its full share of partitions, and has reached the end of each.
     #[must_use]
     pub fn is_at_end(&self) -> bool {
         self.share.as_ref().is_some_and(|share| share.count == self.owned.len())
@@ -450,7 +471,7 @@ impl Group {
         Ok(())
     }
 
-    /// Commits the changes of the program and the position after its records in one transaction.
+    /// Commits the application's changes and the position after its records in one transaction.
     fn commit_with(&mut self, mut changes: Transaction, position: Option<RecordPosition>) {
         let own = position.as_ref().map(|position| position.partition().number);
         let others = self.finished.iter().filter(|(number, _)| Some(**number) != own);

@@ -1,8 +1,8 @@
-//! The key of a participant that has gone on: its program learns when the key is gone.
+//! Detects that the key of a lock holder was deleted.
 //!
-//! The key lasts as long as its session. But an operator can delete it, to free a lock, or the cluster is continued from a
-//! backup that does not have it. Below feature level [`INDEXES`](crate::kv::INDEXES), a plain write also takes the key out of its
-//! session, and the other participants ignore it from then on.
+//! The key normally lasts as long as its session. However, an operator can delete it to break a lock, or the cluster
+//! can be restored from a backup that lacks it. Below feature level [`INDEXES`](crate::kv::INDEXES), a plain write also
+//! detaches the key from its session, and the other participants then ignore it.
 
 use bytes::Bytes;
 
@@ -12,9 +12,11 @@ use super::watch::WatchPosition;
 use crate::id::LogIndex;
 use crate::kv::{Page, Query, Range, Refusal, Scan};
 
-/// Follows the key of a place. Carry out each [`query`](Holding::query), and pass its answer to
-/// [`answered`](Holding::answered).
+/// Watches the key of a lock holder, and detects its deletion.
+///
+/// In a loop, run the [`query`](Holding::query) and pass its answer to [`answered`](Holding::answered).
 #[derive(Clone, Debug)]
+#[doc(alias = "LockWatcher")]
 pub struct Holding {
     key: Bytes,
     token: LogIndex,
@@ -23,25 +25,27 @@ pub struct Holding {
 }
 
 impl Holding {
-    /// Begins with a key that was created at an index.
+    /// Starts to watch a key that was created at the log index `token`.
     #[must_use]
     pub fn new(key: Bytes, token: LogIndex) -> Holding {
         let watch = Some(WatchPosition::new(Range::key(key.clone()), token));
         Holding { key, token, watch }
     }
 
-    /// Returns the next query. A node may hold its answer back for some seconds.
+    /// Returns the next query. A node may delay its answer for a few seconds.
     #[must_use]
     pub fn query(&self) -> Query {
         let read = || Query::Scan(Scan::of(Range::key(self.key.clone())));
         self.watch.as_ref().map_or_else(read, WatchPosition::query)
     }
 
-    /// Handles the answer to the query, of a node that had applied the log up to `applied`. Returns whether it had anything new.
+    /// Handles the answer of a node that had applied the log up to `applied`, and returns whether it contained anything
+    /// new.
     ///
     /// # Errors
     ///
-    /// [`ClientError::LeaseLost`] if the key is gone, [`ClientError::Answer`] if the answer cannot be decoded.
+    /// Returns [`ClientError::LeaseLost`] if the key is gone, and [`ClientError::Answer`] if the answer cannot be
+    /// decoded.
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<bool, ClientError> {
         let Some(watch) = &mut self.watch else {
             let page: Page = decode(answer)?;

@@ -1,13 +1,13 @@
-//! The time of a lease: when it is renewed, and until when its program may rely on it.
+//! The timing of a lease: when it is renewed, and until when the client may rely on it.
 //!
-//! The cluster ends a session when its lifetime has passed without a command. The program must have stopped by then. So the
-//! lease counts from the moment *before* each command was sent that was answered, by the clock of this process, and it is lost
-//! when nine tenths of the lifetime have passed. The cluster counts from the moment when the command was appended, which is
-//! later. So the program learns of the loss first, as long as the clocks of the process and of the leader run equally fast
-//! to within a tenth. A change of the leader only makes the session last longer.
+//! The cluster expires a session when its lifetime passes without a command, and the application must have stopped by
+//! then. The client therefore counts from the moment *before* it sent the last acknowledged command, and considers the
+//! lease lost after 90% of the lifetime. The cluster counts from the later moment at which the command was appended. So
+//! the client notices the loss first, as long as its clock rate is within 10% of the leader's. A leader change only
+//! extends the session.
 //!
-//! A process that is paused for a longer time can wake up after its session has ended, and act before it looks at the
-//! lease. Only a fencing token helps against that.
+//! A paused process can resume after its session has expired, and act before it checks the lease. Only a fencing token
+//! protects against that.
 
 use core::time::Duration;
 
@@ -17,7 +17,11 @@ use crate::time::Instant;
 /// Part of the lifetime after which a lease is renewed, and after which a renewal without an answer is sent again.
 const RENEWALS: u32 = 4;
 
-/// The time of a lease.
+/// Computes when a lease must be renewed, and until when the client may rely on it.
+///
+/// Both count from the moment at which the last acknowledged command was sent. A renewal is due after a quarter of the
+/// lifetime, and the lease is lost after 90% of it. The client therefore notices the loss before the cluster expires
+/// the session, as long as its clock rate is within 10% of the leader's.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct LeaseTime {
     lifetime: Duration,
@@ -27,33 +31,33 @@ pub struct LeaseTime {
 }
 
 impl LeaseTime {
-    /// Begins with a session of this lifetime, which was opened by a request that was sent at this time.
+    /// Starts the timing for a session with this lifetime, whose opening request was sent at `sent`.
     #[must_use]
     pub fn new(lifetime: Duration, sent: Instant) -> LeaseTime {
         let lifetime = lifetime.clamp(LIFETIMES.0, LIFETIMES.1);
         LeaseTime { lifetime, renewed: sent, is_lost: false }
     }
 
-    /// Returns the time until which the program may rely on the lease; `None` if the lease is lost.
+    /// Returns the time until which the client may rely on the lease, or `None` if it is known to be lost.
     #[must_use]
     pub fn until(&self) -> Option<Instant> {
         (!self.is_lost).then(|| self.renewed + self.lifetime / 10 * 9)
     }
 
-    /// Returns the time at which the lease has to be renewed.
+    /// Returns the time at which the next renewal is due.
     #[must_use]
     pub fn due(&self) -> Instant {
         self.renewed + self.lifetime / RENEWALS
     }
 
-    /// Returns how long the client waits for the answer to a renewal before it asks another node.
+    /// Returns the timeout for one renewal, after which the client tries another node.
     #[must_use]
     pub fn patience(&self) -> Duration {
         self.lifetime / RENEWALS
     }
 
-    /// Records at `now` that a command of the session was answered, which was sent at `sent`. A lease that was lost meanwhile
-    /// stays lost, since its program has stopped.
+    /// Records that a command that was sent at `sent` was acknowledged at `now`. A lease that was lost in the meantime
+    /// stays lost, because the application has stopped its work.
     pub(super) fn renewed(&mut self, sent: Instant, now: Instant) {
         self.is_lost |= self.until().is_none_or(|until| until <= now);
         self.renewed = self.renewed.max(sent);

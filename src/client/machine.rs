@@ -1,12 +1,4 @@
-//! A client without IO: carries out the requests of a program that has a transport of its own.
-//!
-//! ```text
-//!   program: Ask, Execute, Cancel ──► ClientMachine ──► Send ──► transport ──► a node
-//!                        Done ◄──────────┘     ▲                                 │
-//!                                              └── Answered ◄── transport ◄──────┘
-//! ```
-//!
-//! `examples/own_loop.rs` is a complete program.
+//! [`ClientMachine`]: a sans-IO client, for an application that has its own transport.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -24,49 +16,51 @@ use crate::rng::{Seed, Stream};
 use crate::session::{Proposal, Ticket};
 use crate::time::Instant;
 
-/// What a program wants from its client, and what the transport has to report. `id` is the program's number of a request: each
-/// is used once.
+/// An input of a [`ClientMachine`]: a request from the application, or a result from the transport.
+///
+/// The application chooses a unique `id` for each request.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum ClientInput {
-    /// Carry out a request, until this time.
+    /// Send a request, and retry it where that is safe.
     Ask {
-        /// Number of the request.
+        /// ID of the request.
         id: u64,
-        /// The request. [`Proposal::Once`] is for commands with numbers of your own.
+        /// The request. Use [`Proposal::Once`] only if you assign sequence numbers yourself.
         request: Request,
-        /// Time at which the client gives up.
+        /// Deadline of the request.
         until: Instant,
     },
-    /// Execute a command exactly once, in a session that this client has opened. An empty command renews the session.
+    /// Apply a command exactly once, in a session that this client has opened. An empty command renews the session.
     Execute {
-        /// Number of the request.
+        /// ID of the request.
         id: u64,
         /// ID of the session.
         session: LogIndex,
         /// The command.
         command: Bytes,
-        /// Time at which the client gives up.
+        /// Deadline of the request.
         until: Instant,
     },
-    /// End a session that this client has opened, with everything that belongs to it. Below feature level
-    /// [`SESSIONS_END`](crate::session::SESSIONS_END), it ends when its lifetime has passed.
+    /// End a session that this client has opened, which deletes its ephemeral keys.
+    ///
+    /// Below feature level [`SESSIONS_END`](crate::session::SESSIONS_END), the session lasts until it expires.
     End {
-        /// Number of the request.
+        /// ID of the request.
         id: u64,
         /// ID of the session.
         session: LogIndex,
-        /// Time at which the client gives up.
+        /// Deadline of the request.
         until: Instant,
     },
-    /// Forget a request: its outcome does not matter any more. It may still be carried out.
+    /// Cancel a request, so that it produces no output. It may still take effect.
     Cancel {
-        /// Number of the request.
+        /// ID of the request.
         id: u64,
     },
-    /// An attempt has ended.
+    /// The transport reports the outcome of a [`ClientOutput::Send`].
     Answered {
-        /// Number of the request.
+        /// ID of the request.
         id: u64,
         /// Number of the attempt.
         attempt: u64,
@@ -75,12 +69,12 @@ pub enum ClientInput {
     },
 }
 
-/// What the driver of a client has to do.
+/// An output of a [`ClientMachine`], which its driver must handle.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ClientOutput {
-    /// Send a request to a node, and report the outcome of this attempt.
+    /// Send a request to a node, and report the outcome with [`ClientInput::Answered`].
     Send {
-        /// Number of the request.
+        /// ID of the request.
         id: u64,
         /// Number of the attempt, from 1.
         attempt: u64,
@@ -89,19 +83,27 @@ pub enum ClientOutput {
         /// The request.
         request: Request,
     },
-    /// A request has ended.
+    /// A request has completed. Return the result to the application.
     Done {
-        /// Number of the request.
+        /// ID of the request.
         id: u64,
         /// The reply, or the reason why there is none.
         result: Result<Reply, ClientError>,
     },
 }
 
-/// A client of a cluster, for a program with a transport of its own.
+/// A sans-IO client of a cluster, for an application that has its own transport.
 ///
-/// It is a [`Machine`]: pass in [inputs](ClientInput) and the time, and handle all [outputs](ClientOutput). It follows the same
-/// rules as `Client`.
+/// It finds the leader, retries requests and manages sessions in the same way as the QUIC `Client`. Drive it as a
+/// [`Machine`]: pass in [inputs](ClientInput) and the current time, and handle all [outputs](ClientOutput).
+///
+/// ```text
+///   application ── Ask, Execute, Cancel ──► ClientMachine ── Send ──► transport ──► node
+///   application ◄───────── Done ─────────── ClientMachine ◄─ Answered ─ transport ◄─ node
+/// ```
+///
+/// The guide describes [how to drive it](crate::guide::driving#driving-a-client), and `examples/own_loop.rs` is a
+/// complete example.
 #[derive(Clone, Debug)]
 pub struct ClientMachine {
     nodes: Nodes,
@@ -149,7 +151,7 @@ enum Kind {
 }
 
 impl ClientMachine {
-    /// Creates a client that knows these nodes.
+    /// Creates a client for these nodes. `seed` determines the jitter of its retries.
     #[must_use]
     pub fn new(nodes: Nodes, seed: Seed) -> ClientMachine {
         ClientMachine {
@@ -164,7 +166,7 @@ impl ClientMachine {
         }
     }
 
-    /// Returns the numbers and the time of a session that this client has opened; `None` if it has ended.
+    /// Returns the state of a session that this client has opened, or `None` if it has ended.
     #[must_use]
     pub fn session(&self, session: LogIndex) -> Option<&Numbers> {
         self.sessions.get(&session).map(|session| &session.numbers)

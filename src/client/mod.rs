@@ -1,6 +1,28 @@
 //! Clients of a cluster: keys, locks, leases, watches, producers and consumers.
 //!
-//! The logic of these clients is sans-IO. Use [`proto::client`](crate::proto::client) to run it over your own transport.
+//! Start with a [`Client`]. Open one with [`Client::open`], or get one from a node in your process with
+//! [`RaftNode::client`](crate::RaftNode::client). The types in this table need the Cargo feature `quic-core`.
+//!
+//! | To | Use |
+//! |---|---|
+//! | read and write keys, or run a transaction | [`Client::get`], [`Client::put`], [`Client::transact`] |
+//! | follow the changes of a range of keys | [`Watch`] |
+//! | write keys that are deleted when your process fails | [`Lease`] |
+//! | take a lock, elect a leader or register a service | [`Lease`], [`LockGuard`] |
+//! | apply a command exactly once, despite retries | [`ClientSession`] |
+//! | send commands and queries to your own state machine | [`TypedClient`] |
+//! | create topics, find partition leaders or move replicas | [`PartitionManager`] |
+//! | write records to a topic | [`Producer`] |
+//! | read the records of one partition | [`Consumer`] |
+//! | share the partitions of a topic among several processes | [`GroupConsumer`] |
+//! | inspect or reset the positions of a consumer group | [`GroupPositions`] |
+//! | change the members of the cluster | [`Client::members`], [`Client::change_members`] |
+//!
+//! The guide has chapters on [keys, locks and leader election](crate::guide::coordination), on
+//! [your own state machine](crate::guide::state_machine), and on [topics](crate::guide::partitions).
+//!
+//! The logic of these clients is sans-IO. Use [`proto::client`](crate::proto::client) to run it over your own
+//! transport.
 
 mod call;
 mod group;

@@ -1,10 +1,10 @@
-//! A prefix for all keys of a client, so that several applications share a cluster without knowing each other's keys.
+//! A prefix for all keys of a client, so that several applications can share a cluster without key collisions.
 
 use bytes::Bytes;
 
 use crate::kv::{Changes, Operation, Outcome, Page, Range, Scan, Transacted, Transaction};
 
-/// The prefix. The program sends and gets keys without it.
+/// A key prefix that a client adds to its requests and removes from the answers.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Namespace(String);
 
@@ -15,37 +15,37 @@ impl Namespace {
         Namespace(prefix.into())
     }
 
-    /// Returns a namespace in this one.
+    /// Returns a nested namespace, whose prefix is this one followed by `prefix`.
     #[must_use]
     pub fn within(&self, prefix: &str) -> Namespace {
         Namespace(format!("{}{prefix}", self.0))
     }
 
-    /// Returns the name of a lock, an election or a service in the cluster.
+    /// Adds the prefix to the name of a lock, an election, a service or a consumer group.
     #[must_use]
     pub fn name(&self, name: &str) -> String {
         format!("{}{name}", self.0)
     }
 
-    /// Returns a key in the cluster.
+    /// Adds the prefix to a key.
     #[must_use]
     pub fn key(&self, key: Bytes) -> Bytes {
         if self.0.is_empty() { key } else { [self.0.as_bytes(), &key[..]].concat().into() }
     }
 
-    /// Returns a range in the cluster.
+    /// Adds the prefix to a range.
     #[must_use]
     pub fn range(&self, range: Range) -> Range {
         if self.0.is_empty() { range } else { range.within(self.0.as_bytes()) }
     }
 
-    /// Returns a scan in the cluster.
+    /// Adds the prefix to the range of a scan.
     #[must_use]
     pub fn scan(&self, scan: Scan) -> Scan {
         Scan { range: self.range(scan.range), ..scan }
     }
 
-    /// Returns a transaction in the cluster.
+    /// Adds the prefix to all keys and ranges of a transaction.
     #[must_use]
     pub fn transaction(&self, transaction: Transaction) -> Transaction {
         let operation = |operation| match operation {

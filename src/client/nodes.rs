@@ -1,6 +1,7 @@
-//! Decides which node gets the next request.
+//! Chooses the node for the next request.
 //!
-//! A client keeps to the node that answered last. It leaves a node that cannot serve, even if the node answers.
+//! A client sticks to the node that answered last. It moves on from a node that cannot serve, even if that node
+//! responds.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -15,11 +16,16 @@ const OWN_PAUSE: Duration = Duration::from_secs(5);
 /// Time for which a node that could not be reached is tried only after all others.
 const FAILURE_MEMORY: Duration = Duration::from_secs(5);
 
-/// Time for which a hint to such a node is ignored: the one that gave it has not noticed yet that the leader has stopped.
+/// Time for which a hint to such a node is ignored: the one that gave it has not noticed yet that the leader has
+/// stopped.
 const HINT_PAUSE: Duration = Duration::from_secs(1);
 
-/// The nodes that a client knows, and the one that it prefers.
+/// The addresses that a client knows, and its choice of the node for the next request.
+///
+/// The client sticks to the node that answered last, and follows redirects to the leader. For five seconds after it
+/// failed to reach a node, it tries that node last.
 #[derive(Clone, Debug)]
+#[doc(alias = "NodeSelector")]
 pub struct Nodes {
     addresses: Vec<PeerName>,
     /// Node in the process of the client.
@@ -35,15 +41,16 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Begins with the first of these addresses.
+    /// Creates the list. The first request goes to the first address.
     #[must_use]
     pub fn new(addresses: Vec<PeerName>) -> Nodes {
         let (own_after, avoided) = (Instant::ORIGIN, BTreeMap::new());
         Nodes { addresses, own: None, own_after, preferred: None, next: 0, avoided }
     }
 
-    /// Sets the node in the process of the client. It gets the first attempt of each query: every node answers queries, and
-    /// none faster.
+    /// Sets the node that runs in the client's process.
+    ///
+    /// It gets the first attempt of each query, because any node can answer queries.
     pub fn set_own(&mut self, address: PeerName) {
         self.own = Some(address);
     }

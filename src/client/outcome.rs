@@ -12,7 +12,7 @@ use crate::wire::REQUEST_BYTES_MAX;
 /// Maximum length of a command that fits into a request, in bytes. Nodes may have a lower limit.
 const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX - 1024;
 
-/// A command that was committed and applied.
+/// A command that was committed and applied, with its answer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Committed {
     /// Position of the command in the log.
@@ -21,8 +21,9 @@ pub struct Committed {
     pub answer: Bytes,
 }
 
-/// Answer to a query.
+/// The answer to a query.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(alias = "QueryResult")]
 pub struct Answered {
     /// Index up to which the answering node had applied the log.
     pub applied: LogIndex,
@@ -30,22 +31,29 @@ pub struct Answered {
     pub answer: Bytes,
 }
 
-/// Reason why a request failed.
+/// The reason why a request failed.
+///
+/// After [`Unknown`](Self::Unknown) or [`SessionExpired`](Self::SessionExpired), a write may have been applied. After
+/// [`Unavailable`](Self::Unavailable) or [`Rejected`](Self::Rejected), it was not, so a retry is safe.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// The command may or may not take effect. Read the state before you resend it.
+    /// The command may or may not have been applied, and may still be applied later.
+    ///
+    /// Retry only if the command is idempotent, or read the state first.
     #[error("it is unknown whether the command took effect: {0}")]
     Unknown(String),
-    /// The command did not take effect and never will.
+    /// A node rejected the request. The command was not applied and never will be.
     #[error("the command was rejected: {0}")]
     Rejected(#[from] Rejection),
-    /// The command's session has ended. If an earlier answer was lost, the command may have been executed. Read the
-    /// state, then open a new session.
+    /// The session has ended. An earlier attempt of the command may have been applied.
+    ///
+    /// Read the state before you repeat the command in a new session.
     #[error("the session has expired; read the state before you send the command again in a new session")]
     SessionExpired,
-    /// No node accepted the request before the deadline, or none accepts the client's certificate. The command did not
-    /// take effect and never will.
+    /// No node accepted the request before the timeout, or all nodes rejected the client's certificate.
+    ///
+    /// The command was not applied and never will be.
     #[error("no node accepted the request; last reason: {0}")]
     Unavailable(String),
     /// The answer to a query does not fit into a message. Query less data at a time.
@@ -56,48 +64,53 @@ pub enum ClientError {
         /// The limit in bytes.
         limit: u64,
     },
-    /// The answer cannot be decoded: the cluster runs another state machine.
+    /// The answer was unexpected or could not be decoded, usually because the cluster runs another state machine.
+    ///
+    /// A command may have been applied.
     #[error("unexpected answer: {0}")]
     Answer(String),
-    /// The state machine of the cluster has no key-value map, so locks, elections and watches do not work, either. Nothing was
-    /// changed.
+    /// The cluster's state machine does not include the key-value store. Nothing was changed.
+    ///
+    /// Keys, locks, elections, watches and consumer groups need it. Add it with [`WithMap`](kv::WithMap).
     #[error(
-        "the cluster runs a state machine without the key-value map: add the map with `kv::WithMap`; nothing was changed"
+        "the cluster's state machine has no key-value store: add one with `kv::WithMap`; nothing was changed"
     )]
+    #[doc(alias = "NoKeyValueStore")]
     NoMap,
-    /// The command needs a later version of the state machine's rules than the one in force. Nothing was changed.
+    /// The command needs a version of the state machine that the cluster has not activated yet. Nothing was changed.
     #[error(
-        "the command needs version {needed} of the rules, but version {in_force} is in force: upgrade all nodes; nothing was changed"
+        "the command needs version {needed} of the state machine, but version {in_force} is active: upgrade all nodes; nothing was changed"
     )]
     VersionTooLow {
         /// Version that the command needs.
         needed: u16,
-        /// Version in force.
+        /// Version that is active in the cluster.
         in_force: u16,
     },
-    /// The map did not execute the transaction or query. Nothing was changed.
+    /// The key-value store rejected the transaction or query. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// Some node may not support transactions, leases and watches, so the cluster does not use them yet. Upgrade all
-    /// nodes.
-    #[error("the cluster cannot use transactions, leases and watches yet; upgrade all nodes: {0}")]
+    /// The request needs a feature level or a release that not all nodes are known to support. Upgrade all nodes.
+    #[error("the cluster does not support this request yet; upgrade all nodes: {0}")]
     NotUpgraded(String),
-    /// The client could not renew its lease in time, or the key of a lock or another place is gone. Stop what it protects.
-    #[error("the lease is lost: it could not be renewed in time, or its key is gone; stop what it protects")]
+    /// The lease could not be renewed in time, or the key of a lock was deleted. Stop the work that it protects.
+    #[error("the lease is lost: it was not renewed in time, or its key was deleted; stop the work that it protects")]
     LeaseLost,
-    /// A lock was not free in time. The program does not wait for it any more.
-    #[error("it was not free in time")]
+    /// The wait for a lock, an election, a permit or a barrier timed out. The client leaves the queue.
+    #[error("timed out waiting for the lock, election, permit or barrier")]
+    #[doc(alias = "LockTimeout")]
     NotFree,
-    /// The cluster has as many sessions as it can keep. Programs that take many locks should share a lease.
+    /// The cluster's session table is full. Share one lease among many locks, and end unused sessions.
     #[error(
         "the cluster has too many sessions to open another one; share leases, or end those that are not needed"
     )]
     TooManySessions,
-    /// A compare-and-set found this value instead of the expected one, and changed nothing.
+    /// A compare-and-set found this value instead of the expected one. Nothing was changed.
     #[error("the key does not have the expected value; nothing was changed")]
     Conflict(Option<Bytes>),
-    /// The node has taken no snapshot, because its state machine cannot decode the state that it encoded at this index. The
-    /// node keeps its log.
+    /// The node took no snapshot, because its state machine cannot decode the state that it encoded at this index.
+    ///
+    /// The node keeps its log.
     #[error(
         "the state machine cannot decode its own state at index {0}, so the node keeps its log; the node has logged the reason"
     )]
@@ -127,7 +140,7 @@ pub(super) fn too_large(length: usize, limit: usize) -> ClientError {
     Rejection::TooLarge { length: in_bytes(length), limit: in_bytes(limit) }.into()
 }
 
-/// Decodes the answer of the map to a query.
+/// Decodes the key-value store's answer to a query.
 pub(crate) fn decode<T: DeserializeOwned>(answer: &[u8]) -> Result<T, ClientError> {
     let answer = kv::decode_answer(answer).map_err(|error| ClientError::Answer(error.to_string()))?;
     answer.map_err(ClientError::Refused)

@@ -1,8 +1,8 @@
-//! The rules by which a request to the leader of a partition is repeated: a state machine without IO, for one request.
+//! Sans-IO retry logic for one request to the leader of a partition.
 //!
-//! The client knows the leader from its copy of the metadata, which may be slightly out of date. A node that is not the
-//! leader rejects the request, and the client looks into the metadata again. The result distinguishes a request that
-//! certainly changed nothing from one that a silent node may have carried out.
+//! The client knows the leader from its copy of the metadata, which may be slightly stale. A node that is not the
+//! leader rejects the request, and the client consults the metadata again. The result distinguishes a request that
+//! certainly had no effect from one that an unresponsive node may have applied.
 
 use core::time::Duration;
 
@@ -23,20 +23,25 @@ const ATTEMPT: Duration = Duration::from_secs(3);
 /// rejected would be reported as possibly written.
 const LEAST: Duration = Duration::from_millis(100);
 
-/// Reason why a request to the leader of a partition was not answered.
+/// The reason why a request to the leader of a partition failed.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(alias = "PartitionCallError")]
 pub enum Unanswered {
-    /// The request is invalid for every leader. Nothing was changed.
+    /// The leader rejected the request, and a retry cannot succeed. Nothing was changed.
     Refused(PartitionRequestError),
     /// The topic or partition does not exist, or the cluster does not allow the request. Nothing was changed.
     Failed(PartitionError),
-    /// No leader accepted the request in time, for this last reason. Nothing was changed.
+    /// No leader accepted the request before the deadline. Contains the last failure. Nothing was changed.
+    #[doc(alias = "Timeout")]
     TooLate(String),
-    /// A node may have carried out the request.
+    /// The request may or may not have taken effect.
     Unknown(String),
 }
 
-/// One request to the leader of a partition, from its first attempt to its outcome.
+/// The retry state of one request to the leader of a partition.
+///
+/// For each attempt, call [`begin`](Self::begin) and look up the leader. Then call [`answered`](Self::answered) with
+/// the result, or [`not_sent`](Self::not_sent) if there is no route.
 #[derive(Clone, Debug)]
 pub struct PartitionCall {
     attempts: Attempts,
@@ -51,8 +56,10 @@ pub struct PartitionCall {
 }
 
 impl PartitionCall {
-    /// Begins a request, which is repeated until this time. A batch that a node may have written is repeated only for
-    /// `repeats_for`, and only if it has a stamp.
+    /// Creates the state for a request that may be retried until the deadline `until`.
+    ///
+    /// A batch that may have been written is retried only if it has a producer ID and a sequence number, and only for
+    /// `repeats_for`.
     #[must_use]
     pub fn new(request: &PartitionRequest, until: Instant, repeats_for: Duration) -> PartitionCall {
         let (may_repeat, waits, repeats_for) = match request {
@@ -65,11 +72,11 @@ impl PartitionCall {
         PartitionCall { attempts, waits, repeats_for, until, least: Duration::ZERO, began: Instant::ORIGIN }
     }
 
-    /// Begins an attempt. Returns how long the client waits for the answer.
+    /// Starts an attempt, and returns its timeout.
     ///
     /// # Errors
     ///
-    /// The outcome, if the time for the request is over.
+    /// Returns the final error of the request if too little time remains before its deadline.
     pub fn begin(&mut self, now: Instant) -> Result<Duration, Unanswered> {
         let left = self.until.saturating_since(now);
         if left <= self.least {
@@ -81,8 +88,9 @@ impl PartitionCall {
         Ok(left.min(ATTEMPT + self.waits))
     }
 
-    /// Handles that the request cannot be sent: the metadata name no leader, or have no such partition. Returns the outcome,
-    /// or `None` if the client tries again after a pause.
+    /// Handles an attempt that could not be routed, because the partition has no leader or does not exist.
+    ///
+    /// Returns the final error, or `None` if the client should retry after a backoff.
     pub fn not_sent(&mut self, error: PartitionError) -> Option<Unanswered> {
         if let PartitionError::Leaderless(_) | PartitionError::NodeUnknown(_) = error {
             self.attempts.failed(error.to_string(), false);
@@ -91,8 +99,9 @@ impl PartitionCall {
         Some(self.over(Unanswered::Failed(error)))
     }
 
-    /// Handles the outcome of an attempt at the node with this address. Returns the outcome of the request, or `None` if the
-    /// client tries again after a pause.
+    /// Handles the outcome of an attempt at `address`.
+    ///
+    /// Returns the final result, or `None` if the client should retry after a backoff.
     pub fn answered(
         &mut self,
         address: &PeerName,
@@ -109,7 +118,7 @@ impl PartitionCall {
                 (rejection.to_string(), false)
             }
             Ok(Reply::Rejected(rejection)) => return Some(Err(self.over(failed(rejection.into())))),
-            Ok(Reply::Unknown) => ("it had no room for the answer".to_owned(), true),
+            Ok(Reply::Unknown) => ("the node had no memory for the response".to_owned(), true),
             Ok(other) => return Some(Err(self.over(failed(ClientError::unexpected(&other))))),
             Err(Failure::NotSent(why) | Failure::Refused(why)) => (why, false),
             Err(Failure::Lost(why)) => (why, true),
@@ -127,7 +136,8 @@ impl PartitionCall {
         (!goes_on).then(|| Err(Unanswered::Unknown(self.attempts.reason())))
     }
 
-    /// Returns the outcome after an answer that says that nothing was changed. An earlier attempt may have been carried out.
+    /// Returns the outcome after an answer that says that nothing was changed. An earlier attempt may have been carried
+    /// out.
     fn over(&self, unanswered: Unanswered) -> Unanswered {
         let why = match &unanswered {
             Unanswered::Refused(error) => error.to_string(),
@@ -138,8 +148,8 @@ impl PartitionCall {
     }
 }
 
-/// Returns whether a leader may have written the records although it reports this error. `None` if no leader ever accepts the
-/// request.
+/// Returns whether a leader may have written the records although it reports this error. `None` if no leader ever
+/// accepts the request.
 fn may_have_written(error: &PartitionRequestError) -> Option<bool> {
     match error {
         PartitionRequestError::NotLeader { .. }
@@ -160,26 +170,26 @@ fn may_have_written(error: &PartitionRequestError) -> Option<bool> {
     }
 }
 
-/// Reason why a request that concerns topics or partitions failed.
+/// The reason why an operation on topics or partitions failed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PartitionError {
     /// The cluster could not be reached, or does not allow the request.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The cluster refused the command and changed nothing.
+    /// The cluster rejected the command. Nothing was changed.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// There are not enough nodes for the replicas.
     #[error(transparent)]
     Assign(#[from] AssignError),
-    /// No plan could be made.
+    /// The rebalance plan could not be computed.
     #[error(transparent)]
     Plan(#[from] PlanError),
     /// The topic does not exist. Create it first.
     #[error("topic {0:?} does not exist")]
     TopicUnknown(String),
-    /// The name belongs to a topic with another configuration. Configure or extend that topic, or use another name.
+    /// A topic with this name exists with other settings. Change that topic, or use another name.
     #[error("topic {topic:?} already exists with other settings: {difference}")]
     TopicDiffers {
         /// Name of the topic.
@@ -187,8 +197,7 @@ pub enum PartitionError {
         /// Settings that differ.
         difference: String,
     },
-    /// The topic was deleted and created again. Offsets and other knowledge of the old topic do not apply to the new
-    /// one.
+    /// The topic was deleted and recreated. Offsets of the old topic do not apply to the new one.
     #[error(
         "topic {0:?} was deleted and created again; offsets of the old topic do not apply to the new one"
     )]
@@ -210,7 +219,7 @@ pub enum PartitionError {
     #[error("node {0} is unknown: it has never registered")]
     NodeUnknown(NodeId),
     /// There is no plan to cancel.
-    #[error("no plan is being executed")]
+    #[error("no rebalance plan is in progress")]
     NoPlan,
 }
 

@@ -1,30 +1,30 @@
-//! Queues in the key-value map: the rule behind locks, elections, semaphores, barriers and registrations.
+//! Queues in the key-value store: the algorithm behind locks, elections, semaphores, barriers and registrations.
 //!
-//! Each participant adds a key that belongs to its session. The log index at which the key was created is its place in the
-//! queue. The participant reads the queue, and waits for the changes that can let it go on:
+//! Each participant adds an ephemeral key, and the log index at which the key was created orders the queue. The
+//! participant reads the queue, and watches for the changes that can let it proceed:
 //!
 //! ```text
-//!   entry ─► read the queue ─► judge by the rule ─┬─► go on
-//!                 ▲                               └─► watch ─┐
-//!                 └──────────────────────────────────────────┘
+//!   enter ─► read the queue ─► check the rule ─┬─► proceed
+//!                 ▲                            └─► watch ─┐
+//!                 └───────────────────────────────────────┘
 //! ```
 //!
-//! A holder may change the value of its key, so neither the order nor the mode of a lock depends on the value. The order is
-//! that of creation, and the mode is the end of the key.
+//! A holder may change the value of its key, so neither the order nor the mode of a lock depends on the value. The
+//! order is that of creation, and the mode is a suffix of the key.
 //!
 //! # Barriers
 //!
-//! A barrier is open only for a moment: when the last participant has come, the others may go on and leave at once. One that
-//! was paused would find an almost empty queue. So each participant notes that the barrier was open before it goes on, in a key
-//! beside the queue:
+//! A barrier may be open only for a moment: when the last participant arrives, the others can proceed and leave
+//! immediately. A paused participant would then find an almost empty queue. So before it proceeds, each participant
+//! records in a separate key that the barrier was open:
 //!
 //! ```text
-//!   as many as expected are there ─► the barrier was open for all places up to this one ─► go on
-//!   fewer are there ─► was it open for my place? ─┬─► go on
-//!                                                 └─► watch
+//!   enough participants ─► record: the barrier was open for all entries up to the last ─► proceed
+//!   too few ─► was it open for this entry? ─┬─► proceed
+//!                                           └─► watch
 //! ```
 //!
-//! The last one to leave removes the key.
+//! The last participant to leave deletes that key.
 
 use bytes::Bytes;
 
@@ -36,32 +36,34 @@ use crate::kv::{
     self, Entry, Operation, Outcome, Page, Query, Refusal, SYSTEM_PREFIX, Scan, Test, Transacted, Transaction,
 };
 
-/// First part of all keys of the queues. Programs should not use it for other keys.
+/// The prefix of the keys of locks and the other recipes. Applications should not write keys under it.
 pub const RECIPE_PREFIX: &str = SYSTEM_PREFIX;
-/// End of the key of a participant that wants a lock alone, and its first value. Earlier versions read only the value.
+/// Suffix of the key of an exclusive lock entry, and its initial value. Clients of 0.1.2 and earlier read only the
+/// value.
 const ALONE: &str = "alone";
 /// The same for a participant that shares a lock.
 const SHARED: &str = "shared";
 
-/// What a queue is for. Equal names of different kinds have nothing to do with each other.
+/// The kind of a queue. Each kind has its own namespace.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Queue {
-    /// A lock, which several participants may share.
+    /// The holders and waiters of an exclusive or shared lock.
     Lock,
-    /// The candidates for an office.
+    /// The candidates of a leader election.
     Election,
-    /// Those who have a permit, or wait for one.
+    /// The holders and waiters of a semaphore.
     Semaphore,
-    /// Those who have come to a barrier.
+    /// The participants that have arrived at a barrier.
     Barrier,
     /// The instances of a service.
     Service,
 }
 
 impl Queue {
-    /// Returns the first part of the keys of a queue. The length of the name keeps the keys of names such as `a` and `a/b`
-    /// apart.
+    /// Returns the key prefix of the queue with this name.
+    ///
+    /// The prefix contains the length of the name, so the queues `a` and `a/b` do not overlap.
     #[must_use]
     pub fn prefix(self, name: &str) -> String {
         let kind = match self {
@@ -79,19 +81,19 @@ fn prefix_of(kind: &str, name: &str) -> String {
     format!("{RECIPE_PREFIX}{kind}/{}/{name}/", name.len())
 }
 
-/// When a participant may go on.
+/// The condition under which a participant of a queue may proceed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Rule {
-    /// When it is the first.
+    /// Its entry is the first, as for an exclusive lock or an election.
     First,
-    /// When no participant before it wants to be alone.
+    /// No earlier entry is exclusive, as for a shared lock.
     Shared,
-    /// When fewer than this many are before it.
+    /// There are fewer earlier entries than this, as for a semaphore.
     Permits(usize),
-    /// When this many have been there at the same time.
+    /// This many participants have been present at the same time, as for a barrier.
     Participants(usize),
-    /// At once.
+    /// It proceeds immediately, as for a service registration.
     Always,
 }
 
@@ -128,12 +130,17 @@ impl Rule {
     }
 }
 
-/// The place of a participant in a queue.
+/// One participant's entry in the queue of a lock, an election, a semaphore, a barrier or a service.
 ///
-/// Execute the [`entry`](Place::entry) in a session, and pass its index to [`entered`](Place::entered). Then carry out each
-/// [`query`](Place::query) and each [`change`](Place::change), and pass on the answers, until there are no more: the
-/// participant may go on.
+/// 1. Apply the transaction from [`entry`](Place::entry) in a session, and pass its log index to
+///    [`entered`](Place::entered).
+/// 2. Run each [`query`](Place::query) and each [`change`](Place::change), and pass the results to
+///    [`answered`](Place::answered) and [`changed`](Place::changed). When both return `None`, the participant may
+///    proceed.
+/// 3. To release the entry, call [`leave`](Place::leave), apply the [`removal`](Place::removal), and pass its result to
+///    [`removed`](Place::removed).
 #[derive(Clone, Debug)]
+#[doc(alias = "QueueEntry")]
 pub struct Place {
     prefix: String,
     key: Bytes,
@@ -153,7 +160,7 @@ pub struct Place {
 enum State {
     /// The queue is read, as it was at an index or as it is.
     Reads(Scan),
-    /// Some change lets the participant go on, or makes it read the queue again.
+    /// Some change lets the participant proceed, or makes it read the queue again.
     Waits {
         watch: WatchPosition,
         reads_again: bool,
@@ -178,7 +185,7 @@ enum State {
 }
 
 impl Place {
-    /// Creates a place. `number` tells the places of a session apart: no other one may have the same number.
+    /// Creates an entry for the queue `name`. `number` must be unique among the entries of the session.
     #[must_use]
     pub fn new(queue: Queue, name: &str, rule: Rule, session: LogIndex, number: u64) -> Place {
         let prefix = queue.prefix(name);
@@ -189,39 +196,41 @@ impl Place {
         Place { prefix, key, rule, opened, token: None, last: None, entries: Vec::new(), state }
     }
 
-    /// Returns the key of the place.
+    /// Returns the key of the entry.
     #[must_use]
     pub fn key(&self) -> &Bytes {
         &self.key
     }
 
-    /// Returns the transaction that enters the queue. Others can read `value`; without one it says whether the participant
-    /// shares its turn.
+    /// Returns the transaction that adds the entry to the queue.
+    ///
+    /// Other clients can read `value`. It defaults to the mode of the entry, `alone` or `shared`.
     #[must_use]
     pub fn entry(&self, value: Option<Bytes>) -> Transaction {
         let value = value.unwrap_or(Bytes::from(self.rule.mode()));
         Transaction::new().then(Operation::hold(self.key.clone(), value))
     }
 
-    /// Handles that the entry was executed at an index, which is the fencing token.
+    /// Records the log index at which the entry was added, which is its fencing token.
     ///
-    /// The queue is first read as it was then. So the participant sees everything that happened since, such as the arrival
-    /// of the last one at a barrier which some have left already.
+    /// The first query reads the queue as of that index. The participant therefore sees all later changes, such as the
+    /// last arrival at a barrier that others have already left.
     pub fn entered(&mut self, token: LogIndex) {
         self.token = Some(token);
         self.read(Some(token));
     }
 
-    /// Leaves the queue. The participant does not go on any more.
+    /// Starts to leave the queue.
     ///
-    /// An entry that was cancelled may still be on its way. It must not arrive after the removal, or the place would be there
-    /// as long as the session. So the removal waits for all commands that the session has in flight now.
+    /// A cancelled transaction that adds the entry may still be in flight. If it were applied after the removal, the
+    /// entry would remain until the session ends. In that case, the removal waits for the session's commands in flight.
     pub fn leave(&mut self, numbers: &Numbers) {
         self.state = State::Leaves { after: if self.token.is_some() { 0 } else { numbers.next() } };
     }
 
-    /// Returns the transaction that removes the place for good. `None` if the place was not [left](Place::leave), or if an
-    /// earlier command of the session has not ended yet.
+    /// Returns the transaction that removes the entry.
+    ///
+    /// Returns `None` before [`leave`](Place::leave), and while the removal has to wait for an earlier command.
     #[must_use]
     pub fn removal(&self, numbers: &Numbers) -> Option<Transaction> {
         let State::Leaves { after } = &self.state else { return None };
@@ -233,12 +242,14 @@ impl Place {
         (numbers.oldest() >= *after).then(removal)
     }
 
-    /// Handles that the removal was executed. At a barrier, there is more to do: carry out the queries and changes, until there
-    /// are no more. With `waits`, that takes until all have left who were there at the same time.
+    /// Handles the result of the removal.
+    ///
+    /// For a barrier, continue to run the queries and changes until there are none. With `waits`, that lasts until all
+    /// participants of the round have left.
     ///
     /// # Errors
     ///
-    /// [`ClientError::LeaseLost`] if the place was gone before.
+    /// Returns [`ClientError::LeaseLost`] if the entry was already gone.
     pub fn removed(&mut self, done: &Transacted, waits: bool) -> Result<(), ClientError> {
         self.state = if self.last.is_some() { State::Departs { watch: None, waits } } else { State::Gone };
         let was_there = matches!(
@@ -248,8 +259,9 @@ impl Place {
         was_there.then_some(()).ok_or(ClientError::LeaseLost)
     }
 
-    /// Returns the transaction that has to be executed next, in the session of the place. Pass its answer to
-    /// [`changed`](Place::changed).
+    /// Returns the next transaction to apply in the entry's session, if there is one.
+    ///
+    /// Pass its result to [`changed`](Place::changed).
     #[must_use]
     pub fn change(&self) -> Option<Transaction> {
         let last = |last: LogIndex| Bytes::from(last.to_string());
@@ -272,7 +284,7 @@ impl Place {
         }
     }
 
-    /// Handles the answer to the last [`change`](Place::change).
+    /// Handles the result of the last [`change`](Place::change).
     pub fn changed(&mut self, done: &Transacted) {
         if let State::Clears = self.state {
             self.state = State::Gone;
@@ -289,8 +301,9 @@ impl Place {
         self.state = State::Reads(Scan { at, ..Scan::of(kv::Range::prefix(self.prefix.clone())) });
     }
 
-    /// Returns the next query, or `None` if the participant may go on. A node may hold the answer to [`Query::Watch`] back
-    /// for some seconds.
+    /// Returns the next query to run, if there is one.
+    ///
+    /// A node may delay its answer to a [`Query::Watch`] for a few seconds.
     #[must_use]
     pub fn query(&self) -> Option<Query> {
         match &self.state {
@@ -304,12 +317,13 @@ impl Place {
         }
     }
 
-    /// Handles the answer to the last query, of a node that had applied the log up to `applied`. Returns whether it had
-    /// anything new.
+    /// Handles the answer of a node that had applied the log up to `applied`, and returns whether it contained anything
+    /// new.
     ///
     /// # Errors
     ///
-    /// [`ClientError::LeaseLost`] if the key of the place is gone, [`ClientError::Answer`] if the answer cannot be decoded.
+    /// Returns [`ClientError::LeaseLost`] if the entry's key is gone, and [`ClientError::Answer`] if the answer cannot
+    /// be decoded.
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<bool, ClientError> {
         match &mut self.state {
             State::Reads(scan) => match decode::<Page>(answer) {
@@ -409,12 +423,14 @@ impl Place {
     }
 }
 
-/// Checks that a participant shares the lock that it has or waits for. Keys of earlier versions do not end with their mode.
+/// Checks that a participant shares the lock that it has or waits for. Keys of earlier versions do not end with their
+/// mode.
 pub(crate) fn shares(key: &[u8], entry: &Entry) -> bool {
     key.ends_with(SHARED.as_bytes()) || (!key.ends_with(ALONE.as_bytes()) && entry.value == SHARED)
 }
 
-/// Checks that an entry of a queue is the place of a participant. A key without a session, such as a copy, would stay for ever.
+/// Checks that an entry of a queue is the place of a participant. A key without a session, such as a copy, would stay
+/// for ever.
 pub(crate) fn is_place(entry: &Entry) -> bool {
     entry.session.is_some()
 }

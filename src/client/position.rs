@@ -1,7 +1,8 @@
-//! The position of a consumer, with what it needs to recognize its log again (KIP-320).
+//! The position of a consumer, with the leader epochs that let it detect a diverged log (KIP-320).
 //!
-//! Two logs that have a record of the same leader epoch at the same offset are equal up to there. One epoch shows *that* a log
-//! differs. Only the list of earlier ones shows from where, since the other log may have longer epochs of its own.
+//! Two logs that have a record of the same leader epoch at the same offset are equal up to that offset. The last epoch
+//! is enough to detect a divergence. Locating it takes the earlier epochs, because the other log may have longer epochs
+//! of its own.
 
 use core::fmt;
 
@@ -12,25 +13,33 @@ use crate::id::{LeaderEpoch, Offset, PartitionId};
 /// Maximum number of leader epochs in a position. The oldest one is forgotten.
 const EPOCHS_MAX: usize = 8;
 
-/// A place between two records of a partition. Store it with serde, in any format.
+/// The position of a consumer in a partition.
+///
+/// It contains the partition ID, the offset of the next record, and the last eight leader epochs that were read. With
+/// these, a consumer that resumes here detects a diverged log or a recreated topic. You can store the position in any
+/// serde format.
+///
+/// A position does not identify its cluster. Delete stored positions when you replace a cluster.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct RecordPosition {
     partition: PartitionId,
     offset: Offset,
     /// Leader epochs of the last records that were read, each with the first offset that was read in it.
     epochs: Vec<(LeaderEpoch, Offset)>,
-    /// Leader epoch in which the consumer chose to leave out all records before these. `None` if nothing is known of them.
+    /// Leader epoch in which the consumer chose to skip all earlier records. `None` if nothing is known about them.
     begun_in: Option<LeaderEpoch>,
 }
 
 impl RecordPosition {
-    /// Creates a position from an offset alone. It accepts any log of this partition that is long enough.
+    /// Creates a position from an offset alone.
+    ///
+    /// It has no leader epochs, so it accepts any log of this partition that is long enough.
     #[must_use]
     pub fn new(partition: PartitionId, offset: Offset) -> RecordPosition {
         RecordPosition { partition, offset, epochs: Vec::new(), begun_in: None }
     }
 
-    /// Returns the partition. A topic that is created again has another ID.
+    /// Returns the ID of the partition, which changes if the topic is deleted and recreated.
     #[must_use]
     pub fn partition(&self) -> PartitionId {
         self.partition
@@ -42,7 +51,9 @@ impl RecordPosition {
         self.offset
     }
 
-    /// Returns the position before an earlier record, for a program that has processed only a part of what it has read.
+    /// Returns the position just before the record at `offset`, for a consumer that has processed only part of a batch.
+    ///
+    /// An `offset` beyond this position returns this position.
     #[must_use]
     pub fn before(&self, offset: Offset) -> RecordPosition {
         let epochs = self.epochs.iter().copied().filter(|(_, first)| *first < offset).collect();
@@ -83,22 +94,25 @@ impl RecordPosition {
     }
 }
 
-/// Reason why a log does not continue at the position of a consumer.
+/// The reason why a log does not continue at the position of a consumer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
+#[doc(alias = "LogTruncation")]
 pub enum Discontinuity {
     /// Retention has deleted records that were not read yet.
     Deleted {
-        /// Offset of the position.
+        /// The offset up to which the consumer had read.
         had: Offset,
-        /// Offset of the first record that is left.
+        /// The offset of the first remaining record.
         start: Offset,
     },
-    /// Records that were read are not in the log any more, after a restore or an unclean election.
+    /// The log has diverged: after a restore or an unclean election, it lacks records that the consumer has read.
+    #[doc(alias = "Diverged")]
     Differs {
-        /// Offset of the position.
+        /// The offset up to which the consumer had read.
         had: Offset,
-        /// Offset of the first record that differs. `None` if the position does not remember enough to tell.
+        /// The offset of the first record that differs, or `None` if the position's leader epochs do not reach back
+        /// that far.
         from: Option<Offset>,
     },
     /// The topic was deleted and created again.
@@ -112,12 +126,12 @@ impl fmt::Display for Discontinuity {
                 write!(f, "skipped records before offset {start}, which were deleted")
             }
             Discontinuity::Differs { had, from: Some(from) } => {
-                write!(f, "the log was read up to offset {had}, but it differs now from offset {from} on")
+                write!(f, "the log has diverged: it was read up to offset {had}, but differs from offset {from} on")
             }
             Discontinuity::Differs { had, from: None } => {
                 write!(
                     f,
-                    "the log was read up to offset {had}, but it differs now, perhaps from its start on"
+                    "the log has diverged: it was read up to offset {had}, but differs from an unknown offset on"
                 )
             }
             Discontinuity::Replaced => f.write_str("the topic was deleted and created again"),

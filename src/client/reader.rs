@@ -1,8 +1,8 @@
-//! The rules by which a consumer reads one partition: a state machine without IO.
+//! Sans-IO logic for reading one partition.
 //!
-//! A new leader may have another log, after an unclean election or a restore. So the first read in each leader epoch begins one
-//! record *before* the [position](RecordPosition). If that record has the expected epoch, the log is the same. Otherwise a
-//! bisection finds the first record that differs.
+//! A new leader may have another log, after an unclean election or a restore. So the first read in each leader epoch
+//! begins one record *before* the [position](RecordPosition). If that record has the expected epoch, the log is the
+//! same. Otherwise a bisection finds the first record that differs.
 //!
 //! ```text
 //!   Unchecked ── same record ──► Checked ── answer of another leader ──► Unchecked
@@ -22,8 +22,9 @@ use crate::partition::replica::io::Batch;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
 use crate::time::WallSeconds;
 
-/// Position at which a consumer starts.
+/// The position at which a consumer starts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[doc(alias = "OffsetReset")]
 pub enum StartAt {
     /// At the first record that is still in the log.
     Earliest,
@@ -33,23 +34,24 @@ pub enum StartAt {
     Offset(Offset),
 }
 
-/// A record with its offset and time.
+/// A record that a consumer has read, with its offset and timestamp.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(alias = "ConsumerRecord")]
 pub struct Consumed {
     /// Offset of the record in the partition.
     pub offset: Offset,
     /// The record as it was produced.
     pub record: Record,
-    /// Time when the record was written, by the clock of the leader at that time; zero if it is unknown.
+    /// The leader's wall-clock time when it wrote the record, or zero if that is unknown.
     pub time: WallSeconds,
 }
 
 impl Consumed {
-    /// Decodes the records of these batches from the offset `from` on.
+    /// Decodes the records of these batches, starting at the offset `from`.
     ///
     /// # Errors
     ///
-    /// [`RecordsError`] if a batch is damaged.
+    /// Fails if a batch is corrupt.
     pub fn decode(batches: &[Batch], from: Offset) -> Result<Vec<Consumed>, RecordsError> {
         let mut all = Vec::new();
         for batch in batches {
@@ -63,23 +65,29 @@ impl Consumed {
     }
 }
 
-/// What follows from the answer of a leader.
+/// The next step of a [`Reader`] after a leader's answer.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ReaderStep {
-    /// The next records; none if the leader had none in time. The position is after them.
+    /// The next records, or none if none arrived in time. The position has advanced past them.
     Records(Vec<Consumed>),
-    /// Send the next request at once.
+    /// Send the next request immediately.
     Again,
-    /// The log does not continue at the position, which is unchanged. The reader goes on without skipping a record.
+    /// The log does not continue at the position, which is unchanged.
     ///
-    /// A deposed leader may only seem to have a shorter log. Check first that the leader epoch of the answer is still current.
+    /// To continue at the next valid position, replace the reader with the one in this variant. First check that the
+    /// answer's leader epoch is still current, because a deposed leader can have a shorter log.
     Stopped(Discontinuity, Reader),
     /// The leader rejected the request, or sent damaged records. The position is unchanged.
     Refused(PartitionRequestError),
 }
 
-/// Reads one partition, with one request at a time.
+/// The sans-IO logic of a consumer: reads one partition, and detects a diverged log.
+///
+/// In a loop, send the [`request`](Self::request) to the partition's leader, and pass the result to
+/// [`answered`](Self::answered). In each new leader epoch, the reader first reads the record before its position and
+/// compares its epoch. On a mismatch, a binary search finds the first record that differs.
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(alias = "Fetcher")]
 pub struct Reader {
     /// Where reading was to begin, until there are records.
     start: Option<StartAt>,
@@ -121,7 +129,7 @@ impl Reader {
         self.position.as_ref()
     }
 
-    /// Returns whether the last leader that answered has the log of the position.
+    /// Returns whether the position has been validated against the log of the last leader that answered.
     #[must_use]
     pub fn is_checked(&self) -> bool {
         matches!(self.check, Check::Checked(_))

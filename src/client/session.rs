@@ -1,21 +1,21 @@
-//! Numbers the commands of a session, so that each is executed once although it may be sent several times.
+//! Assigns sequence numbers to the commands of a session, so that each is applied once despite retries.
 //!
-//! # Commands that are overtaken
+//! # Overtaken commands
 //!
-//! A session remembers a limited [number](ANSWERS_MAX) of answers with a limited [total size](ANSWER_BYTES_MAX). Beyond
-//! that it forgets the answer with the lowest number. From then on it executes no command with that number or a lower
-//! one, since it cannot tell a forgotten command from one that never arrived. So a command that a busy leader rejects,
-//! and that is resent after later commands with long answers, is refused as if its session had ended.
+//! A session caches a limited [number](ANSWERS_MAX) of answers with a limited [total size](ANSWER_BYTES_MAX). Beyond
+//! that, it evicts the answer with the lowest number. It then applies no command with that number or a lower one,
+//! because it cannot tell an evicted command from one that never arrived. So if a busy leader rejects a command, and
+//! later commands with large answers overtake its retry, the retry fails as if the session had expired.
 //!
-//! All nodes apply that rule to the same entries, so it cannot be changed in a running cluster. Instead, the client
-//! avoids the case, with what it knows and the session cannot know:
+//! All nodes apply that rule to the same entries, so it cannot change in a running cluster. The client avoids the
+//! problem instead, using what only it knows:
 //!
-//! * It limits the commands in flight, so that their answers fit into the session even if each is as long as the
-//!   longest so far.
-//! * A command that was refused, and that no earlier attempt can have appended, was never executed and never will be.
-//!   The client resends it under a new number.
-//! * On this second attempt, the client assigns no further number until the command is answered. No command can
-//!   overtake it, so if it is refused again, the session has ended.
+//! * It limits the commands in flight, so that their answers fit into the cache even if each is as large as the largest
+//!   so far.
+//! * If a command fails this way and no earlier attempt can have been appended, it was never applied and never will be.
+//!   The client retries it under a new number.
+//! * During that retry, the client assigns no further number. No command can overtake the retry, so a second failure
+//!   means that the session has expired.
 
 use std::collections::BTreeSet;
 
@@ -27,11 +27,12 @@ use crate::node::Reply;
 use crate::session::{ANSWER_BYTES_MAX, ANSWERS_MAX, Ticket};
 use crate::time::Instant;
 
-/// Numbers of the commands of one session.
+/// The sequence numbers of the commands of one session.
 ///
-/// Get a number with [`begin`](Numbers::begin), send the command with its [`ticket`](Numbers::ticket), pass the reply to
-/// [`answered`](Numbers::answered), and in any case call [`end`](Numbers::end).
+/// Get a number with [`begin`](Numbers::begin), send the command with its [`ticket`](Numbers::ticket), and pass the
+/// reply to [`answered`](Numbers::answered). Always release the number with [`end`](Numbers::end).
 #[derive(Clone, Debug)]
+#[doc(alias = "SequenceNumbers")]
 pub struct Numbers {
     session: LogIndex,
     next: u64,
@@ -49,11 +50,12 @@ pub struct Numbers {
 }
 
 impl Numbers {
-    /// Number of all empty commands, which renew the session and do nothing else. So they wait for no other command. Needs
-    /// feature level [`LEASES`](crate::session::LEASES).
+    /// The sequence number of every renewal, which is an empty command and never waits for other commands.
+    ///
+    /// Requires feature level [`LEASES`](crate::session::LEASES).
     pub const RENEWAL: u64 = 0;
 
-    /// Begins with a new session.
+    /// Creates the state for a newly opened session.
     #[must_use]
     pub fn new(session: LogIndex, time: LeaseTime) -> Numbers {
         Numbers {
@@ -68,12 +70,14 @@ impl Numbers {
         }
     }
 
-    /// Assigns the next number to a command. Returns `None` if the command has to wait until another one has
-    /// [ended](Numbers::end). `is_again` says that [`answered`](Numbers::answered) asked for another number.
+    /// Assigns the next sequence number, or returns `None` if the command must wait until another has
+    /// [ended](Numbers::end).
+    ///
+    /// Set `is_again` if [`answered`](Numbers::answered) asked for a retry under a new number.
     ///
     /// # Errors
     ///
-    /// [`ClientError::SessionExpired`]
+    /// Returns [`ClientError::SessionExpired`] if the session is known to have ended.
     pub fn begin(&mut self, is_again: bool) -> Result<Option<u64>, ClientError> {
         if self.has_ended {
             return Err(ClientError::SessionExpired);
@@ -94,11 +98,13 @@ impl Numbers {
         Ticket { session: self.session, number, oldest: self.oldest() }
     }
 
-    /// Handles the reply to a command. Returns it, or `None` if the command has to be sent again under another number.
+    /// Handles the reply to a command and returns it, or returns `None` if the command must be retried under a new
+    /// number.
     ///
     /// # Errors
     ///
-    /// [`ClientError::SessionExpired`], or [`ClientError::Unknown`] if the session has forgotten the answer.
+    /// Returns [`ClientError::SessionExpired`] if the session has ended, and [`ClientError::Unknown`] if it has evicted
+    /// the answer.
     pub fn answered(
         &mut self,
         now: Instant,
@@ -134,7 +140,7 @@ impl Numbers {
         })
     }
 
-    /// Ends a command, whatever its outcome. It may still arrive at a node if it was sent and not answered.
+    /// Releases a number, whatever the outcome of its command. An unanswered command may still reach a node.
     pub fn end(&mut self, number: u64) {
         self.under_way.remove(&number);
         self.last.take_if(|last| *last == number);
@@ -151,7 +157,7 @@ impl Numbers {
         self.has_ended && self.under_way.is_empty()
     }
 
-    /// Returns until when the session certainly lasts, and when it has to be renewed.
+    /// Returns when the session must be renewed, and until when it is certainly alive.
     #[must_use]
     pub fn time(&self) -> LeaseTime {
         self.time
@@ -162,8 +168,8 @@ impl Numbers {
         self.next
     }
 
-    /// Returns the lowest number in flight. The client waits for no answer below it. Once a command with this ticket was
-    /// executed, none with a lower number ever is.
+    /// Returns the lowest number in flight. The client waits for no answer below it. Once a command with this ticket
+    /// was executed, none with a lower number ever is.
     pub(super) fn oldest(&self) -> u64 {
         self.under_way.first().copied().unwrap_or(self.next)
     }

@@ -1,4 +1,4 @@
-//! The stamps of a producer's batches: however often a batch is sent, it is written once.
+//! The producer IDs and sequence numbers that make a producer idempotent.
 
 use super::partition_call::Unanswered;
 use crate::id::ProducerId;
@@ -6,30 +6,31 @@ use crate::partition::replica::io::Stamp;
 use crate::partition::replicas::io::{Answer, PartitionRequestError};
 use crate::rng::Stream;
 
-/// The stamp of the next batch for one partition.
+/// The producer ID and sequence number for the next batch of one partition.
 ///
-/// Each repetition of a batch has the same stamp. If the outcome of a batch stays unknown, the producer continues under a
-/// new ID, since the old batch may still arrive.
+/// Each retry of a batch carries the same values, so the leader can drop duplicates. If the outcome of a batch remains
+/// unknown, the producer continues under a new ID, because the old batch may still arrive.
 #[derive(Clone, Debug)]
+#[doc(alias = "ProducerSequence")]
 pub struct Stamps {
     next: Stamp,
     ids: Stream,
 }
 
 impl Stamps {
-    /// Begins with this ID, which no other producer has. `ids` is the source of the next ones.
+    /// Starts at sequence number 0 with a unique producer ID. Later IDs are drawn from `ids`.
     #[must_use]
     pub fn new(producer: ProducerId, ids: Stream) -> Stamps {
         Stamps { next: Stamp { producer, sequence: 0 }, ids }
     }
 
-    /// Returns the stamp of the next batch.
+    /// Returns the producer ID and sequence number for the next batch.
     #[must_use]
     pub fn next(&self) -> Stamp {
         self.next
     }
 
-    /// Handles the outcome of a batch of `count` records, which had the next stamp.
+    /// Handles the outcome of a batch of `count` records that was sent with [`next`](Self::next).
     pub fn ended(&mut self, outcome: &Result<Answer, Unanswered>, count: u32) {
         match outcome {
             Ok(Answer::Produced { .. }) => self.next.sequence += u64::from(count),

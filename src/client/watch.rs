@@ -1,11 +1,11 @@
-//! The position of a client that watches keys: it gets each change once and in order, whichever nodes answer.
+//! The position of a watch, with which a client gets each change once and in order from any node.
 
 use super::outcome::{ClientError, decode};
 use crate::history::Compacted;
 use crate::id::LogIndex;
 use crate::kv::{Changes, Query, Range, Refusal};
 
-/// The keys that a client watches, and the log index up to which it has all of their changes.
+/// The sans-IO state of a watch: its range, and the log index up to which it has all changes.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct WatchPosition {
     range: Range,
@@ -13,25 +13,24 @@ pub struct WatchPosition {
 }
 
 impl WatchPosition {
-    /// Begins with the changes after an index.
+    /// Starts a watch for the changes after this log index.
     #[must_use]
     pub fn new(range: Range, after: LogIndex) -> WatchPosition {
         WatchPosition { range, after }
     }
 
-    /// Returns the query for the next changes. A node may hold its answer back for some seconds.
+    /// Returns the query for the next changes. A node may delay its answer for a few seconds.
     #[must_use]
     pub fn query(&self) -> Query {
         Query::Watch { range: self.range.clone(), after: self.after }
     }
 
-    /// Handles the answer to the query, and returns the changes. `applied` is the index up to which the node had applied the
-    /// log.
+    /// Handles the answer of a node that had applied the log up to `applied`, and returns the changes.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Refused`] if the changes are not known, [`ClientError::Answer`] if the answer cannot be decoded. The
-    /// position stays.
+    /// Returns [`ClientError::Refused`] if the changes are not in the history, and [`ClientError::Answer`] if the
+    /// answer cannot be decoded. The position is unchanged.
     pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<Changes, ClientError> {
         self.check(applied)?;
         let changes: Changes = decode(answer)?;
@@ -39,8 +38,8 @@ impl WatchPosition {
         Ok(changes)
     }
 
-    /// Checks that a node which has applied the log up to `applied` can know the position. If not, the position is of another
-    /// log, because each query sees everything that was answered before.
+    /// Checks that a node which has applied the log up to `applied` can know the position. If not, the position is of
+    /// another log, because each query sees everything that was answered before.
     pub(crate) fn check(&self, applied: LogIndex) -> Result<(), ClientError> {
         let unknown = Compacted { after: self.after, kept: applied };
         if self.after > applied { Err(Refusal::from(unknown).into()) } else { Ok(()) }

@@ -1,14 +1,37 @@
-//! QUIC transport: connects nodes and clients, and authenticates both sides.
+//! The QUIC transport, its certificates, and the types that assemble a node from them.
+//!
+//! Most applications need only [`RaftNode`] or [`SwimNode`], and [`Credentials`]. The types that send requests to a
+//! cluster are in [`client`](crate::client).
+//!
+//! | To | Use |
+//! |---|---|
+//! | run a node in your process | [`RaftNode`], [`RaftConfig`] |
+//! | run gossip membership without Raft | [`SwimNode`], [`SwimConfig`] |
+//! | load a certificate and its private key | [`Credentials::read`] |
+//! | create a certificate authority (CA) and issue certificates | [`Authority`] |
+//! | rotate certificates without a restart | [`CertificateReloader`] |
+//! | get a node ID and a certificate with a join token | [`JoinConfig`], [`JoinToken`] |
+//! | open the socket of a client, or replace the DNS resolver | [`Environment`], [`Resolver`] |
+//! | start a node with all settings, or with your own store or clock | [`NodeBuilder`], [`ConnectionLimits`] |
+//! | use the transport with a [driver](crate::driver) that you assemble yourself | [`QuicTransport`] |
+//!
+//! # Authentication
+//!
+//! Nodes and clients connect with mutual TLS 1.3, using certificates from the cluster's CA. A certificate contains an
+//! [`Identity`]: the name of the cluster, and whether the holder is a node (with its ID), a client or an operator. Only
+//! a joining node connects without a certificate, and it can send nothing but its join request. The guide describes the
+//! [roles and their permissions](crate::guide::operating#roles).
+//!
+//! # Connections
 //!
 //! ```text
-//!   driver ─► QuicTransport ─► Link (one per address) ─► one stream per lane ─► peer
-//!   driver ◄─ inbox ◄──────── Server ◄─ message streams of nodes, request streams of all callers ◄─ peer
-//!   driver ◄► NodeGossip ◄───────────── datagrams and short requests, on a separate port ◄► member
+//!   driver ──► one outgoing connection per peer ──► one stream per lane ──────────────────► peer
+//!   driver ◄── incoming connections ◄── message streams of nodes, request streams ◄──────── peer or client
+//!   driver ◄─► gossip endpoint, on a separate port ◄─► datagrams and short requests ◄─────► member
 //! ```
 //!
-//! Every connection uses TLS 1.3 with certificates on both sides, issued by the cluster's own authority. The
-//! certificate names the holder's cluster, and states whether the holder is a node (and which one), a client or an
-//! operator. See [`Identity`].
+//! Control messages, log entries, partition records and snapshots each travel in their own *lane*, so a large snapshot
+//! does not block heartbeats.
 #![expect(
     clippy::disallowed_types,
     clippy::disallowed_methods,
@@ -82,6 +105,7 @@ pub use self::renamed::{HangUp, Held, Launch, Renewal, Running, Seams};
 #[doc(hidden)]
 pub use self::client::{group::GroupEvent as GroupNews, partition_manager::MetadataEvent as News};
 
-/// Crates whose types appear here: those of [`Environment`], and the error in [`CredentialsError::Issue`]. Use them from here,
-/// so that their versions match. Most programs need none of them: [`Environment`] has constructors.
+/// A dependency whose types appear in [`Environment`] or [`CredentialsError::Issue`].
+///
+/// Import it from here to get the matching version. You do not need it to use the constructors of [`Environment`].
 pub use ::{quinn, rcgen, rustls};

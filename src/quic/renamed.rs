@@ -1,4 +1,5 @@
-//! Released names of types and methods that have been renamed. They keep compiling, and are hidden from the documentation.
+//! Released names of types and methods that have been renamed. They keep compiling, and are hidden from the
+//! documentation.
 
 use core::time::Duration;
 

@@ -1,11 +1,12 @@
-//! Keys and values of consumer groups in the map.
+//! The keys and values of consumer groups in the key-value store.
 //!
 //! ```text
 //!   rivven/group/billing/orders/7041        the member with session 7041, and the partitions that it owns
 //!   rivven/position/billing/orders/00003    the position in partition 3; empty before the first commit
 //! ```
 //!
-//! Members watch only the first prefix, so a commit wakes none of them. Each value begins with the number of its format.
+//! Members watch only the first prefix, so a commit wakes none of them. Each value begins with the number of its
+//! format.
 
 use std::collections::BTreeSet;
 
@@ -21,34 +22,34 @@ use crate::wire::codec;
 
 const FORMAT: u8 = 1;
 
-/// A member of a group, as the others see it.
+/// A member of a consumer group, as other members and operators see it.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 pub struct GroupMember {
-    /// Its name for operators.
+    /// The member's name, from [`GroupSettings::member`](super::GroupSettings::member).
     pub name: String,
-    /// Numbers of the partitions that it owns.
+    /// The numbers of the partitions that the member owns.
     pub partitions: BTreeSet<u32>,
 }
 
-/// The keys of one group for one topic.
+/// The keys under which a consumer group stores its members and positions for one topic.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct GroupKeys(String);
 
 impl GroupKeys {
-    /// Returns the keys of a group. Any text is a name.
+    /// Creates the keys for a group and a topic. Any string is a valid name.
     #[must_use]
     pub fn new(group: &str, topic: &str) -> GroupKeys {
         let escape = |name: &str| name.replace('%', "%25").replace('/', "%2F");
         GroupKeys(format!("{}/{}/", escape(group), escape(topic)))
     }
 
-    /// Returns the keys of the positions of all groups.
+    /// Returns the range that contains the positions of all groups.
     #[must_use]
     pub fn all_positions() -> Range {
         GroupKeys(String::new()).positions()
     }
 
-    /// Returns the group, the topic and the number of the partition in the key of a position.
+    /// Splits the key of a position into its group, topic and partition number.
     #[must_use]
     pub fn parse(key: &[u8]) -> Option<(String, String, u32)> {
         let names = str::from_utf8(key).ok()?.strip_prefix(SYSTEM_PREFIX)?.strip_prefix("position/")?;
@@ -56,13 +57,13 @@ impl GroupKeys {
         Some((names.next()?, names.next()?, names.next()?.parse().ok()?))
     }
 
-    /// Returns the keys of the members.
+    /// Returns the range that contains the group's members.
     #[must_use]
     pub fn members(&self) -> Range {
         Range::prefix(format!("{SYSTEM_PREFIX}group/{}", self.0))
     }
 
-    /// Returns the keys of the positions.
+    /// Returns the range that contains the group's positions.
     #[must_use]
     pub fn positions(&self) -> Range {
         Range::prefix(format!("{SYSTEM_PREFIX}position/{}", self.0))
@@ -84,7 +85,9 @@ impl GroupKeys {
         Operation::put(self.position(position.partition().number), encode(position))
     }
 
-    /// Returns a transaction that removes all members, so that none overwrites the changes that are added to it. They join again.
+    /// Returns a transaction that evicts all members, so that they cannot overwrite the changes that you add to it.
+    ///
+    /// The members then rejoin.
     #[must_use]
     pub fn fence(&self) -> Transaction {
         Transaction::new().then(Operation::Delete(self.members()))
@@ -94,7 +97,7 @@ impl GroupKeys {
     ///
     /// # Errors
     ///
-    /// [`ClientError::Answer`] if another program, or a later version, has written it.
+    /// Returns [`ClientError::Answer`] if the value was written by another application or in a newer format.
     pub fn decode_position(&self, value: &[u8]) -> Result<Option<RecordPosition>, ClientError> {
         if value.is_empty() { Ok(None) } else { self.decode(value).map(Some) }
     }
@@ -103,7 +106,7 @@ impl GroupKeys {
     ///
     /// # Errors
     ///
-    /// As [`GroupKeys::decode_position`].
+    /// Fails like [`GroupKeys::decode_position`].
     pub fn decode_member(&self, value: &[u8]) -> Result<GroupMember, ClientError> {
         self.decode(value)
     }
@@ -112,7 +115,7 @@ impl GroupKeys {
         value.strip_prefix(&[FORMAT]).and_then(|rest| codec::decode(rest).ok()).ok_or_else(|| {
             let group = &self.0;
             ClientError::Answer(format!(
-                "a key of group {group} has an unknown format: upgrade this program, or reset the group"
+                "a key of group {group} has an unknown format: upgrade this client, or reset the group"
             ))
         })
     }

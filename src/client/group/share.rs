@@ -1,7 +1,7 @@
-//! Which partitions a member takes and gives up. Each member computes this for itself.
+//! Partition assignment. Each member computes for itself which partitions it acquires and revokes.
 //!
-//! Shares differ by one at most, and older members have the larger ones. So no share shrinks when a member leaves, and none grows
-//! when one joins: as few partitions move as possible.
+//! Shares differ by at most one, and older members have the larger ones. No share shrinks when a member leaves, and
+//! none grows when a member joins, so as few partitions as possible move.
 
 use std::collections::BTreeSet;
 

@@ -41,8 +41,8 @@ impl Map {
         place.removed(&done, true).unwrap();
     }
 
-    /// Answers one query or change of a participant. Returns whether that was the last one, or `None` if the participant
-    /// waits for something new.
+    /// Answers one query or change of a participant. Returns whether that was the last one, or `None` if the
+    /// participant waits for something new.
     fn answer(&mut self, place: &mut Place) -> Option<bool> {
         if let Some(change) = place.change() {
             let done = self.execute(&change);
@@ -54,7 +54,7 @@ impl Map {
         has_news.then_some(false)
     }
 
-    /// Answers a participant until it goes on, or waits for something new.
+    /// Answers a participant until it proceeds, or waits for something new.
     fn goes_on(&mut self, place: &mut Place) -> bool {
         loop {
             match self.answer(place) {

@@ -1,31 +1,39 @@
-//! Requests of operators: list the members of a cluster and change them.
+//! Administration: lists and changes the members of a cluster, and raises its feature level.
 //!
-//! Each request finds the leader by itself. A request may be resent although an earlier attempt was carried out, so a
-//! change that is already in effect counts as done.
+//! A request may be retried although an earlier attempt succeeded, so a change that is already in effect counts as a
+//! success.
 
 use core::time::Duration;
+use std::sync::atomic::Ordering;
 
 use tokio::time::{Instant, sleep};
 
 use crate::id::{NodeId, PeerName};
+use crate::kv::TRANSACTIONS;
 use crate::node::{MemberStatus, Members, Part, Rejection, Reply, Request};
+use crate::partition::metadata::{Command, FEATURE_LEVEL_FIRST, Refusal as MetadataRefusal};
 use crate::quic::{Client, ClientError};
 use crate::raft::{ChangeError, Step};
+use crate::session::Proposal;
 
 /// Interval between two checks whether a change has taken effect.
 const INTERVAL: Duration = Duration::from_millis(50);
 
+/// # Administration
 #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
 impl Client {
-    /// Lists the members, as seen by the leader.
+    /// Returns the members of the cluster, with the leader and the replication progress of each.
+    ///
+    /// If no leader answers before the timeout, this returns another node's view, which lacks the progress and may be
+    /// stale.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Unavailable`] if no leader answers in time.
+    /// Returns [`ClientError::Unavailable`] if no node answers before the timeout.
     pub async fn members(&self) -> Result<Members, ClientError> {
         let deadline = Instant::now() + self.patience();
         loop {
-            // Any node answers and names the leader. Only the leader knows how far the logs of the others have come.
+            // Any node answers and names the leader. Only the leader knows the progress of the others.
             let members = match self.carry_out(|| Request::Members).await? {
                 Reply::Members(members) => *members,
                 other => return Err(ClientError::unexpected(&other)),
@@ -40,12 +48,15 @@ impl Client {
         }
     }
 
-    /// Adds a node as a learner. It receives the log as soon as it runs. With `votes` it becomes a voter when it has
-    /// caught up. Needs an operator's certificate.
+    /// Adds a node as a learner, and returns the new membership.
+    ///
+    /// The node receives the log as soon as it runs. If `votes` is `true`, it is promoted to a voter when it has caught
+    /// up. Requires an operator certificate.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Rejected`] if the change is invalid; else as [`Client::propose`].
+    /// Returns [`ClientError::Rejected`] if the change is invalid or not permitted. Otherwise fails like
+    /// [`Client::propose`].
     pub async fn add_member(
         &self,
         node: NodeId,
@@ -56,23 +67,28 @@ impl Client {
         self.change(request, &|members| find(members, node).is_some()).await
     }
 
-    /// Promotes, demotes and removes members in one change. A change of several voters goes through a joint membership;
-    /// this returns when the cluster has left it. Needs an operator's certificate, unless a node removes itself.
+    /// Promotes, demotes and removes members in one change, and returns the new membership.
+    ///
+    /// A change of several voters uses joint consensus, and this returns when the cluster has left it. Requires an
+    /// operator certificate, unless a node removes itself.
     ///
     /// # Errors
     ///
-    /// As [`Client::add_member`].
+    /// Fails like [`Client::add_member`].
     pub async fn change_members(&self, steps: Vec<Step>) -> Result<Members, ClientError> {
         let is_done =
             |members: &Members| !members.is_joint && steps.iter().all(|step| is_in_effect(members, *step));
         self.change(|| Request::ChangeMembers(steps.clone()), &is_done).await
     }
 
-    /// Transfers leadership to the voter `to`, or to the most up-to-date voter. Needs an operator's certificate.
+    /// Transfers Raft leadership to the voter `to`, or to the most up-to-date voter if that is `None`.
+    ///
+    /// Returns the new leader, if it is known. Requires an operator certificate.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Rejected`] if there is no such voter, or it did not take over in time.
+    /// Returns [`ClientError::Rejected`] if there is no such voter, or if it did not take over in time. Otherwise fails
+    /// like [`Client::propose`].
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<Option<NodeId>, ClientError> {
         if to.is_some() && self.members().await?.leader == to {
             return Ok(to);
@@ -109,6 +125,75 @@ impl Client {
                 _ if is_done(&now) => return Ok(now),
                 Some(rejection) if !passes || Instant::now() >= deadline => return Err(rejection.into()),
                 _ => sleep(INTERVAL).await,
+            }
+        }
+    }
+
+    /// Raises the cluster's feature level to 3, which transactions, leases and watches require.
+    ///
+    /// The methods that need this level call it for you. It does nothing if the level is already 3 or higher. Raising
+    /// the level is [irreversible](crate::guide::upgrading#irreversible-steps).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::raise_feature_level_to`].
+    pub async fn raise_feature_level(&self) -> Result<(), ClientError> {
+        if self.shared.has_transactions.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        self.raise_feature_level_to(TRANSACTIONS).await?;
+        self.shared.has_transactions.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Raises the cluster's [feature level](crate::guide::upgrading#feature-levels) to at least `level`.
+    ///
+    /// This is irreversible. Levels above 3 ([`TRANSACTIONS`]) require an operator certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::NotUpgraded`] if a node does not support the level or has not reported its support in
+    /// time, or if the certificate does not permit the change. Otherwise fails like [`Client::propose`].
+    pub async fn raise_feature_level_to(&self, level: u16) -> Result<(), ClientError> {
+        self.raise_from(FEATURE_LEVEL_FIRST, level).await
+    }
+
+    /// Like [`Client::raise_feature_level`], but ignores the cached level, which is too high if the cluster was
+    /// restored from an older backup.
+    pub(super) async fn raise_feature_level_again(&self) -> Result<(), ClientError> {
+        self.shared.has_transactions.store(false, Ordering::Relaxed);
+        self.raise_feature_level().await
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal is equally final")]
+    async fn raise_from(&self, mut from: u16, to: u16) -> Result<(), ClientError> {
+        let deadline = Instant::now() + self.patience();
+        loop {
+            let command = Box::new(Command::SetFeatureLevel { from, to });
+            let request = || Request::Propose(Proposal::Metadata(command.clone()));
+            let refusal = match self.carry_out(request).await {
+                Ok(Reply::Ordered { answer, .. }) => match *answer {
+                    Ok(_) => return Ok(()),
+                    Err(refusal) => refusal,
+                },
+                Ok(other) => return Err(ClientError::unexpected(&other)),
+                // A node that has just started may register in a moment.
+                Err(ClientError::Rejected(Rejection::Unregistered(_))) if Instant::now() < deadline => {
+                    self.shared.back_off(deadline).await;
+                    continue;
+                }
+                Err(ClientError::Rejected(reason @ (Rejection::Forbidden | Rejection::Unregistered(_)))) => {
+                    return Err(ClientError::NotUpgraded(reason.to_string()));
+                }
+                Err(error) => return Err(error),
+            };
+            match refusal {
+                MetadataRefusal::FeatureLevel { current } if current >= to => return Ok(()),
+                MetadataRefusal::FeatureLevel { current } if current != from => from = current,
+                MetadataRefusal::NodeLacksFeatures { features: 0, .. } if Instant::now() < deadline => {
+                    self.shared.back_off(deadline).await;
+                }
+                refusal => return Err(ClientError::NotUpgraded(refusal.to_string())),
             }
         }
     }

@@ -22,20 +22,27 @@ pub(super) const BYTES: u32 = 1024 * 1024;
 /// Time limit for a follower that is asked instead of a leader with a damaged disk.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Reason why a consumer could not read records.
+/// The reason why a consumer could not read records.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
+#[doc(alias = "ConsumeError")]
 pub enum ConsumeFailure {
     /// The topic or partition does not exist, or the cluster does not allow the request.
     #[error(transparent)]
     Partition(#[from] PartitionError),
-    /// The records at this position were removed, or the log does not reach it yet: [seek](Consumer::seek).
+    /// The leader rejected the read, usually because the offset is out of range.
+    ///
+    /// If retention has deleted the records, call [`Consumer::skip_to_valid`]. If the offset is beyond the end of the
+    /// log, call [`Consumer::seek`].
     #[error(transparent)]
     Refused(#[from] PartitionRequestError),
-    /// No leader answered in time. Retry.
+    /// No leader answered before the timeout. It is safe to retry.
     #[error("no leader answered in time; last reason: {0}")]
+    #[doc(alias = "Timeout")]
     TooLate(String),
-    /// The records are damaged, and no replica in sync has sent a sound copy. The log of the leader names the offset after them.
+    /// A batch is corrupt, and no in-sync replica returned an intact copy.
+    ///
+    /// The leader logs the offset after the damaged records, to which you can [seek](Consumer::seek).
     #[error("cannot decode the records at offset {offset}: {error}")]
     Damaged {
         /// Offset of the first record of the damaged batch.
@@ -43,13 +50,16 @@ pub enum ConsumeFailure {
         /// Reason why they cannot be decoded.
         error: RecordsError,
     },
-    /// Records that were read are not in the log any more, after a restore or an unclean election. Undo their results if
-    /// necessary, and [go on](Consumer::skip_to_valid).
+    /// The log has diverged: after a restore or an unclean election, it lacks records that the consumer has read.
+    ///
+    /// Undo their effects if necessary, and call [`Consumer::skip_to_valid`].
     #[error("{}", Discontinuity::Differs { had: *had, from: *from })]
+    #[doc(alias = "Diverged")]
     Differs {
-        /// Offset of the position.
+        /// The offset up to which the consumer had read.
         had: Offset,
-        /// Offset of the first record that differs. `None` if the position does not remember enough to tell.
+        /// The offset of the first record that differs, or `None` if the position's leader epochs do not reach back
+        /// that far.
         from: Option<Offset>,
     },
 }
@@ -64,7 +74,7 @@ impl From<Unanswered> for ConsumeFailure {
     }
 }
 
-/// Start and end of a partition's log, and the progress of its replicas.
+/// The offsets of a partition's log and its replicas, returned by [`Consumer::offsets`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Offsets {
     /// Offset of the first record.
@@ -77,7 +87,38 @@ pub struct Offsets {
     pub followers: Vec<(NodeId, Offset)>,
 }
 
-/// Reads the committed records of one partition, from a given position on.
+/// Reads the committed records of one partition, in order.
+///
+/// The consumer follows the partition's leader through a failover. It stores nothing in the cluster: to continue after
+/// a restart, save its [`position`](Self::position) and pass that to [`resume`](Self::resume). Use a
+/// [`GroupConsumer`](crate::GroupConsumer) to have the cluster store positions and assign partitions.
+///
+/// The consumer validates its position against the log of each new leader. If the log has diverged, the topic was
+/// recreated, or retention has deleted unread records, [`next`](Self::next) fails instead of skipping them. Call
+/// [`skip_to_valid`](Self::skip_to_valid) to continue.
+///
+/// # Examples
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use rivven_cluster::client::{ConsumeFailure, StartAt};
+/// use rivven_cluster::{Consumer, PartitionManager};
+///
+/// async fn print_orders(partitions: Arc<PartitionManager>) -> Result<(), ConsumeFailure> {
+///     let mut consumer = Consumer::new(partitions, "orders", 0, StartAt::Earliest);
+///     loop {
+///         match consumer.next().await {
+///             Ok(records) => records.iter().for_each(|read| println!("{}: {:?}", read.offset, read.record.value)),
+///             Err(ConsumeFailure::TooLate(reason)) => eprintln!("retrying: {reason}"),
+///             Err(failure) => match consumer.skip_to_valid() {
+///                 Some(discontinuity) => eprintln!("{discontinuity}"),
+///                 None => return Err(failure),
+///             },
+///         }
+///     }
+/// }
+/// ```
 pub struct Consumer {
     partitions: Arc<PartitionManager>,
     topic: String,
@@ -90,7 +131,7 @@ pub struct Consumer {
 }
 
 impl Consumer {
-    /// Creates a consumer. It sends no request before the first read.
+    /// Creates a consumer for the partition with this number. It sends no request until the first read.
     #[must_use]
     pub fn new(
         partitions: Arc<PartitionManager>,
@@ -108,7 +149,7 @@ impl Consumer {
         }
     }
 
-    /// Creates a consumer that continues at the [position](Consumer::position) of an earlier one.
+    /// Creates a consumer that continues at a saved [position](Consumer::position).
     #[must_use]
     pub fn resume(
         partitions: Arc<PartitionManager>,
@@ -119,28 +160,36 @@ impl Consumer {
         Consumer { reader: Reader::resume(position), ..consumer }
     }
 
-    /// Returns the position after the last records, or `None` before the first read.
+    /// Returns the position after the last returned record, or `None` if the consumer has no position yet.
     #[must_use]
     pub fn position(&self) -> Option<&RecordPosition> {
         self.reader.position()
     }
 
-    /// Returns whether the position is known to be in the log of the leader that answered last.
+    /// Returns whether the position has been validated against the log of the last leader that answered.
     #[must_use]
     pub fn is_checked(&self) -> bool {
         self.reader.is_checked()
     }
 
-    /// Continues at the first record that was not read yet, if the last read has failed because the log does not continue at the
-    /// position. Returns what has happened to the log, or `None` if the read had another result.
+    /// Moves to the next valid position after a read has failed with a [`Discontinuity`], and returns that cause.
+    ///
+    /// | Cause | The consumer continues at |
+    /// |---|---|
+    /// | [`Discontinuity::Deleted`] | the start of the log |
+    /// | [`Discontinuity::Differs`] | the first record that differs, or the start of the log if that is unknown |
+    /// | [`Discontinuity::Replaced`] | the start of the new topic |
+    ///
+    /// Returns `None` and does nothing if the last read had any other result.
     pub fn skip_to_valid(&mut self) -> Option<Discontinuity> {
         let (discontinuity, reader) = self.stopped.take()?;
         (self.reader, self.id) = (reader, None);
         Some(discontinuity)
     }
 
-    /// Continues reading at another position. If the topic was deleted and created again under the same name, the
-    /// consumer reads the new topic.
+    /// Moves the consumer to another position.
+    ///
+    /// If the topic was deleted and recreated under the same name, the consumer then reads the new topic.
     pub fn seek(&mut self, to: StartAt) {
         (self.reader, self.id, self.stopped) = (Reader::new(to), None, None);
     }
@@ -151,21 +200,23 @@ impl Consumer {
         self.id
     }
 
-    /// Returns the next records as soon as there are some, or none after half a second. The next call continues after
-    /// them.
+    /// Returns the next records, up to about 1 MiB, and advances the position past them.
+    ///
+    /// If no record arrives within 500 ms, this returns an empty list.
     ///
     /// # Errors
     ///
-    /// [`ConsumeFailure`]; the position does not change.
+    /// Returns a [`ConsumeFailure`], and leaves the position unchanged.
+    #[doc(alias = "poll")]
     pub async fn next(&mut self) -> Result<Vec<Consumed>, ConsumeFailure> {
         self.next_within(WAIT).await
     }
 
-    /// Like [`Consumer::next`], but waits this long for records, at most 30 s.
+    /// Like [`Consumer::next`], but waits up to `wait` for records. The wait is capped at 30 s.
     ///
     /// # Errors
     ///
-    /// As [`Consumer::next`].
+    /// Fails like [`Consumer::next`].
     pub async fn next_within(&mut self, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
         self.read(BYTES, wait.min(WAIT_MAX)).await
     }
@@ -224,14 +275,14 @@ impl Consumer {
         Err(failure)
     }
 
-    /// Checks with a majority that a route still leads to the leader.
+    /// Checks with a quorum that a route still leads to the leader.
     async fn is_current(&self, route: &Route) -> Result<bool, ConsumeFailure> {
         self.partitions.refresh().await.map_err(|error| ConsumeFailure::TooLate(error.to_string()))?;
         let now = self.partitions.route(&self.topic, RouteBy::Partition(self.number));
         Ok(now.is_ok_and(|now| (now.partition, now.epoch) == (route.partition, route.epoch)))
     }
 
-    /// Asks the followers in sync for records that the disk of the leader has lost.
+    /// Asks the in-sync followers for records that are corrupt on the leader's disk.
     async fn ask_followers(&self, route: &Route, consume: Consume) -> Option<Answer> {
         let followers: Vec<PeerName> = self.partitions.with_metadata(|metadata| {
             let others =
@@ -252,11 +303,11 @@ impl Consumer {
         None
     }
 
-    /// Returns the start and the end of the log.
+    /// Fetches the start, the high watermark and the end of the partition's log from its leader.
     ///
     /// # Errors
     ///
-    /// As [`Consumer::next`].
+    /// Fails like [`Consumer::next`].
     pub async fn offsets(&mut self) -> Result<Offsets, ConsumeFailure> {
         let (route, answer) = self.ask(PartitionRequest::Offsets, self.id).await?;
         self.id = Some(route.partition);

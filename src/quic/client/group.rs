@@ -1,4 +1,4 @@
-//! [`GroupConsumer`]: a member of a consumer group. [`Group`] has the rules, and a [task](member) carries out its outputs.
+//! [`GroupConsumer`]: a member of a consumer group. [`Group`] makes the decisions, and a [task](member) drives it.
 
 mod member;
 
@@ -17,28 +17,34 @@ use crate::client::{
 use crate::kv::{OPERATIONS_MAX, Transacted, Transaction};
 use crate::machine::Machine as _;
 
-/// Maximum number of news that wait for a receiver. A slower one misses the oldest.
+/// Maximum number of events that are buffered for a subscriber. A slower one misses the oldest.
 const NEWS_MAX: usize = 1024;
 
-/// Reason why a call of a [`GroupConsumer`] failed. The consumer goes on by itself, and can be called again.
+/// The reason why a call of a [`GroupConsumer`] failed.
+///
+/// The consumer remains usable, and rejoins its group by itself if necessary.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
+#[doc(alias = "GroupError")]
 pub enum GroupFailure {
-    /// The member does not own the partition of these records any more. Nothing was changed.
+    /// The member no longer owns the partition of these records. Nothing was committed.
     #[error("this member has lost the partition, and its next owner gets these records; nothing was changed")]
     Lost,
-    /// The transaction cannot be a part of a commit. Nothing was changed.
+    /// The transaction exceeds the limits of [`GroupConsumer::commit_with`]. Nothing was committed.
     #[error(
         "a commit takes at most 127 conditions and 127 operations, and no `otherwise`; nothing was changed"
     )]
+    #[doc(alias = "InvalidTransaction")]
     Unfit,
-    /// A request to the map failed. After [`ClientError::Unknown`], the records come again unless the commit was executed.
+    /// A request to the key-value store failed.
+    ///
+    /// After [`ClientError::Unknown`], the records are delivered again unless the commit was applied.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The topic does not exist, or its ends cannot be found.
+    /// The topic does not exist, or the end offsets of its partitions cannot be read.
     #[error(transparent)]
     Topic(#[from] ConsumeFailure),
-    /// One partition cannot be read. The others go on.
+    /// One partition cannot be read. The member continues to read the others.
     #[error("partition {number}: {failure}")]
     Partition {
         /// Number of the partition.
@@ -49,7 +55,7 @@ pub enum GroupFailure {
 }
 
 impl GroupFailure {
-    /// Returns whether the cause passes by itself, such as an outage.
+    /// Returns whether the failure is transient, such as an outage or a rebalance, so that you can continue to read.
     #[must_use]
     pub fn is_temporary(&self) -> bool {
         use ClientError::{LeaseLost, SessionExpired, Unavailable, Unknown};
@@ -66,21 +72,57 @@ impl GroupFailure {
     }
 }
 
-/// Something that has happened to a member. Partitions are named by their numbers.
+/// An event of a group member, from [`GroupConsumer::subscribe`]. Each variant contains a partition number.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum GroupEvent {
-    /// It begins to read a partition.
+    /// The partition was assigned to this member.
+    #[doc(alias = "Assigned")]
     Gained(u32),
-    /// It reads a partition no more.
+    /// The partition was revoked, or the member's session ended. The member has stopped reading it.
+    #[doc(alias = "Revoked")]
     Lost(u32),
-    /// A log did not continue at the position. The member goes on with the first record that was not read yet.
+    /// The log did not continue at the position, so the member
+    /// [skipped to a valid one](crate::Consumer::skip_to_valid).
+    #[doc(alias = "Skipped")]
     WentOn(u32, Discontinuity),
 }
 
-/// Reads its share of the partitions of a topic, and stores its positions in the cluster.
+/// A member of a consumer group, which shares the partitions of a topic with the other members.
 ///
-/// See [consumer groups](crate::guide::partitions#consumer-groups). If it is dropped, it leaves without a commit.
+/// Each partition has one owner at a time. When a member joins, leaves or crashes, the group rebalances incrementally:
+/// only the partitions that move are paused. Slow processing does not evict a member. The group stores its members and
+/// positions in the key-value store, so a cluster with your own state machine needs [`WithMap`](crate::kv::WithMap).
+///
+/// # Commits
+///
+/// Delivery is at least once by default. Calling [`next`](Self::next) marks the records of the previous call as
+/// processed. The member commits processed records periodically, and before a partition is revoked. The guide describes
+/// how to get [at-most-once and exactly-once processing](crate::guide::partitions#delivery-guarantees).
+///
+/// To stop, call [`finish`](Self::finish) and then [`close`](Self::close). A member that is dropped leaves without a
+/// final commit, so the next owners receive its uncommitted records again.
+///
+/// # Examples
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use rivven_cluster::client::{GroupFailure, GroupSettings};
+/// use rivven_cluster::{GroupConsumer, PartitionManager};
+///
+/// async fn bill_orders(partitions: Arc<PartitionManager>) -> Result<(), GroupFailure> {
+///     let mut member = GroupConsumer::join(partitions, "billing", "orders", GroupSettings::default()).await?;
+///     loop {
+///         match member.next().await {
+///             Ok(batch) => batch.records.iter().for_each(|read| println!("{:?}", read.record.value)),
+///             Err(failure) if failure.is_temporary() => eprintln!("{failure}"),
+///             Err(failure) => return Err(failure),
+///         }
+///     }
+/// }
+/// ```
+#[doc(alias = "ConsumerGroup")]
 pub struct GroupConsumer {
     shared: Arc<Shared>,
     task: AbortHandle,
@@ -88,7 +130,7 @@ pub struct GroupConsumer {
     has_records: bool,
 }
 
-/// What the program and the task share.
+/// State that the application and the task share.
 struct Shared {
     positions: GroupPositions,
     settings: GroupSettings,
@@ -102,7 +144,7 @@ struct Shared {
 struct State {
     /// `None` between two sessions.
     member: Option<(Group, Lease)>,
-    /// Last failure that the program has not seen.
+    /// Last failure that the application has not seen.
     failure: Option<GroupFailure>,
     /// Result of the last commit, or the reason why the session ended before it.
     committed: Option<Result<Transacted, GroupFailure>>,
@@ -112,7 +154,7 @@ struct State {
 }
 
 impl State {
-    /// Returns the machine, unless the lease may have ended.
+    /// Returns the member's protocol state, unless the lease may have expired.
     fn group(&mut self) -> Option<&mut Group> {
         self.member.as_mut().filter(|(_, lease)| lease.remaining().is_some()).map(|(group, _)| group)
     }
@@ -147,11 +189,13 @@ impl Shared {
 }
 
 impl GroupConsumer {
-    /// Joins a group, and creates it if it does not exist.
+    /// Joins a group for a topic, and creates the group if it does not exist.
+    ///
+    /// The member acquires its partitions in the background, after this has returned.
     ///
     /// # Errors
     ///
-    /// [`GroupFailure`] if the topic does not exist, or the cluster does not answer or has no map.
+    /// Fails if the topic does not exist, or if the cluster cannot be reached or has no key-value store.
     pub async fn join(
         partitions: Arc<PartitionManager>,
         group: &str,
@@ -171,11 +215,14 @@ impl GroupConsumer {
         Ok(GroupConsumer { shared, task, has_records: false })
     }
 
-    /// Waits for the next records. Those of the last call count as finished, and are committed soon. Cancel safe.
+    /// Marks the records of the previous call as processed, and waits for the next records.
+    ///
+    /// Each call returns consecutive records of one partition. This method is cancel safe.
     ///
     /// # Errors
     ///
-    /// [`GroupFailure`]; no record is skipped.
+    /// Returns a [`GroupFailure`] without skipping any record. If it [is temporary](GroupFailure::is_temporary), call
+    /// this again.
     pub async fn next(&mut self) -> Result<GroupRecords, GroupFailure> {
         loop {
             if let Some(records) = self.receive(false).await? {
@@ -184,11 +231,11 @@ impl GroupConsumer {
         }
     }
 
-    /// Like [`GroupConsumer::next`], but returns `None` when this member is at the end of all partitions in its share.
+    /// Like [`GroupConsumer::next`], but returns `None` when the member has reached the end of all of its partitions.
     ///
     /// # Errors
     ///
-    /// As [`GroupConsumer::next`].
+    /// Fails like [`GroupConsumer::next`].
     pub async fn next_before_end(&mut self) -> Result<Option<GroupRecords>, GroupFailure> {
         self.receive(true).await
     }
@@ -209,28 +256,33 @@ impl GroupConsumer {
         Ok(records)
     }
 
-    /// Marks the last records as finished, without asking for more.
+    /// Marks the last returned records as processed, without fetching more.
     pub fn finish(&mut self) {
         self.has_records = false;
         self.shared.pass(&mut self.shared.state(), GroupInput::Finished);
     }
 
-    /// Commits all records that were returned so far, also the last ones.
+    /// Commits the position after all records returned so far, including those of the last call.
     ///
     /// # Errors
     ///
-    /// As [`GroupConsumer::commit_with`].
+    /// Fails like [`GroupConsumer::commit_with`].
     pub async fn commit(&mut self) -> Result<(), GroupFailure> {
         self.commit_with(Transaction::new()).await.map(drop)
     }
 
-    /// Commits like [`GroupConsumer::commit`], and changes the map in the same transaction: both happen, or neither.
+    /// Commits like [`GroupConsumer::commit`], and applies `changes` to the key-value store in the same transaction.
     ///
-    /// If the conditions are not [met](Transacted::is_met), neither has happened. Call it again before you ask for more records.
+    /// If the conditions of `changes` are not [met](Transacted::is_met), neither the changes nor the position are
+    /// committed. Retry before you call [`next`](Self::next), which would mark the records as processed.
+    ///
+    /// `changes` can have at most 127 conditions and 127 operations, and no `otherwise` branch. You cannot commit only
+    /// a part of the records, so the number of operations must not grow with the number of records.
     ///
     /// # Errors
     ///
-    /// [`GroupFailure`]. Except after [`GroupFailure::Unfit`], go on with the next records: what was not committed comes again.
+    /// Returns [`GroupFailure::Unfit`] if `changes` exceeds these limits. After any other error, continue with `next`:
+    /// records that were not committed are delivered again.
     pub async fn commit_with(&mut self, changes: Transaction) -> Result<Transacted, GroupFailure> {
         if !changes.otherwise.is_empty() || changes.then.len().max(changes.conditions.len()) >= OPERATIONS_MAX
         {
@@ -259,17 +311,21 @@ impl GroupConsumer {
         self.shared.state().group().map(|group| group.partitions().collect()).unwrap_or_default()
     }
 
-    /// Returns a receiver of what happens to this member from now on.
+    /// Subscribes to this member's future events, such as assigned and revoked partitions.
+    ///
+    /// The channel buffers 1,024 events. A slower subscriber gets `RecvError::Lagged` and misses the oldest.
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<GroupEvent> {
         self.shared.news.subscribe()
     }
 
-    /// Commits the [finished](GroupConsumer::finish) records and leaves, so that the others take over at once.
+    /// Commits the processed records and leaves the group, so that the other members take over immediately.
+    ///
+    /// The records of the last call of `next` count as processed only if you call [`finish`](Self::finish) first.
     ///
     /// # Errors
     ///
-    /// [`GroupFailure`]; the next owners get the records that were not committed.
+    /// Fails if the commit fails. The next owners then receive the uncommitted records again.
     pub async fn close(self) -> Result<(), GroupFailure> {
         {
             let mut state = self.shared.state();

@@ -1,4 +1,4 @@
-//! [`GroupPositions`]: reads and changes what a consumer group has stored, without being a member.
+//! [`GroupPositions`]: reads and changes the stored state of a consumer group without joining it.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -10,10 +10,11 @@ use super::partition_manager::PartitionManager;
 use crate::client::{ClientError, GroupKeys, GroupMember, PartitionError, RecordPosition, StartAt};
 use crate::kv::{OPERATIONS_MAX, Operation, Scan, Test, Transaction};
 
-/// The positions that are stored under one name for one topic.
+/// Reads and resets the committed positions of a consumer group, without joining it.
 ///
-/// If the client has a [prefix](Client::with_prefix), it is a part of the name.
+/// A group is identified by its name and its topic. The client's [prefix](Client::with_prefix) is part of the name.
 #[derive(Clone)]
+#[doc(alias = "CommittedOffsets")]
 pub struct GroupPositions {
     pub(super) partitions: Arc<PartitionManager>,
     pub(super) topic: String,
@@ -21,7 +22,7 @@ pub struct GroupPositions {
 }
 
 impl GroupPositions {
-    /// Names a group. It sends no request.
+    /// Creates a handle for a group and a topic. This sends no request.
     #[must_use]
     pub fn new(partitions: Arc<PartitionManager>, group: &str, topic: impl Into<String>) -> GroupPositions {
         let topic = topic.into();
@@ -29,11 +30,11 @@ impl GroupPositions {
         GroupPositions { partitions, topic, keys }
     }
 
-    /// Returns the name and the topic of each group.
+    /// Returns the name and the topic of each group that has stored positions.
     ///
     /// # Errors
     ///
-    /// [`ClientError`] if the cluster does not answer, or has no map.
+    /// Fails if the cluster cannot be reached or has no key-value store.
     pub async fn list(client: &Client) -> Result<Vec<(String, String)>, ClientError> {
         let (prefix, mut range, mut groups) =
             (client.namespace.name(""), GroupKeys::all_positions(), Vec::new());
@@ -49,32 +50,36 @@ impl GroupPositions {
         }
     }
 
-    /// Returns the committed position of each partition that the group knows; `None` if it begins at the start.
+    /// Returns the committed positions by partition number.
+    ///
+    /// `None` means that the partition has had an owner but no commit, so the group reads it from the start.
     ///
     /// # Errors
     ///
-    /// As [`GroupPositions::list`].
+    /// Fails like [`GroupPositions::list`].
     pub async fn committed(&self) -> Result<BTreeMap<u32, Option<RecordPosition>>, ClientError> {
         let entries = self.map().range(self.keys.positions()).await?;
         let numbered = entries.iter().filter_map(|(key, entry)| Some((GroupKeys::parse(key)?.2, entry)));
         numbered.map(|(number, entry)| Ok((number, self.keys.decode_position(&entry.value)?))).collect()
     }
 
-    /// Returns the members.
+    /// Returns the current members of the group, with their partitions.
     ///
     /// # Errors
     ///
-    /// As [`GroupPositions::list`].
+    /// Fails like [`GroupPositions::list`].
     pub async fn members(&self) -> Result<Vec<GroupMember>, ClientError> {
         let entries = self.map().range(self.keys.members()).await?;
         entries.iter().map(|(_, entry)| self.keys.decode_member(&entry.value)).collect()
     }
 
-    /// Stores positions. Members that are running lose what they have not committed, join again, and continue at these.
+    /// Overwrites the committed positions of some partitions.
+    ///
+    /// Running members discard their uncommitted progress, rejoin the group, and continue at the stored positions.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; some of the positions may be stored. Repeat the call.
+    /// Fails like [`Client::transact`]. Some of the positions may have been stored, so retry the call.
     pub async fn store(&self, positions: &[RecordPosition]) -> Result<(), ClientError> {
         for some in positions.chunks(OPERATIONS_MAX - 1) {
             let stores = some.iter().map(|position| self.keys.store(position));
@@ -83,11 +88,11 @@ impl GroupPositions {
         Ok(())
     }
 
-    /// Returns the position in a partition at which a new consumer would start.
+    /// Resolves a [`StartAt`] to a position in a partition, which you can pass to [`store`](Self::store).
     ///
     /// # Errors
     ///
-    /// [`ConsumeFailure`], also if the log does not have the offset.
+    /// Fails like [`Consumer::next`], including when the offset is out of range.
     pub async fn find(&self, partition: u32, at: StartAt) -> Result<RecordPosition, ConsumeFailure> {
         let mut consumer = Consumer::new(self.partitions.clone(), &self.topic, partition, at);
         loop {
@@ -102,11 +107,13 @@ impl GroupPositions {
         }
     }
 
-    /// Deletes the positions. Members that are running begin again at the start. Returns whether there were any positions.
+    /// Deletes the group's positions, and returns whether it had any.
+    ///
+    /// Running members rejoin the group and read from the start.
     ///
     /// # Errors
     ///
-    /// As [`GroupPositions::store`].
+    /// Fails like [`GroupPositions::store`].
     pub async fn delete(&self) -> Result<bool, ClientError> {
         let entries = self.map().range(self.keys.positions()).await?;
         for some in entries.chunks(OPERATIONS_MAX - 1) {

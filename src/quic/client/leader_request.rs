@@ -1,7 +1,7 @@
-//! Sends a request to the leader of a partition, until it is answered or its time is over.
+//! Sends a request to the leader of a partition, and retries until it is answered or times out.
 //!
-//! [`PartitionCall`] has the rules. If the topic is deleted and created again under the same name meanwhile, the request fails:
-//! it was meant for the old topic.
+//! [`PartitionCall`] decides when to retry. If the topic is deleted and recreated in the meantime, the request fails,
+//! because it was meant for the old topic.
 
 use core::time::Duration;
 

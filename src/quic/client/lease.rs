@@ -1,6 +1,6 @@
-//! Leases: sessions that are renewed in the background, and that tell their program in time when they are lost.
+//! [`Lease`]: a session that is renewed in the background, and that reports its loss before the cluster expires it.
 //!
-//! [`LeaseTime`](crate::client::LeaseTime) decides when a lease is renewed, and until when a program may rely on it.
+//! [`LeaseTime`](crate::client::LeaseTime) decides when a lease is renewed, and until when it is valid.
 
 use core::future::pending;
 use core::time::Duration;
@@ -17,16 +17,56 @@ use crate::quic::{Client, ClientError, ClientSession};
 /// Delay before a failed renewal is repeated.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A session that is renewed until the last clone of this value is dropped. It then ends, unless a clone of its session is
-/// still in use.
+/// A session that the client keeps alive, and the basis of locks and ephemeral keys.
+///
+/// [`Client::lease`] creates a lease with a lifetime (TTL), and a background task renews it. If the process crashes or
+/// cannot reach the cluster, the lease expires, and the cluster deletes its keys and releases its locks. One lease can
+/// hold many locks, so share it within a process. Clones refer to the same lease.
+///
+/// | To | Use |
+/// |---|---|
+/// | take an exclusive or a shared lock | [`lock`](Self::lock), [`lock_shared`](Self::lock_shared) |
+/// | run for leader | [`elect`](Self::elect) |
+/// | take a permit of a semaphore | [`acquire`](Self::acquire) |
+/// | wait for other processes | [`barrier`](Self::barrier) |
+/// | register an instance of a service | [`register`](Self::register) |
+/// | write ephemeral keys | [`session`](Self::session), with [`Operation::hold`](crate::kv::Operation::hold) |
+///
+/// # Losing a lease
+///
+/// The client renews an idle lease after a quarter of its lifetime. It considers the lease lost when 90% of the
+/// lifetime has passed since it sent the last acknowledged renewal or command, which is before the cluster expires it.
+/// [`lost`](Self::lost) then completes, and you must stop the work that the lease protects. A lost lease never
+/// recovers; create a new one.
+///
+/// [`end`](Self::end) revokes the lease. Dropping the last clone revokes it in the background, unless a clone of its
+/// session is still in use. Each [`LockGuard`](crate::LockGuard) holds a clone of its lease.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use rivven_cluster::kv::{Operation, Transaction};
+/// use rivven_cluster::{Client, ClientError};
+///
+/// /// Publishes a key for as long as this process is alive and connected.
+/// async fn announce(client: &Client) -> Result<(), ClientError> {
+///     let lease = client.lease(Duration::from_secs(10)).await?;
+///     lease.session().transact(&Transaction::new().then(Operation::hold("workers/7", "idle"))).await?;
+///     lease.lost().await;
+///     Err(ClientError::LeaseLost)
+/// }
+/// ```
 #[derive(Clone)]
+#[doc(alias("ttl", "keepalive", "ephemeral"))]
 pub struct Lease {
     session: ClientSession,
     /// Closed when the lease is lost.
     renewed: watch::Receiver<()>,
-    /// Whether a place in a queue is gone, without which this lease is worth nothing.
+    /// For the lease of a guard: whether the guard's key was deleted, which counts as a loss of the lease.
     place: Option<watch::Receiver<bool>>,
-    /// Time for which locks and other places may wait for their turn; `None` is for ever.
+    /// Maximum time to wait in the queue of a lock or another recipe; `None` waits indefinitely.
     patience: Option<Duration>,
     shared: Arc<Shared>,
 }
@@ -34,9 +74,9 @@ pub struct Lease {
 /// State that all clones of a lease share. The last one stops the renewal.
 struct Shared {
     renewal: AbortHandle,
-    /// Number of places in queues that were taken with this lease.
+    /// Number of queue entries that were created with this lease.
     places: AtomicU64,
-    /// Runtime of the renewal. Places are released on it, on whatever thread they are dropped.
+    /// Runtime of the renewal task. Guards are released on it, whichever thread drops them.
     runtime: Handle,
 }
 
@@ -46,13 +86,20 @@ impl Drop for Shared {
     }
 }
 
+/// # Leases
+///
+/// A [`Lease`] has the methods that take locks, run for leader and register services.
 impl Client {
-    /// Opens a session, and renews it in the background. A longer lifetime survives longer interruptions, but what belonged
-    /// to a crashed program is also free only later.
+    /// Creates a [`Lease`] with this lifetime (TTL), and renews it in the background.
+    ///
+    /// A longer lifetime survives longer outages, but the locks of a crashed process are released later. 10 s
+    /// [suits most applications](crate::guide::coordination#choose-a-lifetime). The lifetime is clamped to between 1 s
+    /// and 24 h.
     ///
     /// # Errors
     ///
-    /// [`ClientError::NotUpgraded`] if the cluster does not support leases; else as [`Client::open_session`].
+    /// Returns [`ClientError::NotUpgraded`] if the cluster does not support leases. Otherwise fails like
+    /// [`Client::open_session`].
     pub async fn lease(&self, lifetime: Duration) -> Result<Lease, ClientError> {
         self.raise_feature_level().await?;
         let until = self.now() + self.patience();
@@ -92,39 +139,49 @@ async fn renew(session: ClientSession, _renewed: watch::Sender<()>) {
 
 impl Lease {
     /// Returns the session of the lease.
+    ///
+    /// The cluster applies no command of a session that has ended, so writes through this session are fenced by the
+    /// lease.
     #[must_use]
     pub fn session(&self) -> &ClientSession {
         &self.session
     }
 
-    /// Ends the lease at once, with everything that belongs to it. All clones learn that it is lost.
+    /// Revokes the lease, which deletes its ephemeral keys and releases its locks.
+    ///
+    /// All clones report the lease as lost. Below feature level 4, the keys and locks remain until the lease expires.
     ///
     /// # Errors
     ///
-    /// As [`ClientSession::end`]: the lease then ends when its lifetime has passed.
+    /// Fails like [`ClientSession::end`]. The lease is not renewed again, so it expires after its lifetime.
+    #[doc(alias = "revoke")]
     pub async fn end(self) -> Result<(), ClientError> {
         self.shared.renewal.abort();
         self.session.end().await
     }
 
-    /// Returns the same lease, whose locks, elections, permits and barriers wait no longer than this for their turn. They then
-    /// end with [`ClientError::NotFree`]. With a patience of zero, they do not wait.
+    /// Returns a clone of the lease that limits the wait for locks, elections, permits and barriers.
+    ///
+    /// A call that waits longer than `timeout` fails with [`ClientError::NotFree`]. A timeout of zero makes
+    /// [`lock`](Self::lock) a try-lock. The timeout covers only the wait for other participants, not the requests that
+    /// enter and read the queue.
     #[must_use]
-    pub fn with_timeout(&self, patience: Duration) -> Lease {
-        Lease { patience: Some(patience), ..self.clone() }
+    #[doc(alias = "try_lock")]
+    pub fn with_timeout(&self, timeout: Duration) -> Lease {
+        Lease { patience: Some(timeout), ..self.clone() }
     }
 
-    /// Returns the time for which places may wait for their turn.
+    /// Returns the maximum time to wait in a queue.
     pub(super) fn patience(&self) -> Option<Duration> {
         self.patience
     }
 
-    /// Returns the same lease, which is also lost when the place is gone.
+    /// Returns a clone of the lease that is also lost when the key of a guard is deleted.
     pub(super) fn with_place(&self, place: watch::Receiver<bool>) -> Lease {
         Lease { place: Some(place), ..self.clone() }
     }
 
-    /// Returns a number that no other place of this lease has.
+    /// Returns a number for a queue entry that is unique within this lease.
     pub(super) fn next_place(&self) -> u64 {
         self.shared.places.fetch_add(1, Ordering::Relaxed)
     }
@@ -134,7 +191,7 @@ impl Lease {
         &self.shared.runtime
     }
 
-    /// Returns the time for which the lease certainly lasts; `None` if it is lost.
+    /// Returns how long the lease remains valid without another renewal, or `None` if it is lost.
     #[must_use]
     pub fn remaining(&self) -> Option<Duration> {
         if self.place.as_ref().is_some_and(|place| *place.borrow()) {
@@ -144,7 +201,10 @@ impl Lease {
         Some(until.saturating_since(self.session.client().now())).filter(|remaining| !remaining.is_zero())
     }
 
-    /// Waits until the lease is lost. Run what the lease protects beside this future, and stop it when this one ends.
+    /// Waits until the lease is lost or ended.
+    ///
+    /// Run the protected work in a `tokio::select!` with this future, so that the work is cancelled. This method is
+    /// cancel safe.
     pub async fn lost(&self) {
         let (mut renewed, mut place) = (self.renewed.clone(), self.place.clone());
         while let Some(remaining) = self.remaining() {
@@ -158,7 +218,7 @@ impl Lease {
     }
 }
 
-/// Waits until a place is gone. One that was released never is.
+/// Waits until the key of a guard is deleted. Never completes for a guard that was released.
 async fn gone(place: &mut Option<watch::Receiver<bool>>) {
     let is_gone = match place {
         Some(place) => place.wait_for(|gone| *gone).await.is_ok(),

@@ -1,35 +1,42 @@
-//! Questions about one node: its health, and its state machine.
+//! Requests to one node: its status, its health, its state machine and its log.
 
 use std::sync::atomic::Ordering;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+use super::Recorded;
 use super::session::PAUSE;
 use crate::id::{LogIndex, PeerName};
 use crate::kv::{Answer, Query, Range, decode_answer};
 use crate::node::extension::{self, NodeRequest};
-use crate::node::{Health, MachineStatus, Reply};
+use crate::node::{Health, MachineStatus, Reply, Request, Status};
 use crate::quic::{Client, ClientError};
+use crate::raft::Entry;
 
+/// # Individual nodes
+///
+/// These methods send their request to the node at the given address, and do not retry it elsewhere.
+#[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
 impl Client {
-    /// Returns the name and the versions of one node's state machine, and whether it differs from that of the leader. `None` if
-    /// the node runs an earlier version of this library.
+    /// Returns the status of one node.
     ///
     /// # Errors
     ///
-    /// As [`Client::status`].
-    pub async fn state_machine_status(
-        &self,
-        address: &PeerName,
-    ) -> Result<Option<MachineStatus>, ClientError> {
-        machine_in(self.request(address, NodeRequest::Machine.into()).await?)
+    /// Returns [`ClientError::Unavailable`] if the node cannot be reached, [`ClientError::Unknown`] if it does not
+    /// answer before the timeout, and [`ClientError::Rejected`] if it rejects the request.
+    pub async fn status(&self, address: &PeerName) -> Result<Status, ClientError> {
+        match self.request(address, Request::Status).await? {
+            Reply::Status(status) => Ok(*status),
+            Reply::Rejected(rejection) => Err(rejection.into()),
+            other => Err(ClientError::unexpected(&other)),
+        }
     }
 
-    /// Returns whether one node is [ready](Health::ready). `None` if the node runs an earlier version of this library.
+    /// Returns whether one node is [ready](Health::ready), or `None` if it runs a release before 0.1.3.
     ///
     /// # Errors
     ///
-    /// As [`Client::status`].
+    /// Fails like [`Client::status`].
     pub async fn health(&self, address: &PeerName) -> Result<Option<Health>, ClientError> {
         let reply = self.request(address, NodeRequest::Machine.into()).await?;
         match Health::of_reply(&reply) {
@@ -38,18 +45,36 @@ impl Client {
         }
     }
 
-    /// Makes one node take a snapshot of its state, and waits until it is durable. Returns its index. Needs an operator's
-    /// certificate, or that of a node.
+    /// Returns the name and versions of one node's state machine, and whether it has diverged from the leader's.
     ///
-    /// Without an order, nodes take one after [`Limits::snapshot_bytes`](crate::node::Limits::snapshot_bytes) or
+    /// Returns `None` if the node runs a release before 0.1.2.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::status`].
+    pub async fn state_machine_status(
+        &self,
+        address: &PeerName,
+    ) -> Result<Option<MachineStatus>, ClientError> {
+        machine_in(self.request(address, NodeRequest::Machine.into()).await?)
+    }
+
+    /// Asks one node to take a snapshot, waits until it is durable, and returns its log index.
+    ///
+    /// Requires an operator or node certificate. The client's timeout applies to each poll of the node, not to the
+    /// whole wait.
+    ///
+    /// Nodes also take snapshots automatically, according to
+    /// [`Limits::snapshot_bytes`](crate::node::Limits::snapshot_bytes) and
     /// [`Limits::snapshot_entries`](crate::node::Limits::snapshot_entries).
     ///
     /// # Errors
     ///
-    /// [`ClientError::NotUpgraded`] if the node runs an earlier version of this library, and
-    /// [`ClientError::StateUnreadable`] if its state machine cannot decode the snapshot; else as [`Client::status`].
+    /// Returns [`ClientError::NotUpgraded`] if the node runs a release before 0.1.2, and
+    /// [`ClientError::StateUnreadable`] if its state machine cannot decode the snapshot. Otherwise fails like
+    /// [`Client::status`].
     pub async fn snapshot(&self, address: &PeerName) -> Result<LogIndex, ClientError> {
-        let outdated = || ClientError::NotUpgraded(format!("{address} cannot take a snapshot on order"));
+        let outdated = || ClientError::NotUpgraded(format!("{address} does not support snapshot requests"));
         let (mut request, mut wanted) = (NodeRequest::Snapshot, None);
         loop {
             let reply = self.request(address, request.into()).await?;
@@ -67,13 +92,59 @@ impl Client {
         }
     }
 
-    /// Checks that the cluster has the built-in map, before a command for it could change something else.
+    /// Reads up to `limit` committed Raft log entries from one node, starting at index `from`.
+    ///
+    /// Requires an operator or node certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Rejected`] for a client certificate. Otherwise fails like [`Client::status`].
+    pub async fn entries(
+        &self,
+        address: &PeerName,
+        from: LogIndex,
+        limit: u32,
+    ) -> Result<Vec<Entry>, ClientError> {
+        match self.request(address, Request::Entries { from, limit }).await? {
+            Reply::Entries(entries) => Ok(entries),
+            Reply::Rejected(rejection) => Err(rejection.into()),
+            other => Err(ClientError::unexpected(&other)),
+        }
+    }
+
+    /// Asks one node to write a [flight recording](crate::flight) of its recent inputs to its own disk.
+    ///
+    /// Requires an operator certificate, or the certificate of that node.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Rejected`] if the node has no flight recorder or cannot write the file. Otherwise fails
+    /// like [`Client::status`].
+    pub async fn write_flight(&self, address: &PeerName) -> Result<Recorded, ClientError> {
+        match self.request(address, Request::Record).await? {
+            Reply::Recorded { path, steps, bytes } => Ok(Recorded { path, steps, bytes }),
+            Reply::Rejected(rejection) => Err(rejection.into()),
+            other => Err(ClientError::unexpected(&other)),
+        }
+    }
+
+    /// Sends a raw request to one node, and returns its raw reply.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Unavailable`] if the request was not sent, and [`ClientError::Unknown`] if no reply
+    /// arrived. A rejection is returned as a reply, not as an error.
+    pub async fn request(&self, address: &PeerName, request: Request) -> Result<Reply, ClientError> {
+        Ok(self.attempt(address, request, Instant::now() + self.patience()).await?)
+    }
+
+    /// Checks that the cluster has the key-value store, so that its commands never reach another state machine.
     pub(super) async fn must_have_map(&self) -> Result<(), ClientError> {
         if self.shared.has_map.load(Ordering::Relaxed) {
             return Ok(());
         }
         let answer = self.query(Query::Count(Range::key("")).encode()).await?.answer;
-        // The map of an earlier version takes the query for a key.
+        // The store of 0.1.0 interprets the query as a key.
         let is_map = decode_answer::<u64>(&answer).is_ok()
             || matches!(Answer::decode(&answer), Ok(Answer::Value(_) | Answer::Malformed));
         if !is_map {

@@ -1,31 +1,170 @@
-//! Transactions and ranges of the built-in key-value map.
-
-use std::sync::atomic::Ordering;
+//! The client's methods for the built-in key-value store.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 
 use crate::client::decode;
 use crate::id::LogIndex;
 use crate::kv::{
-    self, Entry, Operation, Outcome, Page, Query, Range, Refusal, Scan, TRANSACTIONS, Transacted, Transaction,
+    self, Answer, Command, Entry, Operation, Outcome, Page, Query, Range, Refusal, Scan, Transacted,
+    Transaction,
 };
-use crate::node::{Rejection, Reply, Request};
-use crate::partition::metadata::{Command, FEATURE_LEVEL_FIRST, Refusal as MetadataRefusal};
 use crate::quic::{Client, ClientError, ClientSession, Committed};
-use crate::session::Proposal;
+use crate::raft::Position;
 
+/// # Keys
+///
+/// These methods use the built-in [key-value store](crate::kv). Keys and values are byte strings, and all reads are
+/// linearizable.
+#[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
 impl Client {
-    /// Executes a transaction. The client does not resend it once its outcome is unknown; in a
-    /// [session](ClientSession::transact) it does.
-    ///
-    /// The first transaction raises the cluster's feature level, if all nodes support it. Nodes of an earlier version can
-    /// then not start any more.
+    /// Returns the value of a key, or `None` if the key does not exist.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Refused`] with the reason, if the map did not execute it; else as [`Client::propose`].
+    /// Fails like [`Client::query`].
+    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, ClientError> {
+        let key = self.namespace.key(key.into());
+        let answer = if kv::looks_like_a_query(&key) {
+            self.propose(Command::Get { key }.encode()).await?.answer
+        } else {
+            self.query(key).await?.answer
+        };
+        match super::decode(&answer)? {
+            Answer::Value(value) => Ok(value),
+            other => Err(ClientError::unexpected(&other)),
+        }
+    }
+
+    /// Sets the value of a key, and returns the position of the write in the Raft log.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::NoMap`] if the cluster has no key-value store. Otherwise fails like [`Client::propose`].
+    pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<Position, ClientError> {
+        self.must_have_map().await?;
+        let command = Command::Put { key: self.namespace.key(key.into()), value: value.into() };
+        let committed = self.propose(command.encode()).await?;
+        match super::decode(&committed.answer)? {
+            Answer::Stored => Ok(committed.at),
+            other => Err(ClientError::unexpected(&other)),
+        }
+    }
+
+    /// Sets a key if its current value is `expected`. Pass `None` to require that the key does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Conflict`] with the current value if that differs. Otherwise fails like [`Client::put`].
+    #[doc(alias("cas", "compare_and_swap"))]
+    pub async fn compare_and_set(
+        &self,
+        key: impl Into<Bytes>,
+        expected: Option<Bytes>,
+        value: impl Into<Bytes>,
+    ) -> Result<Position, ClientError> {
+        self.must_have_map().await?;
+        let key = self.namespace.key(key.into());
+        let command = Command::CompareAndSet { key, expected, value: value.into() };
+        let committed = self.propose(command.encode()).await?;
+        match super::decode(&committed.answer)? {
+            Answer::Stored => Ok(committed.at),
+            Answer::Conflict(value) => Err(ClientError::Conflict(value)),
+            other => Err(ClientError::unexpected(&other)),
+        }
+    }
+
+    /// Deletes a key, and returns whether it existed.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::transact`].
+    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<bool, ClientError> {
+        let done = self.transact(&Transaction::new().then(Operation::delete(key))).await?;
+        Ok(matches!(done.outcomes[..], [Outcome::Deleted(count)] if count > 0))
+    }
+
+    /// Reads all keys of a range with their entries, in key order.
+    ///
+    /// The client reads page by page, and all pages come from the same revision of the store. Below feature level 5,
+    /// that holds only after the cluster's first transaction.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::scan`], which includes the case that the revision leaves the history before the last page
+    /// is read.
+    pub async fn range(&self, range: Range) -> Result<Vec<(Bytes, Entry)>, ClientError> {
+        let mut page = self.scan(Scan::of(range.clone())).await?;
+        let mut entries = page.entries;
+        while let Some(next) = page.next {
+            // Below feature level 5, the store has no history until its first transaction.
+            let at = Some(page.at).filter(|at| *at > LogIndex::default());
+            let scan = Scan { at, ..Scan::of(range.clone().starting_at(next)) };
+            page = self.scan(scan).await?;
+            entries.append(&mut page.entries);
+        }
+        Ok(entries)
+    }
+
+    /// Reads one page of a range of keys. [`Page::next`] is the key at which the next page starts.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Refused`] if [`Scan::at`] is no longer in the store's history. Otherwise fails like
+    /// [`Client::query`].
+    pub async fn scan(&self, scan: Scan) -> Result<Page, ClientError> {
+        Ok(self.namespace.page(self.ask_map(&Query::Scan(self.namespace.scan(scan))).await?))
+    }
+
+    /// Returns the number of keys in a range.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::query`].
+    pub async fn count(&self, range: Range) -> Result<u64, ClientError> {
+        self.ask_map(&Query::Count(self.namespace.range(range))).await
+    }
+
+    /// Returns how often a key has been written since it was created, or 0 if it does not exist.
+    ///
+    /// The cluster counts writes from feature level 4 ([`SYSTEM_KEYS`](kv::SYSTEM_KEYS)). Use
+    /// [`Test::Version`](kv::Test::Version) to make the version a condition of a transaction.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::query`].
+    pub async fn version(&self, key: impl Into<Bytes>) -> Result<u64, ClientError> {
+        self.ask_map(&Query::Version(self.namespace.key(key.into()))).await
+    }
+
+    /// Applies a transaction atomically.
+    ///
+    /// Check [`Transacted::is_met`] to see whether its conditions held. The client does not retry a transaction whose
+    /// outcome is unknown; [`ClientSession::transact`] does.
+    ///
+    /// On a cluster below feature level 3, the first transaction [raises the level](Client::raise_feature_level), which
+    /// prevents a rollback to 0.1.0.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Refused`] if the store rejects the transaction, and [`ClientError::NotUpgraded`] if the
+    /// cluster does not support transactions. Otherwise fails like [`Client::put`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use rivven_cluster::kv::{Operation, Test, Transaction};
+    /// use rivven_cluster::{Client, ClientError};
+    ///
+    /// /// Creates both keys, unless the user exists.
+    /// async fn create_user(client: &Client) -> Result<bool, ClientError> {
+    ///     let create = Transaction::new()
+    ///         .when("users/7", Test::Absent)
+    ///         .then(Operation::put("users/7", "active"))
+    ///         .then(Operation::put("quotas/7", "100"));
+    ///     Ok(client.transact(&create).await?.is_met)
+    /// }
+    /// ```
     pub async fn transact(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
         self.must_have_map().await?;
         let command = self.namespace.transaction(transaction.clone()).encode();
@@ -39,143 +178,27 @@ impl Client {
         Ok(self.namespace.transacted(done))
     }
 
-    /// Deletes a key. Returns whether it existed.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::transact`].
-    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<bool, ClientError> {
-        let done = self.transact(&Transaction::new().then(Operation::delete(key))).await?;
-        Ok(matches!(done.outcomes[..], [Outcome::Deleted(count)] if count > 0))
-    }
-
-    /// Reads one page of a range with a linearizable query.
-    ///
-    /// # Errors
-    ///
-    /// [`ClientError::Refused`] if the page is to be read at an index that is too old; else as [`Client::query`].
-    pub async fn scan(&self, scan: Scan) -> Result<Page, ClientError> {
-        Ok(self.namespace.page(self.ask_map(&Query::Scan(self.namespace.scan(scan))).await?))
-    }
-
-    /// Reads all keys of a range, in order. All pages show the same moment, if the cluster has executed a transaction.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::scan`]. The range may be too large: then it changes faster than it can be read.
-    pub async fn range(&self, range: Range) -> Result<Vec<(Bytes, Entry)>, ClientError> {
-        let mut page = self.scan(Scan::of(range.clone())).await?;
-        let mut entries = page.entries;
-        while let Some(next) = page.next {
-            // Before the first transaction, the map keeps only the present state.
-            let at = Some(page.at).filter(|at| *at > LogIndex::default());
-            let scan = Scan { at, ..Scan::of(range.clone().starting_at(next)) };
-            page = self.scan(scan).await?;
-            entries.append(&mut page.entries);
-        }
-        Ok(entries)
-    }
-
-    /// Counts the keys of a range with a linearizable query.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::query`].
-    pub async fn count(&self, range: Range) -> Result<u64, ClientError> {
-        self.ask_map(&Query::Count(self.namespace.range(range))).await
-    }
-
-    /// Returns how often a key was set since it was created; 0 if it does not exist. The cluster counts from feature level
-    /// [`SYSTEM_KEYS`](kv::SYSTEM_KEYS) on, and [`Test::Version`](kv::Test::Version) makes it a condition.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::query`].
-    pub async fn version(&self, key: impl Into<Bytes>) -> Result<u64, ClientError> {
-        self.ask_map(&Query::Version(self.namespace.key(key.into()))).await
-    }
-
     async fn ask_map<T: DeserializeOwned>(&self, query: &Query) -> Result<T, ClientError> {
         decode(&self.query(query.encode()).await?.answer)
-    }
-
-    /// Raises the cluster's feature level until it can use transactions, leases and watches.
-    ///
-    /// # Errors
-    ///
-    /// [`ClientError::NotUpgraded`] if a node does not support them, or did not say so in time.
-    pub async fn raise_feature_level(&self) -> Result<(), ClientError> {
-        if self.shared.has_transactions.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        self.raise_feature_level_to(TRANSACTIONS).await?;
-        self.shared.has_transactions.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Raises the cluster's feature level to `level`, unless it is as high already. Above
-    /// [`TRANSACTIONS`](kv::TRANSACTIONS), that needs an operator's certificate.
-    ///
-    /// # Errors
-    ///
-    /// [`ClientError::NotUpgraded`] if a node does not support the level, or did not say so in time.
-    pub async fn raise_feature_level_to(&self, level: u16) -> Result<(), ClientError> {
-        self.raise_from(FEATURE_LEVEL_FIRST, level).await
-    }
-
-    /// Works as [`Client::raise_feature_level`] after the map has refused something. The level can be lower than the client
-    /// knows: the cluster was restored from an earlier backup.
-    async fn raise_feature_level_again(&self) -> Result<(), ClientError> {
-        self.shared.has_transactions.store(false, Ordering::Relaxed);
-        self.raise_feature_level().await
-    }
-
-    #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal is equally final")]
-    async fn raise_from(&self, mut from: u16, to: u16) -> Result<(), ClientError> {
-        let deadline = Instant::now() + self.patience();
-        loop {
-            let command = Box::new(Command::SetFeatureLevel { from, to });
-            let request = || Request::Propose(Proposal::Metadata(command.clone()));
-            let refusal = match self.carry_out(request).await {
-                Ok(Reply::Ordered { answer, .. }) => match *answer {
-                    Ok(_) => return Ok(()),
-                    Err(refusal) => refusal,
-                },
-                Ok(other) => return Err(ClientError::unexpected(&other)),
-                // A node that has just started may register in a moment.
-                Err(ClientError::Rejected(Rejection::Unregistered(_))) if Instant::now() < deadline => {
-                    self.shared.back_off(deadline).await;
-                    continue;
-                }
-                Err(ClientError::Rejected(reason @ (Rejection::Forbidden | Rejection::Unregistered(_)))) => {
-                    return Err(ClientError::NotUpgraded(reason.to_string()));
-                }
-                Err(error) => return Err(error),
-            };
-            match refusal {
-                MetadataRefusal::FeatureLevel { current } if current >= to => return Ok(()),
-                MetadataRefusal::FeatureLevel { current } if current != from => from = current,
-                MetadataRefusal::NodeLacksFeatures { features: 0, .. } if Instant::now() < deadline => {
-                    self.shared.back_off(deadline).await;
-                }
-                refusal => return Err(ClientError::NotUpgraded(refusal.to_string())),
-            }
-        }
     }
 }
 
 impl ClientSession {
-    /// Executes a transaction exactly once. Keys that it [holds](Operation::hold) are deleted when the session ends.
+    /// Applies a transaction exactly once.
+    ///
+    /// Keys that it writes with [`Operation::hold`] are ephemeral: the cluster deletes them when the session ends.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Refused`] with the reason, if the map did not execute it; else as [`ClientSession::propose`].
+    /// Returns [`ClientError::Refused`] if the store rejects the transaction, [`ClientError::NoMap`] if the cluster has
+    /// no key-value store, and [`ClientError::NotUpgraded`] if it does not support transactions. Otherwise fails like
+    /// [`ClientSession::propose`].
     pub async fn transact(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
         let namespace = &self.client().namespace;
         Ok(namespace.transacted(self.execute(&namespace.transaction(transaction.clone())).await?))
     }
 
-    /// Executes a transaction exactly once, whose keys have the prefix of the client's namespace already.
+    /// Applies a transaction exactly once. Its keys must already have the client's prefix.
     pub(super) async fn execute(&self, transaction: &Transaction) -> Result<Transacted, ClientError> {
         self.client().must_have_map().await?;
         let command = transaction.encode();
@@ -187,17 +210,18 @@ impl ClientSession {
     }
 }
 
-/// Returns the result of a transaction; `None` if the feature level is too low, or the leader does not know transactions.
+/// Returns the result of a transaction; `None` if the feature level is too low, or the leader does not know
+/// transactions.
 fn transacted(committed: Committed) -> Result<Option<Transacted>, ClientError> {
     match kv::decode_answer(&committed.answer) {
         Ok(Ok(done)) => Ok(Some(done)),
         Ok(Err(Refusal::FeatureLevel { .. })) => Ok(None),
         Ok(Err(refusal)) => Err(refusal.into()),
-        Err(_) if kv::Answer::decode(&committed.answer) == Ok(kv::Answer::Malformed) => Ok(None),
+        Err(_) if Answer::decode(&committed.answer) == Ok(Answer::Malformed) => Ok(None),
         Err(error) => Err(ClientError::Answer(error.to_string())),
     }
 }
 
 fn must_be_supported(done: Option<Transacted>) -> Result<Transacted, ClientError> {
-    done.ok_or_else(|| ClientError::NotUpgraded("the leader runs an earlier version".to_owned()))
+    done.ok_or_else(|| ClientError::NotUpgraded("the leader runs a release without transactions".to_owned()))
 }

@@ -1,4 +1,4 @@
-//! Requests for the metadata: fetch all of it, follow its changes, and change it.
+//! Requests that fetch, watch and change the partition metadata.
 
 use crate::id::{LogIndex, NodeId};
 use crate::node::{Rejection, Reply, Request};
@@ -9,31 +9,36 @@ use crate::raft::Position;
 use crate::session::Proposal;
 use crate::wire::codec;
 
-/// Result of a command to the metadata.
+/// The result of a metadata command, returned by [`Client::propose_metadata`].
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(alias = "MetadataResult")]
 pub struct Ordered {
     /// Position of the command in the log.
     pub at: Position,
-    /// Outcome of the command, or the reason for its refusal.
+    /// The outcome of the command, or the reason why it was rejected.
     pub answer: Result<Outcome, Refusal>,
 }
 
-/// Committed commands to the metadata, up to some index.
+/// Committed metadata commands, returned by [`Client::watch_metadata`].
 #[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(alias = "MetadataChanges")]
 pub struct Followed {
     /// Index up to which `commands` is complete.
     pub applied: LogIndex,
-    /// Each command with its index. Refused commands are left out.
+    /// The commands with their log indexes. Rejected commands are omitted.
     pub commands: Vec<(LogIndex, Command)>,
 }
 
+/// # Partitions
+///
+/// These are low-level requests. To manage topics, use a [`PartitionManager`](crate::PartitionManager).
 #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
 impl Client {
-    /// Fetches the metadata and the index that it corresponds to. It includes everything that was acknowledged before.
+    /// Fetches the partition metadata with a linearizable read, and returns it with its log index.
     ///
     /// # Errors
     ///
-    /// As [`Client::query`].
+    /// Fails like [`Client::query`].
     pub async fn metadata(&self) -> Result<(LogIndex, Metadata), ClientError> {
         match self.carry_out(|| Request::Metadata).await? {
             Reply::Metadata { applied, state } => {
@@ -44,16 +49,19 @@ impl Client {
         }
     }
 
-    /// Commits and executes a command to the metadata.
+    /// Proposes a metadata command, and waits until it is applied.
     ///
-    /// The client resends the command when its answer is lost. The command names the version that it is based on, so a
-    /// copy changes nothing. But the returned answer may be the one to the copy: an unknown topic or a different
-    /// partition count may be the effect of this very command. Clients may change topics; all else needs an operator's
-    /// certificate.
+    /// The client retries when the answer is lost. Each command names the version that it is based on, so a duplicate
+    /// changes nothing. However, you may receive the answer to the duplicate: an unknown topic or a different partition
+    /// count can be the effect of this very command.
+    ///
+    /// A client certificate can change topics. Most other commands
+    /// [require an operator certificate](crate::guide::operating#roles).
     ///
     /// # Errors
     ///
-    /// As [`Client::propose`]. A refusal of the command is not an error but an [answer](Ordered::answer).
+    /// Fails like [`Client::propose`]. A command that the metadata rejects is reported in [`Ordered::answer`], not as
+    /// an error.
     pub async fn propose_metadata(&self, command: Command) -> Result<Ordered, ClientError> {
         let proposal = Proposal::Metadata(Box::new(command));
         match self.carry_out(|| Request::Propose(proposal.clone())).await? {
@@ -62,13 +70,14 @@ impl Client {
         }
     }
 
-    /// Returns the commands to the metadata after index `after`. Waits a few seconds if there are none yet.
+    /// Returns the metadata commands after the log index `after`, and waits a few seconds if there are none.
     ///
-    /// Returns `None` if the node does not keep commands that old any more: then [fetch](Client::metadata) a full copy.
+    /// Returns `None` if the node no longer has all of those commands. [Fetch](Client::metadata) a full copy in that
+    /// case.
     ///
     /// # Errors
     ///
-    /// As [`Client::query`].
+    /// Fails like [`Client::query`].
     pub async fn watch_metadata(&self, after: LogIndex) -> Result<Option<Followed>, ClientError> {
         let until = self.now() + self.patience();
         match self.carry_out_until(until, || Request::FollowMetadata { after }, true).await {
@@ -79,11 +88,12 @@ impl Client {
         }
     }
 
-    /// Returns the controller's verdict on a node, with the reasons.
+    /// Returns the controller's explanation of why a node is active or fenced.
     ///
     /// # Errors
     ///
-    /// As [`Client::query`]; [`Rejection::NoPartitions`] if partitioning is not configured on the leader.
+    /// Returns [`Rejection::NoPartitions`] in [`ClientError::Rejected`] if partitioning is not configured on the
+    /// leader. Otherwise fails like [`Client::query`].
     pub async fn explain(&self, node: NodeId) -> Result<Explanation, ClientError> {
         match self.carry_out(|| Request::Explain { node }).await? {
             Reply::Explained(explanation) => Ok(*explanation),

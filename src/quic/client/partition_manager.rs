@@ -42,17 +42,19 @@ pub use self::follower::MetadataEvent;
 
 /// Maximum number of changes that are buffered for a slow subscriber.
 const NEWS_KEPT: usize = 1024;
-/// Maximum number of attempts for a command that is refused because the nodes have changed meanwhile.
+/// Maximum number of attempts for a command that is rejected because the nodes have changed in the meantime.
 const ATTEMPTS: u32 = 5;
 
-/// Default settings of a [`PartitionManager`].
+/// The configuration of a [`PartitionManager`], including its defaults for new topics.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct PartitionSettings {
-    /// Number of points of a node of weight 1 on the [ring](PartitionManager::ring).
+    /// The number of virtual nodes per unit of weight on the [hash ring](PartitionManager::ring). Defaults to 128.
     pub virtual_nodes: u32,
-    /// Number of replicas of each partition of a new topic.
+    /// The number of replicas of each partition of a new topic. Defaults to 3.
     pub replication_factor: u16,
-    /// Minimum number of in-sync replicas for a write to be acknowledged; `None` means a majority.
+    /// The minimum size of the in-sync replica set (ISR) for a record to be committed.
+    ///
+    /// Defaults to `None`, which means a majority of the replicas.
     pub min_in_sync: Option<u16>,
 }
 
@@ -62,10 +64,10 @@ impl Default for PartitionSettings {
     }
 }
 
-/// A topic to be created.
+/// The description of a topic for [`PartitionManager::create_topic`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct NewTopic {
-    /// Its name: 1 to 249 of a-z, A-Z, 0-9, '.', '_' and '-'.
+    /// The name: 1 to 249 characters from `a-z`, `A-Z`, `0-9`, `.`, `_` and `-`.
     pub name: String,
     /// Number of partitions, at least 1.
     pub partitions: u32,
@@ -73,25 +75,25 @@ pub struct NewTopic {
     pub replicas: Option<u16>,
     /// Minimum number of in-sync replicas; `None` uses the manager's settings.
     pub min_in_sync: Option<u16>,
-    /// Policy for a partition without a replica that is eligible to lead.
+    /// Whether a partition without an eligible leader waits for an operator or holds an unclean election.
     pub recovery: Recovery,
     /// Retention of each partition's log. The default keeps everything.
     pub retention: Retention,
 }
 
-/// Changes to the configuration of a topic; `None` keeps a setting.
+/// The changes for [`PartitionManager::configure_topic`]. A field that is `None` keeps its setting.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub struct TopicChanges {
-    /// Minimum number of in-sync replicas for a write to be acknowledged.
+    /// The minimum size of the in-sync replica set (ISR) for a record to be committed.
     pub min_in_sync: Option<u16>,
-    /// Policy for a partition without a replica that is eligible to lead.
+    /// Whether a partition without an eligible leader waits for an operator or holds an unclean election.
     pub recovery: Option<Recovery>,
     /// Retention of each partition's log.
     pub retention: Option<Retention>,
 }
 
 impl NewTopic {
-    /// Creates the description of a topic with the manager's settings.
+    /// Describes a topic with the manager's replication settings and unlimited retention.
     #[must_use]
     pub fn new(name: impl Into<String>, partitions: u32) -> NewTopic {
         let (recovery, retention) = Default::default();
@@ -110,13 +112,13 @@ impl TopicChanges {
 /// Selects a partition of a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum RouteBy<'a> {
-    /// By its number, from 0.
+    /// The partition with this number, counted from 0.
     Partition(u32),
-    /// By the key of a record.
+    /// The partition to which this record key hashes.
     Key(&'a [u8]),
 }
 
-/// Leader of a partition, with its address.
+/// The leader of a partition, returned by [`PartitionManager::route`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Route {
     /// ID of the partition.
@@ -138,36 +140,57 @@ fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
             all.push(format!("{what}: {is} instead of {wanted}"));
         }
     };
-    let unclean = |spec: &TopicSpec| if spec.recovery == Recovery::Unclean { "allowed" } else { "by hand" };
+    let unclean = |spec: &TopicSpec| if spec.recovery == Recovery::Unclean { "allowed" } else { "manual" };
     compare("partitions", &topic.partitions.len(), &partitions);
     compare("replicas", &spec.replicas, &wanted.replicas);
-    compare("replicas that must be in sync", &spec.min_in_sync, &wanted.min_in_sync);
+    compare("minimum in-sync replicas", &spec.min_in_sync, &wanted.min_in_sync);
     compare("unclean elections", &unclean(spec), &unclean(wanted));
-    compare("kept", &spec.retention, &wanted.retention);
+    compare("retention", &spec.retention, &wanted.retention);
     all.join("; ")
 }
 
-/// Manages the topics and partitions of a cluster, and finds their leaders.
+/// Manages the topics of a cluster, and finds the leaders of their partitions.
+///
+/// The manager keeps a local copy of the cluster's metadata, and updates it in the background until it is dropped. Its
+/// synchronous methods, such as [`route`](Self::route), read that copy without a request, so their results can be
+/// slightly stale. Nodes detect a stale route by its leader epoch.
+///
+/// Open one manager per process, and share it in an `Arc` with each [`Producer`](crate::Producer),
+/// [`Consumer`](crate::Consumer) and [`GroupConsumer`](crate::GroupConsumer). All nodes of the cluster must have
+/// [partitioning](crate::RaftConfig::partitioning) enabled. The guide explains
+/// [replication, failover and rebalancing](crate::guide::partitions).
+///
+/// # Examples
+///
+/// Create a topic on a single node, write a record, and read it:
 ///
 /// ```
-/// use rivven_cluster::node::Partitioning;
-/// use rivven_cluster::quic::{NewTopic, PartitionManager, PartitionSettings, RaftConfig, RaftNode, RouteBy};
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # tokio::runtime::Runtime::new()?.block_on(async {
-/// let partitioning = Some(Partitioning::default());
-/// let node = RaftNode::new(RaftConfig { node_id: 7, partitioning, ..Default::default() }).await?;
+/// use std::sync::Arc;
 ///
-/// let settings = PartitionSettings { replication_factor: 1, ..Default::default() };
-/// let partitions = PartitionManager::open(node.client().clone(), settings).await?;
-/// partitions.has_nodes(1).await;
-/// partitions.create_topic(NewTopic::new("orders", 8)).await?;
-/// let route = partitions.route("orders", RouteBy::Key(b"customer 17"))?;
-/// assert_eq!(route.leader.value(), 7);
-/// # node.shutdown().await?;
-/// # Ok(())
-/// # })
-/// # }
+/// use rivven_cluster::client::{NewTopic, PartitionSettings, ProducerSettings, StartAt};
+/// use rivven_cluster::proto::node::Partitioning;
+/// use rivven_cluster::proto::partition::records::Record;
+/// use rivven_cluster::{Consumer, PartitionManager, Producer, RaftConfig, RaftNode};
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let partitioning = Some(Partitioning::default());
+///     let node = RaftNode::new(RaftConfig { node_id: 7, partitioning, ..RaftConfig::default() }).await?;
+///
+///     let settings = PartitionSettings { replication_factor: 1, ..PartitionSettings::default() };
+///     let partitions = Arc::new(PartitionManager::open(node.client().clone(), settings).await?);
+///     partitions.wait_for_nodes(1).await;
+///     partitions.create_topic(NewTopic::new("orders", 8)).await?;
+///
+///     let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
+///     let written = producer.send(Record { key: None, value: "a bicycle".into() }).await?;
+///
+///     let mut consumer = Consumer::new(partitions, "orders", written.partition.number, StartAt::Earliest);
+///     assert_eq!(consumer.next().await?[0].record.value, "a bicycle");
+///     Ok(node.shutdown().await?)
+/// }
 /// ```
+#[doc(alias("AdminClient", "TopicManager"))]
 pub struct PartitionManager {
     client: Client,
     settings: PartitionSettings,
@@ -176,7 +199,7 @@ pub struct PartitionManager {
     at: watch::Receiver<LogIndex>,
     news: broadcast::Sender<MetadataEvent>,
     follower: JoinHandle<()>,
-    /// Changes the copy beside that task.
+    /// Updates the copy on a refresh, concurrently with that task.
     updates: Follower,
     /// Time at which the last successful refresh began.
     refreshed: tokio::sync::Mutex<Option<Instant>>,
@@ -189,11 +212,11 @@ impl Drop for PartitionManager {
 }
 
 impl PartitionManager {
-    /// Fetches the metadata and starts to follow it.
+    /// Fetches the cluster's metadata, and starts a task that keeps it up to date.
     ///
     /// # Errors
     ///
-    /// As [`Client::metadata`].
+    /// Fails like [`Client::metadata`].
     pub async fn open(client: Client, settings: PartitionSettings) -> Result<PartitionManager, ClientError> {
         let (at, metadata) = client.metadata().await?;
         let copy = Arc::new(RwLock::new(Copy { at, metadata }));
@@ -213,11 +236,18 @@ impl PartitionManager {
         })
     }
 
-    /// Creates a topic and places its replicas on the active nodes. Succeeds if an identical topic already exists.
+    /// Creates a topic, and places its replicas on the active nodes.
+    ///
+    /// This is idempotent: it succeeds if an identical topic exists. On a new cluster, call
+    /// [`wait_for_nodes`](Self::wait_for_nodes) first.
     ///
     /// # Errors
     ///
-    /// [`PartitionError`]; unless it is [`ClientError::Unknown`], nothing was changed.
+    /// Returns [`PartitionError::TopicDiffers`] if the topic exists with other settings, [`PartitionError::Assign`] if
+    /// there are too few active nodes, and [`PartitionError::Refused`] if the cluster rejects the command.
+    ///
+    /// Failed requests are reported as [`PartitionError::Client`]. Nothing was changed, unless that contains
+    /// [`ClientError::Unknown`].
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicId, PartitionError> {
         let replicas = topic.replicas.unwrap_or(self.settings.replication_factor);
         let default = self.settings.min_in_sync.unwrap_or(replicas / 2 + 1).min(replicas);
@@ -245,12 +275,14 @@ impl PartitionManager {
         }
     }
 
-    /// Adds `count` partitions to a topic. Keys may move to other partitions, since the mapping depends on the number
-    /// of partitions.
+    /// Adds `count` partitions to a topic.
+    ///
+    /// This changes the partition to which a key hashes. Existing records are not moved.
     ///
     /// # Errors
     ///
-    /// As [`PartitionManager::create_topic`]; [`Refusal::PartitionCountStale`] if another change was committed first.
+    /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist, and [`Refusal::PartitionCountStale`] if a
+    /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn add_partitions(&self, name: &str, count: u32) -> Result<(), PartitionError> {
         let unknown = || PartitionError::TopicUnknown(name.to_owned());
         let length =
@@ -275,10 +307,12 @@ impl PartitionManager {
 
     /// Changes the configuration of a topic.
     ///
+    /// Changing its recovery policy requires an operator certificate.
+    ///
     /// # Errors
     ///
-    /// [`PartitionError::TopicUnknown`] if there is none of that name; [`Refusal::TopicVersionStale`] if another change
-    /// was committed first; else as [`PartitionManager::create_topic`].
+    /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist, and [`Refusal::TopicVersionStale`] if a
+    /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn configure_topic(&self, name: &str, changes: TopicChanges) -> Result<(), PartitionError> {
         let found =
             self.with_metadata(|metadata| metadata.topic_named(name).map(|(id, topic)| (id, topic.version)));
@@ -298,11 +332,12 @@ impl PartitionManager {
         }
     }
 
-    /// Deletes a topic.
+    /// Deletes a topic and its records.
     ///
     /// # Errors
     ///
-    /// [`PartitionError::TopicUnknown`] if there is none of that name; else as [`PartitionManager::create_topic`].
+    /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist. Otherwise fails like
+    /// [`PartitionManager::create_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), PartitionError> {
         let found = self.with_metadata(|metadata| metadata.topic_named(name).map(|(topic, _)| topic));
         let topic = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
@@ -313,12 +348,15 @@ impl PartitionManager {
         }
     }
 
-    /// Plans a rebalance and submits it for execution. Returns `None` if there is nothing to move. Needs an operator's
-    /// certificate.
+    /// Computes a [rebalance plan](Self::plan), and submits it to the controller.
+    ///
+    /// Returns the ID of the plan, or `None` if no replica has to move. This does not wait for the moves;
+    /// [`progress`](Self::progress) reports them. Requires an operator certificate.
     ///
     /// # Errors
     ///
-    /// [`PartitionError`]; the controller cancels a plan that was submitted only in part.
+    /// Fails if the cluster cannot be reached or rejects the plan. The controller cancels a partly submitted plan.
+    #[doc(alias = "rebalance")]
     pub async fn start_plan(&self) -> Result<Option<PlanId>, PartitionError> {
         let changes: Vec<Change> = self.plan(Vec::new())?.changes;
         let mut begun = None;
@@ -334,11 +372,13 @@ impl PartitionManager {
         Ok(begun)
     }
 
-    /// Cancels the current plan. Moves in progress are reverted. Needs an operator's certificate.
+    /// Cancels the current rebalance plan, and returns its ID.
+    ///
+    /// The controller reverts the moves in progress where that is safe. Requires an operator certificate.
     ///
     /// # Errors
     ///
-    /// [`PartitionError::NoPlan`] if there is none; else as [`PartitionManager::create_topic`].
+    /// Returns [`PartitionError::NoPlan`] if there is no plan. Otherwise fails like [`PartitionManager::create_topic`].
     pub async fn cancel_plan(&self) -> Result<PlanId, PartitionError> {
         let plan = self
             .with_metadata(|metadata| metadata.plan().map(|plan| plan.id))
@@ -347,12 +387,14 @@ impl PartitionManager {
         Ok(plan)
     }
 
-    /// Starts or stops draining a node. Replicas move from a draining node to other nodes. Needs an operator's
-    /// certificate.
+    /// Starts or stops draining a node, which moves its replicas to other nodes.
+    ///
+    /// Requires an operator certificate.
     ///
     /// # Errors
     ///
-    /// [`PartitionError::NodeUnknown`] if the node has never registered; else as [`PartitionManager::create_topic`].
+    /// Returns [`PartitionError::NodeUnknown`] if the node has never registered. Otherwise fails like
+    /// [`PartitionManager::create_topic`].
     pub async fn set_draining(&self, node: NodeId, is_draining: bool) -> Result<(), PartitionError> {
         for _ in 0..ATTEMPTS {
             let seen = self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
@@ -366,16 +408,18 @@ impl PartitionManager {
         Err(Refusal::NodeRecordStale { node, current: current.unwrap_or_default() }.into())
     }
 
-    /// Reads the local copy of the metadata.
-    pub fn with_metadata<T>(&self, at: impl FnOnce(&Metadata) -> T) -> T {
-        at(&self.copy.read().unwrap_or_else(PoisonError::into_inner).metadata)
+    /// Calls `read` with the local copy of the metadata, and returns its result.
+    ///
+    /// The copy is locked against updates during the call, so `read` must not block or call the manager.
+    pub fn with_metadata<T>(&self, read: impl FnOnce(&Metadata) -> T) -> T {
+        read(&self.copy.read().unwrap_or_else(PoisonError::into_inner).metadata)
     }
 
     /// Returns the number of partitions of a topic, according to the local copy.
     ///
     /// # Errors
     ///
-    /// [`PartitionError::TopicUnknown`] if there is none of that name.
+    /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist.
     pub fn partitions(&self, topic: &str) -> Result<u32, PartitionError> {
         let count = self.with_metadata(|metadata| {
             let (_, record) = metadata.topic_named(topic)?;
@@ -384,11 +428,13 @@ impl PartitionManager {
         count.ok_or_else(|| PartitionError::TopicUnknown(topic.to_owned()))
     }
 
-    /// Returns the number of a partition, according to the local copy. The partition may have no leader.
+    /// Returns the number of the partition that `by` selects, according to the local copy.
+    ///
+    /// Unlike [`route`](Self::route), this also succeeds for a partition without a leader.
     ///
     /// # Errors
     ///
-    /// [`PartitionError`] if there is no such topic or partition.
+    /// Fails if the topic or the partition does not exist.
     pub fn partition_for(&self, topic: &str, by: RouteBy<'_>) -> Result<u32, PartitionError> {
         let partitions = self.partitions(topic)?;
         match by {
@@ -404,7 +450,7 @@ impl PartitionManager {
     ///
     /// # Errors
     ///
-    /// [`PartitionError`] if there is no such topic or partition, or it has no leader.
+    /// Fails if the topic or the partition does not exist, or if the partition has no leader.
     pub fn route(&self, topic: &str, by: RouteBy<'_>) -> Result<Route, PartitionError> {
         let number = self.partition_for(topic, by)?;
         // The topic may be deleted between the two reads.
@@ -420,11 +466,14 @@ impl PartitionManager {
         })
     }
 
-    /// Returns a hash ring of the active nodes. It assigns a node to each key, for data without stored placements.
+    /// Builds a consistent-hashing ring of the active nodes.
+    ///
+    /// Use it to map your own keys to nodes. Topics do not use it: their replica assignments are stored in the
+    /// metadata.
     ///
     /// # Errors
     ///
-    /// [`RingError`] if the ring would be too large.
+    /// Fails if the ring would be too large.
     pub fn ring(&self) -> Result<HashRing, RingError> {
         let mut ring = HashRing::new(self.settings.virtual_nodes);
         let nodes: Vec<RingNode> = self.with_metadata(|metadata| {
@@ -440,12 +489,13 @@ impl PartitionManager {
         Ok(ring)
     }
 
-    /// Plans a rebalance: returns the moves that bring all replicas to their ideal nodes. `more` are future nodes that
-    /// the plan includes.
+    /// Computes the replica moves that would rebalance the cluster, without starting them.
+    ///
+    /// The plan includes the nodes in `more` as if they had joined.
     ///
     /// # Errors
     ///
-    /// [`PlanError`] if `more` names a node that exists already.
+    /// Fails if `more` contains a node that already exists.
     pub fn plan(&self, more: Vec<PlanNode>) -> Result<Plan, PlanError> {
         self.with_metadata(|metadata| {
             let mut nodes = planning::nodes(metadata, |_| false);
@@ -454,7 +504,7 @@ impl PartitionManager {
         })
     }
 
-    /// Waits until at least `count` nodes are active.
+    /// Waits, without a timeout, until at least `count` nodes are active and can host replicas.
     pub async fn wait_for_nodes(&self, count: usize) {
         let mut at = self.at.clone();
         let is_active = |metadata: &Metadata| {
@@ -463,14 +513,16 @@ impl PartitionManager {
         while !self.with_metadata(is_active) && at.changed().await.is_ok() {}
     }
 
-    /// Subscribes to changes of the metadata. A subscriber that falls behind gets `RecvError::Lagged` with the number
-    /// of missed changes. It then [reads](PartitionManager::with_metadata) the metadata again.
+    /// Subscribes to changes of the metadata.
+    ///
+    /// A subscriber that falls behind gets `RecvError::Lagged`, and should [read](Self::with_metadata) the metadata
+    /// again.
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<MetadataEvent> {
         self.news.subscribe()
     }
 
-    /// Returns the current plan and its progress.
+    /// Returns the current rebalance plan with its progress, or `None` if there is no plan.
     #[must_use]
     pub fn progress(&self) -> Option<(ActivePlan, Schedule)> {
         self.with_metadata(|metadata| {
@@ -479,11 +531,11 @@ impl PartitionManager {
         })
     }
 
-    /// Returns the controller's verdict on a node, with the reasons.
+    /// Returns the controller's explanation of why a node is active or fenced.
     ///
     /// # Errors
     ///
-    /// As [`Client::explain`].
+    /// Fails like [`Client::explain`].
     pub async fn explain(&self, node: NodeId) -> Result<Explanation, ClientError> {
         self.client.explain(node).await
     }
@@ -493,7 +545,8 @@ impl PartitionManager {
         &self.client
     }
 
-    /// Makes the local copy include all changes that were acknowledged before this call. Concurrent calls share a request.
+    /// Makes the local copy include all changes that were acknowledged before this call. Concurrent calls share a
+    /// request.
     pub(in crate::quic) async fn refresh(&self) -> Result<(), ClientError> {
         let called = Instant::now();
         let mut last = self.refreshed.lock().await;

@@ -1,4 +1,4 @@
-//! [`Producer`]: writes records to the partitions of a topic, each record once.
+//! [`Producer`]: an idempotent, batching writer for the partitions of a topic.
 //!
 //! ```text
 //!   send ─► partition of the key ─► queue of the partition ─► batch ─► its leader ─► acknowledged
@@ -9,13 +9,12 @@
 //! Each partition has at most one batch in flight, so its records are written in the order in which they were sent.
 //! Records that arrive meanwhile wait and form the next batch. Batches for one node leave [together](super::rounds).
 //!
-//! With [`Acks::All`] a batch carries a stamp: the producer's ID and a sequence number. The producer resends the batch
-//! to the current leader until it is known to be written. However often it was sent, it is written once. If the
-//! deadline passes first, the producer reports that the outcome is unknown. It then continues under a new producer ID,
-//! since the old batch may still arrive.
+//! With [`Acks::All`], a batch carries a producer ID and a sequence number. The producer retries it at the current
+//! leader until it is acknowledged, and the leader drops duplicates. If the deadline passes first, the producer reports
+//! an unknown outcome. It then continues under a new producer ID, because the old batch may still arrive.
 //!
-//! Each record has its own deadline. Either its sender or the writer of its partition [claims](Claim) it. A record that
-//! the writer has not claimed before the deadline is certainly not written.
+//! Each record has its own deadline, and either its sender or the writer of its partition [claims](Claim) it. A record
+//! that the writer has not claimed before the deadline is never written.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -45,20 +44,23 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// Maximum of [`ProducerSettings::patience`]. A longer one would overflow a deadline.
 const PATIENCE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// Configuration of a [`Producer`].
+/// The configuration of a [`Producer`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[doc(alias = "ProducerConfig")]
 pub struct ProducerSettings {
-    /// Replicas that must have a record before it counts as written.
+    /// When a record is acknowledged. Defaults to [`Acks::All`], the only setting that makes the producer idempotent.
     pub acks: Acks,
-    /// Time limit for writing a record, including retries. At most one minute: retention may remove a record after
-    /// that, and a leader cannot recognize a copy of a removed record.
+    /// The timeout for writing a record, including retries. Defaults to 30 s.
+    ///
+    /// It is capped at 60 s, because a leader cannot detect a duplicate of a record that retention has deleted.
     pub timeout: Duration,
-    /// Additional time for a record that has certainly not been written yet, for example because its partition has no
-    /// leader. Zero by default.
+    /// Extra time beyond `timeout` for a record that has certainly not been written yet. Defaults to zero.
+    ///
+    /// Use it to wait through longer outages, such as a partition without a leader.
     pub patience: Duration,
-    /// Maximum size of a batch in bytes. A single larger record makes a batch of its own.
+    /// The maximum size of a batch, in bytes. A larger record is sent alone. Defaults to 256 KiB.
     pub batch_bytes: usize,
-    /// Maximum number of records in a batch, at least 1.
+    /// The maximum number of records in a batch. Defaults to 10,000.
     pub batch_records: usize,
 }
 
@@ -70,18 +72,20 @@ impl Default for ProducerSettings {
     }
 }
 
-/// Partition and offset of a written record.
+/// The partition and offset of a record that a [`Producer`] has written.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[doc(alias = "RecordMetadata")]
 pub struct Written {
-    /// The partition.
+    /// The partition of the record.
     pub partition: PartitionId,
-    /// Offset of the record. `None` without acknowledgements.
+    /// The offset of the record, or `None` with [`Acks::None`].
     pub offset: Option<Offset>,
 }
 
-/// Reason why a record is not known to be written.
+/// The reason why a record was not acknowledged.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
+#[doc(alias = "ProduceError")]
 pub enum ProduceFailure {
     /// The topic or partition does not exist, or the cluster does not allow the request. The record was not written.
     #[error(transparent)]
@@ -89,46 +93,52 @@ pub enum ProduceFailure {
     /// The leader rejected the record. It was not written.
     #[error(transparent)]
     Refused(#[from] PartitionRequestError),
-    /// No leader accepted the record in time. It was not written, and never will be.
+    /// No leader accepted the record before the timeout. It was not written and never will be, so it is safe to retry.
     #[error("no leader wrote the record in time; last reason: {0}")]
+    #[doc(alias = "Timeout")]
     TooLate(String),
-    /// The record may or may not be written. Read the partition before you send it again.
+    /// The record may or may not have been written. Sending it again can create a duplicate.
     #[error("it is unknown whether the record was written: {0}")]
     Unknown(String),
-    /// The producer was dropped first. The record may or may not be written.
-    #[error("the producer has ended")]
+    /// The producer's background task has stopped. The record may or may not have been written.
+    #[error("the producer has stopped")]
     Ended,
 }
 
 /// Writes records to a topic.
 ///
+/// [`send`](Self::send) selects the partition by the record's key, and returns when the record is acknowledged. The
+/// producer finds the leader of each partition, and retries through a failover. With the default [`Acks::All`], it is
+/// idempotent: its retries never create duplicates.
+///
+/// # Batching and ordering
+///
+/// Each partition has at most one batch in flight, and the records that arrive in the meantime form the next one. For
+/// high throughput, keep many calls of `send` in flight, for example from several tasks that share the producer in an
+/// `Arc`. Records are written to a partition in the order in which they were queued, but concurrent calls can be queued
+/// in any order. When 16,384 records are queued for one partition, further calls wait.
+///
+/// Dropping the future of `send` does not withdraw a record that is already queued.
+///
+/// # Examples
+///
 /// ```
 /// use std::sync::Arc;
-/// use rivven_cluster::node::Partitioning;
-/// use rivven_cluster::partition::records::Record;
-/// use rivven_cluster::quic::{
-///     Consumer, NewTopic, PartitionManager, PartitionSettings, Producer, ProducerSettings, RaftConfig, RaftNode, StartAt,
-/// };
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # tokio::runtime::Runtime::new()?.block_on(async {
-/// let partitioning = Some(Partitioning::default());
-/// let node = RaftNode::new(RaftConfig { node_id: 8, partitioning, ..Default::default() }).await?;
-/// let settings = PartitionSettings { replication_factor: 1, ..Default::default() };
-/// let partitions = Arc::new(PartitionManager::open(node.client().clone(), settings).await?);
-/// partitions.has_nodes(1).await;
-/// partitions.create_topic(NewTopic::new("orders", 1)).await?;
 ///
-/// let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
-/// let written = producer.send(Record { key: None, value: "a bicycle".into() }).await?;
+/// use rivven_cluster::client::{ProduceFailure, ProducerSettings};
+/// use rivven_cluster::proto::partition::records::Record;
+/// use rivven_cluster::{PartitionManager, Producer};
 ///
-/// let mut consumer = Consumer::new(partitions, "orders", written.partition.number, StartAt::Earliest);
-/// let records = consumer.next().await?;
-/// assert_eq!(records[0].record.value, "a bicycle");
-/// # node.shutdown().await?;
-/// # Ok(())
-/// # })
-/// # }
+/// async fn place_order(partitions: Arc<PartitionManager>) -> Result<(), ProduceFailure> {
+///     let producer = Producer::new(partitions, "orders", ProducerSettings::default());
+///     let record = Record { key: Some("customer 17".into()), value: "a bicycle".into() };
+///     let written = producer.send(record).await?;
+///     println!("partition {}, offset {:?}", written.partition.number, written.offset);
+///     Ok(())
+/// }
 /// ```
+///
+/// [`PartitionManager`] shows how to create the topic.
 pub struct Producer {
     partitions: Arc<PartitionManager>,
     topic: String,
@@ -153,7 +163,7 @@ struct QueuedRecord {
     answer: oneshot::Sender<Result<Written, ProduceFailure>>,
 }
 
-/// Claim on a record: either the writer puts it into a batch, or its sender gives it up.
+/// Claim on a record: either the writer puts it into a batch, or its sender times out.
 #[derive(Clone, Default)]
 struct Claim(Arc<AtomicBool>);
 
@@ -165,7 +175,7 @@ impl Claim {
 }
 
 impl Producer {
-    /// Creates a producer. It sends no request before the first record.
+    /// Creates a producer for a topic. It sends no request until the first record.
     #[must_use]
     pub fn new(
         partitions: Arc<PartitionManager>,
@@ -179,12 +189,14 @@ impl Producer {
         Producer { partitions, topic: topic.into(), settings, queues, rounds: Arc::default() }
     }
 
-    /// Writes a record to the partition of its key. Records without a key go to the partitions in turn.
+    /// Writes a record to the partition of its key, and waits for the acknowledgement.
+    ///
+    /// Records without a key are distributed round-robin.
     ///
     /// # Errors
     ///
-    /// [`ProduceFailure`]; only [`ProduceFailure::Unknown`] and [`ProduceFailure::Ended`] leave open whether the record
-    /// is written.
+    /// After [`ProduceFailure::Unknown`] or [`ProduceFailure::Ended`], the record may have been written. After any
+    /// other error, it was not.
     pub async fn send(&self, record: Record) -> Result<Written, ProduceFailure> {
         let by = match &record.key {
             Some(key) => RouteBy::Key(key),
@@ -194,11 +206,11 @@ impl Producer {
         self.send_to(partition, record).await
     }
 
-    /// Writes a record to one partition.
+    /// Writes a record to the partition with this number, regardless of its key.
     ///
     /// # Errors
     ///
-    /// As [`Producer::send`].
+    /// Fails like [`Producer::send`].
     pub async fn send_to(&self, partition: u32, record: Record) -> Result<Written, ProduceFailure> {
         let (answer, written) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
@@ -206,7 +218,7 @@ impl Producer {
         let waiting = QueuedRecord { record, deadline, claim: claim.clone(), answer };
         let queue = self.queue(partition);
         let queued = timeout_at(deadline, queue.send(waiting)).await;
-        let too_late = || ProduceFailure::TooLate("earlier records used up the time limit".to_owned());
+        let too_late = || ProduceFailure::TooLate("the record timed out in the queue".to_owned());
         queued.map_err(|_| too_late())?.map_err(|_| ProduceFailure::Ended)?;
         match timeout_at(deadline, written).await {
             Ok(written) => written.map_err(|_| ProduceFailure::Ended)?,

@@ -1,25 +1,17 @@
-//! Locks, elections, semaphores, barriers and registrations, for the programs of a cluster.
+//! Locks, elections, semaphores, barriers and service registrations.
 //!
-//! All of them are a queue in the key-value map. Each participant adds a key that belongs to its [`Lease`], and the log
-//! index at which the key was created is its place in the queue. The recipes differ only in who may go on:
+//! Each recipe is a queue in the key-value store. A participant adds an ephemeral key that belongs to its [`Lease`],
+//! and the log index at which the key was created orders the queue. The recipes differ only in when a call returns:
 //!
-//! | call | goes on when |
+//! | call | returns when |
 //! |---|---|
-//! | [`lock`](Lease::lock), [`elect`](Lease::elect) | it is the first |
-//! | [`lock_shared`](Lease::lock_shared) | no participant before it wants to be alone |
-//! | [`acquire`](Lease::acquire) | fewer than the limit are before it |
-//! | [`meet`](Lease::barrier) | as many as expected are there |
-//! | [`register`](Lease::register) | at once |
+//! | [`lock`](Lease::lock), [`elect`](Lease::elect) | its entry is the first |
+//! | [`lock_shared`](Lease::lock_shared) | no earlier entry is exclusive |
+//! | [`acquire`](Lease::acquire) | there are fewer earlier entries than permits |
+//! | [`barrier`](Lease::barrier) | the expected number of participants has arrived |
+//! | [`register`](Lease::register) | its entry exists |
 //!
-//! If a program is gone, its session ends, its keys are deleted, and the next one goes on.
-//!
-//! # Two holders at the same time
-//!
-//! In real time, [two programs can believe](crate::guide::coordination#two-holders-at-the-same-time) that they hold a lock.
-//! So each holder has a *fencing token*, [`LockGuard::token`], which is greater than those of all earlier holders. Send it with
-//! each request to the resource that the lock protects. The resource remembers the greatest token that it has seen, and
-//! rejects lower ones. Of shared locks it remembers only the tokens of those that were alone: several readers may come in
-//! any order. The tokens of semaphores tell the holders apart, but do not fence them.
+//! When a client fails, its session expires, its keys are deleted, and the next participant proceeds.
 
 use core::time::Duration;
 
@@ -36,20 +28,49 @@ use crate::id::LogIndex;
 use crate::kv::{Entry, Operation, Outcome, Range, Test, Transaction};
 use crate::quic::{Client, ClientError};
 
-/// Time after which a program begins to follow the key of its place. Most locks are released before.
+/// Delay before a guard starts to watch its key. Most locks are released earlier.
 const FOLLOWED_AFTER: Duration = Duration::from_secs(1);
 
-/// A place in a queue that may go on: a lock, an office, a permit, or a registration.
+/// A guard for a distributed lock, a leadership, a semaphore permit, a barrier or a service registration.
 ///
-/// It ends when it is [released](LockGuard::release), when it is dropped, on any thread, or when its lease is lost.
+/// [`Client::lock`] and the methods of [`Lease`] return it. Call [`release`](Self::release) to release the lock and
+/// wait for the commit. Dropping the guard, on any thread, releases the lock in the background.
+///
+/// Unlike a local mutex, a distributed lock can be lost while you hold the guard: its lease can expire, or an operator
+/// can delete its key. Run the protected work in a `tokio::select!` with [`lost`](Self::lost).
+///
+/// # Fencing
+///
+/// A paused process can resume after its lock has passed to another client, and act before it notices. To protect an
+/// external resource, send the [`token`](Self::token) with every write. The resource must store the highest token that
+/// it has seen, and reject lower ones. For data in the cluster, write through `guard.lease().session()` instead. The
+/// guide explains [both methods and their limits](crate::guide::coordination#fencing-tokens).
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use rivven_cluster::{Client, ClientError};
+///
+/// # async fn write_backup(_token: u64) {}
+/// async fn backup(client: &Client) -> Result<(), ClientError> {
+///     let guard = client.lock("backup", Duration::from_secs(10)).await?;
+///     tokio::select! {
+///         () = write_backup(guard.token()) => guard.release().await,
+///         () = guard.lost() => Err(ClientError::LeaseLost), // cancels the backup
+///     }
+/// }
+/// ```
 #[derive(Debug)]
 #[must_use = "it is released when it is dropped"]
+#[doc(alias("mutex", "Held"))]
 pub struct LockGuard {
     taken: Taken,
     token: LogIndex,
-    /// The lease of the place, which is also lost when the key of the place is gone.
+    /// The guard's lease, which is also lost when the guard's key is deleted.
     lease: Lease,
-    /// Follows the key.
+    /// Task that watches the key.
     follower: AbortHandle,
 }
 
@@ -62,31 +83,42 @@ struct Taken {
 }
 
 impl LockGuard {
-    /// Returns the [fencing token](crate::guide::coordination).
+    /// Returns the fencing token, which is higher than that of every earlier exclusive holder.
+    ///
+    /// Shared holders can reach a resource in any order, so the resource must store only the tokens of exclusive
+    /// holders. The tokens of a semaphore identify its holders, but cannot fence them.
     #[must_use]
+    #[doc(alias = "fencing_token")]
     pub fn token(&self) -> u64 {
         self.token.value()
     }
 
-    /// Returns the lease. It also tells how long it lasts, and when it is lost, or when the key of the place is gone.
+    /// Returns the lease of this guard.
+    ///
+    /// This clone also reports itself as lost when the guard's key is deleted.
     #[must_use]
     pub fn lease(&self) -> &Lease {
         &self.lease
     }
 
-    /// Waits until the place is lost: its lease was not renewed in time, or an operator has deleted its key. Run what the place
-    /// protects beside this future, and stop it when this one ends.
+    /// Waits until the lock is lost, because its lease was lost or its key was deleted.
+    ///
+    /// The guard starts to watch its key one second after it was created, so it reports an earlier deletion only then.
+    /// This method is cancel safe.
     pub async fn lost(&self) {
         self.lease.lost().await;
     }
 
-    /// Replaces the value that others see, such as the address of a leader or of an instance. The place keeps its
-    /// position and its mode.
+    /// Replaces the value that other clients see, such as the address of a leader or an instance.
+    ///
+    /// This changes neither the order of the queue nor the mode of a lock. Clients of 0.1.2 and earlier read the mode
+    /// from the value, so upgrade all clients of a lock before you set its value.
     ///
     /// # Errors
     ///
-    /// [`ClientError::LeaseLost`] if the place is lost; else as
+    /// Returns [`ClientError::LeaseLost`] if the lock is lost. Otherwise fails like
     /// [`ClientSession::transact`](crate::quic::ClientSession::transact).
+    #[doc(alias = "proclaim")]
     pub async fn set_value(&self, value: impl Into<Bytes>) -> Result<(), ClientError> {
         let key = self.taken.place.key();
         let session = self.taken.lease.session();
@@ -95,30 +127,31 @@ impl LockGuard {
             session.execute(&is_own().then(Operation::hold(key.clone(), value))).await.map_err(of_lease)?;
         match &done.outcomes[..] {
             [Outcome::Put(Some(before))] if is_place(before) => return Ok(()),
-            // The key had left its session, so another program may have taken the place. It must not come back.
+            // The key had been detached from its session, so another client may hold the lock. Do not revive it.
             [Outcome::Put(_)] => _ = session.execute(&is_own().then(Operation::delete(key.clone()))).await,
             _ => {}
         }
         Err(ClientError::LeaseLost)
     }
 
-    /// Releases the place, and waits until the cluster knows. The next participant can then go on.
+    /// Releases the lock, and waits until the cluster has committed the release.
     ///
     /// # Errors
     ///
-    /// [`ClientError::LeaseLost`] if the place was lost before, so that another program may have had it at the same time; else
-    /// as [`ClientSession::transact`](crate::quic::ClientSession::transact). The release is then repeated in the background
-    /// until the lease ends.
+    /// Returns [`ClientError::LeaseLost`] if the lock had already been lost, so another client may have held it at the
+    /// same time. Otherwise fails like [`ClientSession::transact`](crate::quic::ClientSession::transact), and the
+    /// client retries the release in the background until the lease ends.
     pub async fn release(self) -> Result<(), ClientError> {
         self.give_back(false).await
     }
 
-    /// Releases the place of a [barrier](Lease::barrier), and waits until all others have left who were there at the same time. So
-    /// each round of a loop begins with an empty barrier.
+    /// Leaves a [barrier](Lease::barrier), and waits until all participants of this round have left it.
+    ///
+    /// Use this instead of [`release`](Self::release) in a loop, so that each round starts with an empty barrier.
     ///
     /// # Errors
     ///
-    /// As [`LockGuard::release`].
+    /// Fails like [`LockGuard::release`].
     pub async fn leave(self) -> Result<(), ClientError> {
         self.give_back(true).await
     }
@@ -136,7 +169,7 @@ impl Drop for LockGuard {
     }
 }
 
-/// Follows the key of a place until it is gone.
+/// Watches the key of a guard until it is deleted.
 async fn follow_key(client: Client, mut holding: Holding, gone: watch::Sender<bool>) {
     sleep(FOLLOWED_AFTER).await;
     loop {
@@ -153,17 +186,18 @@ async fn follow_key(client: Client, mut holding: Holding, gone: watch::Sender<bo
     }
 }
 
-/// A program that has a lock, or waits for it.
+/// A holder or a waiter of a lock, returned by [`Client::lock_places`].
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
+#[doc(alias("LockEntry", "LockHolder", "LockWaiter"))]
 pub struct LockPlace {
-    /// Whether it has the lock.
+    /// Whether the client holds the lock. Otherwise it is waiting.
     pub holds: bool,
-    /// Whether it shares the lock.
+    /// Whether the client requested a shared lock.
     pub is_shared: bool,
-    /// Its [fencing token](LockGuard::token).
+    /// The [fencing token](LockGuard::token) of the entry.
     pub token: u64,
-    /// How it has [described](Lease::set_description) itself.
+    /// The text that the client has set with [`Lease::set_description`].
     pub description: Option<Bytes>,
 }
 
@@ -173,7 +207,7 @@ impl Drop for Taken {
             return;
         }
         let (lease, place) = (self.lease.clone(), self.place.clone());
-        // The lease lives as long as this task, so the task must not give up before.
+        // This task keeps the lease alive, so it must retry until the key is removed or the lease is lost.
         self.lease.runtime().spawn(async move {
             while lease.session().leave(place.clone(), false).await.is_err() && lease.remaining().is_some() {
                 sleep(PAUSE).await;
@@ -182,74 +216,88 @@ impl Drop for Taken {
     }
 }
 
-/// Returns the error of a lease for that of its session.
+/// Maps an expired session to a lost lease.
 fn of_lease(error: ClientError) -> ClientError {
     if error == ClientError::SessionExpired { ClientError::LeaseLost } else { error }
 }
 
 impl Lease {
-    /// Waits until no other program holds the lock, and takes it. Waiting programs get it in the order in which they came.
+    /// Waits for an exclusive lock, and returns its guard.
+    ///
+    /// Waiters get the lock in FIFO order. Locks are not reentrant: a second call with the same name waits for the
+    /// first, even on the same lease. To stop waiting, drop the future or use [`with_timeout`](Self::with_timeout).
     ///
     /// # Errors
     ///
-    /// [`ClientError::LeaseLost`] if the lease is lost meanwhile; else as
+    /// Returns [`ClientError::LeaseLost`] if the lease is lost while waiting, and [`ClientError::NotFree`] if the
+    /// timeout of the lease expires. Otherwise fails like
     /// [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn lock(&self, name: &str) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Lock, name, Rule::First, None).await
     }
 
-    /// Takes a lock that others can share. [`Lease::lock`] with the same name waits for all of them, and later calls wait
-    /// for it.
+    /// Waits for a shared lock, and returns its guard.
+    ///
+    /// Together with [`lock`](Self::lock), this is a read-write lock. A shared request waits for all earlier exclusive
+    /// requests with the same name, so readers cannot starve a writer.
     ///
     /// # Errors
     ///
-    /// As [`Lease::lock`].
+    /// Fails like [`Lease::lock`].
+    #[doc(alias("rwlock", "read_lock"))]
     pub async fn lock_shared(&self, name: &str) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Lock, name, Rule::Shared, None).await
     }
 
-    /// Waits until this program is elected: until all candidates before it have resigned, or are gone. `value` tells others
-    /// who the leader is, such as an address; see [`Client::leader`].
+    /// Campaigns in an election, and waits until this client is the leader.
+    ///
+    /// Candidates become the leader in FIFO order. [`Client::leader`] returns the leader's `value`, such as its
+    /// address. Release or drop the guard to resign.
     ///
     /// # Errors
     ///
-    /// As [`Lease::lock`].
+    /// Fails like [`Lease::lock`].
+    #[doc(alias = "campaign")]
     pub async fn elect(&self, name: &str, value: impl Into<Bytes>) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Election, name, Rule::First, Some(value.into())).await
     }
 
-    /// Waits for one of `permits` permits. All participants must pass the same number.
+    /// Waits for a permit of a semaphore that has `permits` permits.
+    ///
+    /// All clients of the semaphore must pass the same number.
     ///
     /// # Errors
     ///
-    /// As [`Lease::lock`].
+    /// Fails like [`Lease::lock`].
+    #[doc(alias = "semaphore")]
     pub async fn acquire(&self, name: &str, permits: usize) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Semaphore, name, Rule::Permits(permits), None).await
     }
 
-    /// Waits until `count` participants have been at the barrier at the same time. Each keeps its place until it releases it. To
-    /// use the barrier again and again, [leave](LockGuard::leave) it.
+    /// Waits until `count` participants are at a barrier at the same time.
     ///
-    /// No participant misses that the barrier was open, even if it was paused until the others had left.
+    /// The call returns even if this process was paused at that moment and the others have left since. A participant
+    /// counts as present until it releases its guard. To reuse the barrier, end each round with [`LockGuard::leave`].
     ///
     /// # Errors
     ///
-    /// As [`Lease::lock`].
+    /// Fails like [`Lease::lock`].
     pub async fn barrier(&self, name: &str, count: usize) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Barrier, name, Rule::Participants(count), None).await
     }
 
-    /// Adds this program to the list of a service's instances, until its lease ends. `value` is what others need to know,
-    /// such as an address; see [`Client::instances`].
+    /// Registers an instance of a service, until the guard is dropped or the lease ends.
+    ///
+    /// [`Client::instances`] returns the `value` of each instance, such as its address.
     ///
     /// # Errors
     ///
-    /// As [`Lease::lock`].
+    /// Fails like [`Lease::lock`].
     pub async fn register(&self, service: &str, value: impl Into<Bytes>) -> Result<LockGuard, ClientError> {
         self.enter(Queue::Service, service, Rule::Always, Some(value.into())).await
     }
 
-    /// Adds a key to a queue, and waits until `rule` lets it go on.
+    /// Adds a key to a queue, and waits until `rule` lets it proceed.
     async fn enter(
         &self,
         queue: Queue,
@@ -259,7 +307,7 @@ impl Lease {
     ) -> Result<LockGuard, ClientError> {
         let (session, number) = (self.session(), self.next_place());
         let place = Place::new(queue, &session.client().name(name), rule, session.id(), number);
-        // The place exists before its key, so that a caller who gives up in between leaves no key behind.
+        // Create the guard before the key, so that a cancelled call leaves no key behind.
         let mut taken = Taken { lease: self.clone(), place, is_released: false };
         let goes_on = async {
             let token = session.execute(&taken.place.entry(value)).await?.at;
@@ -279,42 +327,43 @@ impl Lease {
         Ok(LockGuard { lease: self.with_place(place), taken, token, follower })
     }
 
-    /// Describes this program to others, such as its host and process. [`Client::lock_places`] returns the text with each lock
-    /// that the program has or waits for.
+    /// Sets a text that identifies the owner of this lease, such as its host and process ID.
+    ///
+    /// [`Client::lock_places`] returns the text with each lock that the lease holds or waits for.
     ///
     /// # Errors
     ///
-    /// As [`ClientSession::transact`](crate::quic::ClientSession::transact).
+    /// Fails like [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn set_description(&self, text: impl Into<Bytes>) -> Result<(), ClientError> {
         let key = description_of(self.session().id());
         self.session().execute(&Transaction::new().then(Operation::hold(key, text))).await.map(drop)
     }
 }
 
-/// Returns the key with the description of a program, by its session.
+/// Returns the key that holds the description of a session.
 fn description_of(session: LogIndex) -> String {
     format!("{RECIPE_PREFIX}program/{:016x}", session.value())
 }
 
+/// # Locks, elections and service discovery
 impl Client {
-    /// Returns the name of a queue in the cluster.
-    fn name(&self, name: &str) -> String {
-        self.namespace.name(name)
-    }
-
-    /// Reads a queue in its order.
-    async fn in_order(&self, queue: Queue, name: &str) -> Result<Vec<(Bytes, Entry)>, ClientError> {
-        let mut entries = self.bare().range(Range::prefix(queue.prefix(&self.name(name)))).await?;
-        entries.retain(|(_, entry)| is_place(entry));
-        entries.sort_by_key(|(_, entry)| entry.created);
-        Ok(entries)
-    }
-
-    /// Returns the programs that have a [lock](Lease::lock) or wait for it, in the order in which they came.
+    /// Waits for an exclusive lock, under a new lease with this lifetime.
+    ///
+    /// The lease ends with the guard. To take many locks, create one [`Lease`] and call [`Lease::lock`].
     ///
     /// # Errors
     ///
-    /// As [`Client::query`].
+    /// Fails like [`Client::lease`] and [`Lease::lock`].
+    pub async fn lock(&self, name: &str, lifetime: Duration) -> Result<LockGuard, ClientError> {
+        self.lease(lifetime).await?.lock(name).await
+    }
+
+    /// Returns the holders and waiters of a [lock](Lease::lock), in queue order.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::range`].
+    #[doc(alias = "lock_holders")]
     pub async fn lock_places(&self, lock: &str) -> Result<Vec<LockPlace>, ClientError> {
         let (mut places, mut all_shared) = (Vec::new(), true);
         for (key, entry) in self.in_order(Queue::Lock, lock).await? {
@@ -330,51 +379,62 @@ impl Client {
         Ok(places)
     }
 
-    /// Returns the value of the leader of an [election](Lease::elect), with its fencing token. `None` if there is no
-    /// candidate.
+    /// Returns the value and the fencing token of the leader of an [election](Lease::elect).
+    ///
+    /// Returns `None` if the election has no candidate. For the Raft leader, see [`Client::members`].
     ///
     /// # Errors
     ///
-    /// As [`Client::query`].
+    /// Fails like [`Client::range`].
     pub async fn leader(&self, election: &str) -> Result<Option<(Bytes, u64)>, ClientError> {
         let candidates = self.in_order(Queue::Election, election).await?;
         Ok(candidates.into_iter().next().map(|(_, entry)| (entry.value, entry.created.value())))
     }
 
-    /// Returns the values of a service's [instances](Lease::register), in the order in which they came.
+    /// Watches the candidates of an [election](Lease::elect).
+    ///
+    /// Call [`Client::leader`] after you start the watch, and again after each change.
     ///
     /// # Errors
     ///
-    /// As [`Client::query`].
+    /// Fails like [`Client::watch`].
+    pub async fn watch_election(&self, election: &str) -> Result<Watch, ClientError> {
+        self.bare().watch(Range::prefix(Queue::Election.prefix(&self.name(election))), None).await
+    }
+
+    /// Returns the values of the [registered](Lease::register) instances of a service, oldest first.
+    ///
+    /// An instance that has crashed is listed until its lease expires.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::range`].
     pub async fn instances(&self, service: &str) -> Result<Vec<Bytes>, ClientError> {
         let instances = self.in_order(Queue::Service, service).await?;
         Ok(instances.into_iter().map(|(_, entry)| entry.value).collect())
     }
 
-    /// Watches the leader of an [election](Lease::elect): after each change, ask for it again.
+    /// Watches the [registered](Lease::register) instances of a service.
+    ///
+    /// Call [`Client::instances`] after you start the watch, and again after each change.
     ///
     /// # Errors
     ///
-    /// As [`Client::watch`].
-    pub async fn watch_election(&self, election: &str) -> Result<Watch, ClientError> {
-        self.bare().watch(Range::prefix(Queue::Election.prefix(&self.name(election))), None).await
-    }
-
-    /// Watches the [instances](Lease::register) of a service: after each change, ask for them again.
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::watch`].
+    /// Fails like [`Client::watch`].
     pub async fn watch_instances(&self, service: &str) -> Result<Watch, ClientError> {
         self.bare().watch(Range::prefix(Queue::Service.prefix(&self.name(service))), None).await
     }
 
-    /// Opens a lease, and waits for a lock, which ends with the lease. See [`Lease::lock`].
-    ///
-    /// # Errors
-    ///
-    /// As [`Client::lease`] and [`Lease::lock`].
-    pub async fn lock(&self, name: &str, lifetime: Duration) -> Result<LockGuard, ClientError> {
-        self.lease(lifetime).await?.lock(name).await
+    /// Returns the name of a queue in the cluster.
+    fn name(&self, name: &str) -> String {
+        self.namespace.name(name)
+    }
+
+    /// Reads a queue in its order.
+    async fn in_order(&self, queue: Queue, name: &str) -> Result<Vec<(Bytes, Entry)>, ClientError> {
+        let mut entries = self.bare().range(Range::prefix(queue.prefix(&self.name(name)))).await?;
+        entries.retain(|(_, entry)| is_place(entry));
+        entries.sort_by_key(|(_, entry)| entry.created);
+        Ok(entries)
     }
 }

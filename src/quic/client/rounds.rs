@@ -1,7 +1,8 @@
-//! Rounds: the batches of a producer for one node leave together.
+//! Rounds: a producer sends all of its batches for one node together.
 //!
-//! Each packet, step and sync of a node costs more than a small batch in it. So while batches are on their way to a node, those
-//! of its other partitions wait and grow. They leave together when the earlier ones are answered. An idle producer never waits.
+//! The packet, step and disk sync for a small batch cost more than its records. So while batches are in flight to a
+//! node, those for its other partitions wait and grow, and are sent together when the earlier ones are acknowledged. An
+//! idle producer never waits.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

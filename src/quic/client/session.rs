@@ -1,4 +1,4 @@
-//! Sessions of the client. [`Numbers`] decides what is sent, and this module waits.
+//! [`ClientSession`]: exactly-once commands. [`Numbers`] decides what is sent, and this module does the waiting.
 
 use core::time::Duration;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,7 +20,32 @@ use crate::time::Instant;
 /// Delay before a failed request is repeated.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
-/// A session of a [`Client`], opened by [`Client::open_session`]. Clones share it.
+/// A session, in which each command is applied exactly once despite retries.
+///
+/// Create one with [`Client::open_session`]. Each command carries a sequence number, and the cluster caches its answer,
+/// so the client can safely retry after a lost connection or a failover. Clones share the session, and can send
+/// commands concurrently.
+///
+/// The session expires when it is unused for its lifetime. Dropping it does not end it; call [`end`](Self::end) for
+/// that. A [`Lease`](crate::Lease) is a session that renews itself.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use rivven_cluster::kv::{Operation, Test, Transaction};
+/// use rivven_cluster::{Client, ClientError};
+///
+/// /// Returns whether this call claimed the job, even if the first response is lost.
+/// async fn claim(client: &Client) -> Result<bool, ClientError> {
+///     let session = client.open_session(Duration::from_secs(60)).await?;
+///     let claim = Transaction::new().when("jobs/7", Test::Absent).then(Operation::put("jobs/7", "claimed"));
+///     let is_claimed = session.transact(&claim).await?.is_met;
+///     session.end().await?;
+///     Ok(is_claimed)
+/// }
+/// ```
 #[derive(Clone)]
 pub struct ClientSession {
     /// Ends the session with the last clone, if it is that of a lease.
@@ -29,9 +54,9 @@ pub struct ClientSession {
     client: Client,
     id: LogIndex,
     numbers: Arc<Mutex<Numbers>>,
-    /// Lock of the command that gets the next number. Commands get their numbers in the order in which they came.
+    /// Held by the command that gets the next number, so that commands are numbered in FIFO order.
     turn: Arc<AsyncMutex<()>>,
-    /// Wakes those who wait until a command has ended.
+    /// Notified when a command has completed.
     freed: Arc<Notify>,
 }
 
@@ -56,13 +81,14 @@ impl ClientSession {
         ClientSession { ending: Some(Arc::new(ending)), ..self }
     }
 
-    /// Ends the session at once, with the keys that belong to it. Later commands of this session are refused.
+    /// Ends the session, which deletes its ephemeral keys. Later commands in the session fail.
     ///
-    /// Below feature level [`SESSIONS_END`](crate::session::SESSIONS_END), it ends when its lifetime has passed.
+    /// Below feature level 4 ([`SESSIONS_END`](crate::session::SESSIONS_END)), the cluster keeps the session until it
+    /// expires.
     ///
     /// # Errors
     ///
-    /// As [`ClientSession::propose`]. The session then ends when its lifetime has passed.
+    /// Fails like [`ClientSession::propose`]. The session then expires after its lifetime.
     pub async fn end(&self) -> Result<(), ClientError> {
         if self.time().until().is_none() {
             return Ok(());
@@ -80,32 +106,35 @@ impl ClientSession {
         &self.client
     }
 
-    /// Returns the ID of the session.
+    /// Returns the ID of the session, which is the index of the log entry that opened it.
     #[must_use]
     pub fn id(&self) -> LogIndex {
         self.id
     }
 
-    /// Commits a command and executes it exactly once. The client resends it until the deadline whenever its answer is
-    /// lost.
+    /// Proposes an encoded command, and retries until it has been applied exactly once or the client's timeout expires.
     ///
-    /// Waits while as many commands are in flight as the session remembers answers: 1,024, or fewer if the answers are
-    /// long, so that they stay below 4 MiB together.
+    /// The session limits the commands in flight to the number of answers that the cluster caches: 1,024, or fewer if
+    /// they would exceed 4 MiB in total. Further calls wait.
     ///
     /// # Errors
     ///
-    /// [`ClientError::SessionExpired`] if the session has ended; [`ClientError::Unknown`] if the deadline passed first,
-    /// or if the answer was lost and the session has forgotten it; else as [`Client::propose`].
+    /// - [`ClientError::SessionExpired`] if the session has ended. An earlier attempt may have been applied.
+    /// - [`ClientError::Unknown`] if the timeout expired after the command was sent, or if its answer was lost and is
+    ///   no longer cached. The command was applied at most once.
+    /// - The other errors of [`Client::propose`].
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ClientError> {
         check_length(&command)?;
         self.propose_any(command).await
     }
 
-    /// Renews the session without a command. Needs feature level [`LEASES`](crate::session::LEASES).
+    /// Renews the session without applying a command.
+    ///
+    /// Requires feature level 3 ([`LEASES`](crate::session::LEASES)).
     ///
     /// # Errors
     ///
-    /// As [`ClientSession::propose`].
+    /// Fails like [`ClientSession::propose`].
     pub async fn renew(&self) -> Result<(), ClientError> {
         self.propose_any(Bytes::new()).await.map(drop)
     }
@@ -151,8 +180,8 @@ impl ClientSession {
         }
     }
 
-    /// Removes a place from its queue for good, as soon as no earlier command can bring it back. With `waits`, the place of a
-    /// barrier then waits until the others have left, too. Returns whether the place was there until now.
+    /// Removes a queue entry, as soon as no earlier command can recreate it. With `waits`, a barrier participant then
+    /// waits until the others have left. Returns whether the entry still existed.
     pub(super) async fn leave(&self, mut place: Place, waits: bool) -> Result<bool, ClientError> {
         place.leave(&self.numbers());
         let removal = loop {
@@ -173,8 +202,8 @@ impl ClientSession {
         if waits { followed.map(|()| was_there) } else { Ok(was_there) }
     }
 
-    /// Carries out what a participant of a queue has to do next, until it may go on. It waits no longer than `patience` for the
-    /// others.
+    /// Runs the queries and transactions of a queue entry until it may proceed. Waits at most `patience` for other
+    /// participants.
     pub(super) async fn follow(
         &self,
         place: &mut Place,
@@ -197,7 +226,7 @@ impl ClientSession {
                 return Ok(());
             };
             match answered {
-                // The participant keeps its place as long as its lease.
+                // The participant keeps its queue entry for as long as its lease lasts.
                 Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) => sleep(PAUSE).await,
                 answered => answered?,
             }
@@ -227,13 +256,16 @@ impl Drop for UnderWay<'_> {
     }
 }
 
+/// # Sessions
 impl Client {
-    /// Opens a session, in which each command is executed only once although the client resends it when its answer is
-    /// lost. The session ends when it is not used for `lifetime`, see [`LIFETIMES`](crate::session::LIFETIMES).
+    /// Opens a [session](ClientSession), in which each command is applied exactly once despite retries.
+    ///
+    /// The session expires when it is unused for `lifetime`, which is clamped to between 1 s and 24 h.
     ///
     /// # Errors
     ///
-    /// As [`Client::propose`]. If the answer is lost, the opened session expires by itself.
+    /// Returns [`ClientError::TooManySessions`] if the cluster's session table is full. Otherwise fails like
+    /// [`Client::propose`]. A session whose reply was lost expires by itself.
     pub async fn open_session(&self, lifetime: Duration) -> Result<ClientSession, ClientError> {
         let until = self.now() + self.patience();
         let request = || Request::Propose(Proposal::Open { lifetime });

@@ -18,30 +18,37 @@ use crate::quic::tls::token::JoinToken;
 /// Pause before the leader is asked again whether a change is applied.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Reason why a request about join tokens failed.
+/// The reason why a request about join tokens failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TokenError {
-    /// The cluster cannot be reached, or the caller is no operator.
+    /// The cluster cannot be reached, or the client's certificate does not permit the request.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// The cluster refuses.
+    /// The cluster rejected the request.
     #[error(transparent)]
     Refused(#[from] JoinRefusal),
-    /// A token or a certificate cannot be made. Nothing was changed.
+    /// A token or a certificate could not be generated.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
 }
 
+/// # Join tokens
+///
+/// A [join token](crate::guide::joining#join-tokens) lets a new node join the cluster. Tokens require feature level 4.
 impl Client {
-    /// Creates a token for this number of machines. It names the authority of this operator's certificate.
+    /// Creates a join token that admits up to `uses` nodes within `lifetime`.
+    ///
+    /// The token pins the certificate authority (CA) that signed this client's certificate. Requires an operator
+    /// certificate.
     ///
     /// # Errors
     ///
-    /// [`TokenError`]; if the token exists all the same, its secret is lost.
+    /// Fails if the cluster cannot be reached or rejects the request. The cluster may have stored the token anyway, but
+    /// it cannot be used, because its secret is lost.
     pub async fn create_token(&self, uses: u32, lifetime: Duration) -> Result<JoinToken, TokenError> {
         let unsigned =
-            || CredentialsError::Tls("none of the authorities has signed this certificate".to_owned());
+            || CredentialsError::Tls("none of the trusted CAs has signed this certificate".to_owned());
         let authority = self.shared.endpoint.own_authority().ok_or_else(unsigned)?;
         let token = JoinToken::generate(self.credentials().identity().cluster.clone(), authority);
         let token = token.map_err(|error| CredentialsError::Tls(error.to_string()))?;
@@ -50,30 +57,37 @@ impl Client {
         Ok(token)
     }
 
-    /// Lists the tokens, until a day after their end. Only for operators.
+    /// Lists the join tokens, including those that expired within the last day.
+    ///
+    /// Requires an operator certificate.
     ///
     /// # Errors
     ///
-    /// [`TokenError`].
+    /// Fails if the cluster cannot be reached or rejects the request.
     pub async fn tokens(&self) -> Result<Vec<TokenStatus>, TokenError> {
         let answer = self.enroll(Order::Tokens).await?;
         if let Answer::Tokens(all) = answer { Ok(all) } else { Err(unexpected(&answer)) }
     }
 
-    /// Revokes a token, and its admissions that have no certificate yet. Only for operators.
+    /// Revokes the token with this [ID](JoinToken::id), and cancels its joins that have no certificate yet.
+    ///
+    /// Requires an operator certificate.
     ///
     /// # Errors
     ///
-    /// [`TokenError`]; repeat the call.
+    /// Fails if the cluster cannot be reached or rejects the request. It is safe to retry.
     pub async fn revoke_token(&self, id: &str) -> Result<(), TokenError> {
         self.enroll(Order::Change(Change::Revoke(id.to_owned()))).await.map(drop)
     }
 
-    /// Issues certificates to the newcomers that wait for this authority. Returns their IDs.
+    /// Issues certificates to the joining nodes that wait for this CA, and returns their IDs.
+    ///
+    /// Use this if you keep the CA's private key off the nodes.
     ///
     /// # Errors
     ///
-    /// [`TokenError`]; repeat the call.
+    /// Fails if the cluster cannot be reached or rejects the request, or if a certificate cannot be signed. It is safe
+    /// to retry.
     pub async fn sign_pending_joins(&self, authority: &Authority) -> Result<Vec<NodeId>, TokenError> {
         let answer = self.enroll(Order::Uncertified).await?;
         let Answer::Uncertified(mut waiting) = answer else { return Err(unexpected(&answer)) };

@@ -1,8 +1,8 @@
-//! Watches keys: returns each change once and in order, across lost connections and changes of the leader.
+//! [`Watch`]: returns each change of a range once and in order, across reconnects and leader changes.
 //!
-//! The client remembers the log index up to which it has all changes, and asks any node for the later ones. A node that is
-//! behind simply answers later. While nothing changes, the node holds the answer back, and sends an empty one every few
-//! seconds: it says up to which index nothing was missed.
+//! The client remembers the log index up to which it has all changes, and asks any node for later ones. A lagging node
+//! simply answers later. While nothing changes, the node holds the request open, and returns an empty answer every few
+//! seconds to advance that index.
 
 use core::time::Duration;
 
@@ -13,13 +13,40 @@ use crate::id::LogIndex;
 use crate::kv::{Changes, Query, Range, Scan, Transaction};
 use crate::quic::{Client, ClientError};
 
-/// Minimum time between two queries without a change. Only a node that has too many clients answers earlier.
+/// Minimum interval between two empty answers. Only an overloaded node answers sooner.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Changes of the keys of a range, from [`Client::watch`].
+/// A stream of the changes in a range of keys, created by [`Client::watch`].
 ///
-/// Watch a prefix instead of many keys: each watch is a request in progress. A client can have about 3,000 of them at one
-/// node over the network, and 65,536 at the node of its own process.
+/// [`next`](Self::next) returns each change exactly once, in log order. The changes of one transaction arrive together.
+/// The watch resumes from the last index that it has seen, so it misses nothing when a connection breaks or the leader
+/// changes.
+///
+/// The cluster keeps a [limited history](crate::guide::limits#sizes). A watch that falls too far behind fails with
+/// [`Refusal::Compacted`](crate::kv::Refusal::Compacted). Read the range again, and start a new watch. The guide shows
+/// how to [maintain a local copy](crate::guide::coordination#watches) this way.
+///
+/// Each pending call of `next` is a long poll, so watch one prefix instead of many keys. With the default limits, a
+/// client can have 3,072 of them on a remote node, and 65,536 on a node in its own process.
+///
+/// # Examples
+///
+/// ```
+/// use rivven_cluster::kv::Range;
+/// use rivven_cluster::{Client, ClientError};
+///
+/// async fn print_changes(client: &Client) -> Result<(), ClientError> {
+///     let mut watch = client.watch(Range::prefix("config/"), None).await?;
+///     loop {
+///         for change in watch.next().await?.changes {
+///             match change.after {
+///                 Some(entry) => println!("{:?} was set to {:?}", change.key, entry.value),
+///                 None => println!("{:?} was deleted", change.key),
+///             }
+///         }
+///     }
+/// }
+/// ```
 #[derive(Clone)]
 #[must_use]
 pub struct Watch {
@@ -27,28 +54,31 @@ pub struct Watch {
     position: WatchPosition,
 }
 
+/// # Watches
 impl Client {
-    /// Watches the keys of a range. Begins with the changes after the command at `after`; `None` begins now.
+    /// Watches a range of keys for changes after the log index `after`, or from now on if that is `None`.
     ///
-    /// To follow a copy, read the range with [`Client::scan`], and watch it after [`Page::at`](crate::kv::Page::at).
+    /// To maintain a local copy, read the range with [`Client::scan`], and pass [`Page::at`](crate::kv::Page::at) as
+    /// `after`.
     ///
     /// # Errors
     ///
-    /// [`Refusal::Compacted`](crate::kv::Refusal::Compacted) in [`ClientError::Refused`] if the cluster has never reached
-    /// `after`; else as [`Client::transact`]: the first watch may begin the map's history with an empty transaction.
+    /// Returns [`Refusal::Compacted`](crate::kv::Refusal::Compacted) in [`ClientError::Refused`] if `after` is beyond
+    /// the end of the cluster's log. Otherwise fails like [`Client::transact`], because the first watch may send an
+    /// empty transaction to start the store's history.
     pub async fn watch(&self, range: Range, after: Option<LogIndex>) -> Result<Watch, ClientError> {
         let now = self.scan(Scan { limit: 1, ..Scan::of(Range::key("")) }).await?.at;
         let now = if now == LogIndex::default() { self.transact(&Transaction::new()).await?.at } else { now };
         let position = WatchPosition::new(self.namespace.range(range), after.unwrap_or(now));
         if after.is_some_and(|after| after > now) {
-            // The log may have other entries after the last command of the map.
+            // The log may have other entries after the last command of the store.
             position.check(self.query(Query::Count(Range::key("")).encode()).await?.applied)?;
         }
         Ok(Watch { client: self.clone(), position })
     }
 
-    /// Asks the map. `answered` gets the answer, and also returns whether it had anything new. The answer to
-    /// [`Query::Watch`] may be held back.
+    /// Queries the store. `answered` gets the answer, and also returns whether it contained anything new. A
+    /// [`Query::Watch`] is sent as a long poll.
     pub(super) async fn ask_map_for<T>(
         &self,
         query: &Query,
@@ -67,16 +97,18 @@ impl Client {
 }
 
 impl Watch {
-    /// Waits for the next changes, and returns them in order. The list may be empty: then nothing has changed up to
-    /// [`Changes::until`].
+    /// Waits for the next changes, and returns them in log order.
     ///
-    /// If the future is dropped, nothing is missed: the next call returns the same changes.
+    /// If nothing changes for a few seconds, this returns an empty list, and [`Changes::until`] reports the progress.
+    ///
+    /// This method is cancel safe: if the future is dropped, no change is lost.
     ///
     /// # Errors
     ///
-    /// [`Refusal::Compacted`](crate::kv::Refusal::Compacted) in [`ClientError::Refused`] if the client is so far behind that
-    /// the changes are deleted, or if an operator has continued the cluster after a loss: read the range again. Else as
-    /// [`Client::query`]; the watch continues with the next call.
+    /// Returns [`Refusal::Compacted`](crate::kv::Refusal::Compacted) in [`ClientError::Refused`] if the changes have
+    /// left the history, or if an operator has run `recover` or `restore`. Read the range again, and start a new watch.
+    ///
+    /// Otherwise fails like [`Client::query`], and the next call resumes the watch.
     pub async fn next(&mut self) -> Result<Changes, ClientError> {
         let query = self.position.query();
         let position = &mut self.position;
@@ -88,7 +120,9 @@ impl Watch {
         Ok(self.client.namespace.changes(self.client.ask_map_for(&query, answered).await?))
     }
 
-    /// Returns the index up to which all changes were returned. A later watch can continue there.
+    /// Returns the log index up to which all changes have been returned.
+    ///
+    /// Pass it to [`Client::watch`] to resume later.
     #[must_use]
     pub fn after(&self) -> LogIndex {
         self.position.after()

@@ -26,7 +26,7 @@ const READ_BYTES: usize = 64 * 1024;
 /// Number of bytes per stream that may be in memory without being counted by the quota.
 const UNCOUNTED_BYTES: usize = 4 * 1024;
 
-/// Reason why this side closes a connection. The peer receives its code and its text.
+/// The reason why an endpoint closes a connection. The peer receives it as an error code and a message.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CloseReason {
@@ -45,7 +45,7 @@ pub enum CloseReason {
         theirs: String,
     },
     /// The peer's certificate contains the ID of this node.
-    #[error("the certificate is that of this node itself")]
+    #[error("the peer's certificate identifies this node itself")]
     OwnIdentity,
     /// The dialled peer is not a node.
     #[error("{0} is not a node")]
@@ -56,22 +56,22 @@ pub enum CloseReason {
     /// The node has reached its limit of client connections, in total or for this address. Connect to another node,
     /// or close connections.
     #[error(
-        "this node serves {0} clients at most, and one address gets no more than stay free for others; connect to another node"
+        "this node serves {0} clients at most, and the limit or this address's share of it is reached; connect to another node"
     )]
     TooManyClients(usize),
     /// The kind of frame is not allowed in this stream, or on this connection.
     #[error("a {0} is not allowed in this stream")]
     Misplaced(&'static str),
     /// The peer began a frame and did not finish it in time.
-    #[error("a frame was begun, and did not end within {0:?}")]
+    #[error("a frame was not completed within {0:?}")]
     Stalled(Duration),
     /// A frame exceeds the maximum size for this sender.
     #[error("a frame has more than {0} bytes")]
     TooLong(usize),
-    /// There is no memory for the peer's request. Other callers, or the peer itself, use all of it.
-    #[error("no memory for a request was free within {0:?}")]
+    /// The memory quota had no room for the peer's request within this time.
+    #[error("no memory for the request became available within {0:?}")]
     NoRoom(Duration),
-    /// The peer does not read its answers.
+    /// The peer did not read a response within this time.
     #[error("an answer was not read within {0:?}")]
     Unread(Duration),
 }
@@ -202,7 +202,7 @@ impl FrameReader {
                 Decoded::Skipped { kind } => {
                     self.forget(length);
                     drop(self.take_last_reservation());
-                    tracing::debug!(kind, "passed over a frame of unknown kind");
+                    tracing::debug!(kind, "skipped a frame of unknown kind");
                 }
                 Decoded::Incomplete { missing } if length + missing > self.longest + HEADER_BYTES => {
                     return Err(CloseReason::TooLong(self.longest));
@@ -256,14 +256,14 @@ pub(super) fn explain(error: &ConnectionError, cluster: &ClusterName) -> String 
     match Reason::of(error) {
         Reason::OtherAuthority => {
             format!(
-                "{whose} certificate was issued by another authority than {ours} ({text}); nodes in different processes need certificates of one authority, from `init` and `join` or from `certs`"
+                "{whose} certificate was issued by another authority than {ours} ({text}); nodes in different processes need certificates from the same CA: create them with `init` and `join`, or with `certs`"
             )
         }
         Reason::OtherName => {
             format!("{whose} certificate is not that of a node of cluster {:?} ({text})", cluster.as_str())
         }
         Reason::Expired => format!("{whose} certificate has expired, or is not valid yet ({text})"),
-        Reason::NoCertificate => format!("no certificate was shown ({text})"),
+        Reason::NoCertificate => format!("no certificate was presented ({text})"),
         Reason::OtherProtocol => format!("the peer uses another version of the protocol ({text})"),
         Reason::Handshake
         | Reason::OwnIdentity

@@ -2,14 +2,15 @@
 //!
 //! # The problem
 //!
-//! A system asks its name servers in order, and waits five seconds for each (`resolv.conf(5)`). If the first one is down,
-//! every lookup takes that long and then succeeds. A dial that gives up earlier and begins again never gets an answer.
+//! A system asks its name servers in order, and waits five seconds for each (`resolv.conf(5)`). If the first one is
+//! down, every lookup takes that long and then succeeds. A dial that gives up earlier and begins again never gets an
+//! answer.
 //!
 //! # The idea
 //!
-//! A lookup belongs to no dial: it runs to its end, and all dials of the same name wait for it. If it takes long, or fails
-//! for any reason but that the name does not exist, they use the addresses of the last answer. These may be out of date,
-//! which does no harm: a peer shows its identity in its certificate.
+//! A lookup belongs to no dial: it runs to its end, and all dials of the same name wait for it. If it takes long, or
+//! fails for any reason but that the name does not exist, they use the addresses of the last answer. These may be out
+//! of date, which does no harm: a peer shows its identity in its certificate.
 
 use core::future::Future;
 use core::pin::Pin;
@@ -27,10 +28,14 @@ use crate::id::PeerName;
 /// A boxed future, as returned by trait objects.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Resolves the name of a peer to addresses, each time the peer is dialled.
+/// A DNS resolver, which an endpoint calls each time it dials a peer.
+///
+/// Install your own with [`Environment::with_resolver`](crate::quic::Environment::with_resolver).
 pub trait Resolver: Send + Sync {
-    /// Returns the current addresses of this name. The error [`NotFound`](io::ErrorKind::NotFound) says that the name does not
-    /// exist any more. After any other error, or when there is no answer for some time, its last addresses are used.
+    /// Returns the current addresses of a name.
+    ///
+    /// Return [`NotFound`](io::ErrorKind::NotFound) if the name does not exist. After any other error, or if the lookup
+    /// is slow, the endpoint uses the addresses from the last successful lookup.
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>>;
 }
 

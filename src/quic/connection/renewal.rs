@@ -13,7 +13,11 @@ use tokio::time::sleep;
 use super::endpoint::Renewable;
 use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 
-/// Replaces the credentials of a running node or client. Clones refer to the same one.
+/// Replaces the credentials of a running node or client, without a restart.
+///
+/// Get one from the `certificate_reloader` method of a [`RaftNode`](crate::RaftNode), a [`Client`](crate::Client) or a
+/// [`SwimNode`](crate::SwimNode). New connections use the new credentials, and established connections stay open.
+/// Clones control the same endpoints.
 #[derive(Clone, Default)]
 pub struct CertificateReloader {
     endpoints: Arc<Mutex<Vec<SharedEndpoint>>>,
@@ -26,9 +30,10 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Error in replacing credentials. The previous ones stay in use.
+/// The reason why a [`CertificateReloader`] rejected new credentials. The previous ones stay in use.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
+#[doc(alias = "ReloadError")]
 pub enum RenewalError {
     /// The new credentials cannot be read.
     #[error(transparent)]
@@ -36,9 +41,9 @@ pub enum RenewalError {
     /// TLS does not accept the new credentials.
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
-    /// The new certificate belongs to another holder.
+    /// The new certificate has a different [`Identity`].
     #[error(
-        "the new certificate is for {found}, but this is {expected}: use a certificate of the same holder"
+        "the new certificate is for {found}, but this is {expected}: use a certificate with the same identity"
     )]
     OtherIdentity {
         /// Holder that the new certificate names.
@@ -51,11 +56,11 @@ pub enum RenewalError {
 /// Paths of the PEM files that contain the credentials of a node or a client.
 #[derive(Clone, Debug)]
 pub struct CredentialFiles {
-    /// Certificate of the cluster's authority.
+    /// Certificate of the cluster's certificate authority (CA).
     pub authority: PathBuf,
     /// Certificate of the node or client.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// Private key of the node or client.
     pub key: PathBuf,
 }
 
@@ -64,7 +69,7 @@ impl CredentialFiles {
     ///
     /// # Errors
     ///
-    /// [`CredentialsError`], which names the file.
+    /// Fails like [`Credentials::read`].
     pub fn read(&self) -> Result<Credentials, CredentialsError> {
         Credentials::read(&self.authority, &self.certificate, &self.key)
     }
@@ -81,11 +86,13 @@ async fn read_aside(files: CredentialFiles) -> Option<Result<Credentials, Creden
 }
 
 impl CertificateReloader {
-    /// Replaces the current credentials.
+    /// Uses these credentials for all new connections.
     ///
     /// # Errors
     ///
-    /// [`RenewalError`]; the previous credentials stay in use.
+    /// Fails if the certificate has a different identity, or if TLS rejects the credentials. The previous credentials
+    /// then stay in use.
+    #[doc(alias = "reload")]
     pub fn renew(&self, credentials: &Credentials) -> Result<(), RenewalError> {
         let endpoints = lock(&self.endpoints);
         for endpoint in &*endpoints {
@@ -102,10 +109,10 @@ impl CertificateReloader {
         Ok(())
     }
 
-    /// Reads the files every `interval`, and replaces the credentials when they have changed.
+    /// Polls the files every `interval`, and reloads the credentials when they differ from `current`.
     ///
-    /// Invalid files are logged once, and read again after the next interval. If their folder does not answer, such as a
-    /// network file system whose server is down, this waits for it without blocking the runtime. It never returns.
+    /// This never returns, so spawn it as a task. Invalid files are logged once and polled again. The files are read on
+    /// a separate thread, so a hung network file system does not block the runtime.
     pub async fn follow(self, files: CredentialFiles, current: Credentials, interval: Duration) {
         let (mut current, mut last_error) = (current, None);
         loop {

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 pub(super) struct LocalAddress {
     /// Address of the socket. `None` if the socket does not report it.
     listens: Option<SocketAddr>,
-    /// Address of the last known peer. A peer on this machine counts only while no other is known.
+    /// Address of the last known peer. A peer on this host counts only while no other is known.
     peer: Mutex<Option<SocketAddr>>,
 }
 

@@ -26,37 +26,46 @@ use crate::swim::{Config, ConfigError, Event, Lifecycle, METADATA_MAX, Member, S
 const INPUTS_MAX: usize = 4096;
 /// Time limit for leaving.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum length of a datagram in bytes. It fits into any QUIC packet.
+/// The maximum length of a gossip datagram, in bytes. It fits into a QUIC packet on any path.
 pub const DATAGRAM_MAX: usize = 1100;
 
-/// Configuration of a [`SwimNode`].
+/// The configuration of a [`SwimNode`].
 ///
-/// The defaults are for trials on one machine: a random ID, a free port on 127.0.0.1, and certificates of an authority
-/// that exists only in this process.
+/// The defaults suit tests that run all members in one process: a random ID, a free port on 127.0.0.1, and a
+/// certificate from a certificate authority (CA) that exists only in this process. Members in different processes need
+/// [`credentials`](Self::credentials) from the same CA.
 #[derive(Clone, Debug)]
 pub struct SwimConfig {
-    /// ID of this member, the same as in its certificate; 0 draws a random one.
+    /// The ID of this member, which must match its certificate.
+    ///
+    /// With 0, the default, the member uses the ID in `credentials`, or a random one if it has none.
     pub node_id: u64,
     /// Address to listen on.
     pub bind_addr: SocketAddr,
-    /// Address that other members dial, if it differs from `bind_addr`, which may be a wildcard.
+    /// The address that other members dial. Defaults to the bound address, and is required if that is a wildcard.
     pub advertise_addr: Option<SocketAddr>,
-    /// Addresses of the first members to contact, as `host:port`. Names are resolved again whenever they are needed.
+    /// The seed members to join through, as `host:port`. DNS names are resolved again each time they are needed.
+    #[doc(alias = "seeds")]
     pub known_peers: Vec<PeerName>,
-    /// Interval between two probes in milliseconds, at least 10.
+    /// The interval between two probes in milliseconds, at least 10. Defaults to 1000.
     pub protocol_period_ms: u64,
-    /// Minimum time that a suspect has to refute the suspicion, in milliseconds. With 0 it follows from the number of
-    /// members (four periods among ten, eight among a hundred, …).
+    /// The minimum time that a suspect has to refute the suspicion, in milliseconds.
+    ///
+    /// With 0, the default, it grows with the size of the cluster: four periods for ten members, and eight for a
+    /// hundred.
     pub suspect_timeout_ms: u64,
-    /// Name of the cluster.
+    /// The name of the cluster, which must match the certificate in `credentials`. Defaults to `development`.
     pub cluster: String,
-    /// Failure domain of this member; 0 if there are none.
+    /// The failure domain of this member, or 0 if the cluster has none.
     pub zone: u16,
-    /// Metadata of this member that the others receive.
+    /// Up to 64 KiB of application data, which other members read with [`SwimNode::metadata`].
     pub metadata: Vec<u8>,
-    /// Certificate and key of this member. `None` uses the authority of this process.
+    /// The member's node certificate and private key.
+    ///
+    /// With `None`, the default, the [development CA](development_authority) of this process issues them. The member
+    /// can then reach only members in the same process.
     pub credentials: Option<Credentials>,
-    /// Timing settings that have no field of their own.
+    /// The remaining timing settings. Defaults to [`Timing::LAN`].
     pub timing: Timing,
 }
 
@@ -78,11 +87,11 @@ impl Default for SwimConfig {
     }
 }
 
-/// Reason why a member does not start or rejects a call. Nothing was changed.
+/// The reason why a [`SwimNode`] failed to start or rejected a call. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SwimNodeError {
-    /// The name is invalid.
+    /// The cluster name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
     /// The configuration is invalid.
@@ -91,8 +100,9 @@ pub enum SwimNodeError {
     /// The certificates cannot be used.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// The certificate belongs to another node, or to no node.
-    #[error("the certificate is for {0}, not for this member: use the certificate of this member")]
+    /// The certificate is not a node certificate, or does not match [`SwimConfig::node_id`] and
+    /// [`SwimConfig::cluster`].
+    #[error("the certificate is for {0}, not for this member: use the certificate of this member, and check `node_id` and `cluster`")]
     NotOurs(Identity),
     /// The endpoint cannot be opened.
     #[error(transparent)]
@@ -118,35 +128,72 @@ pub enum SwimNodeError {
         /// Address on which the member listens.
         listening: SocketAddr,
     },
-    /// The member has left, or was fenced.
+    /// The member has left, or was fenced because another process uses its ID.
     #[error("the member has stopped")]
     Stopped,
 }
 
-/// A member of a cluster that detects which other members are alive.
+/// A standalone SWIM member, for gossip membership and failure detection without Raft.
 ///
-/// ```
-/// use rivven_cluster::quic::{SwimConfig, SwimNode};
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # tokio::runtime::Runtime::new()?.block_on(async {
-/// let first = SwimNode::new(SwimConfig::default()).await?;
-/// let second = SwimNode::new(SwimConfig {
-///     known_peers: vec![first.address().to_string().parse()?],
-///     protocol_period_ms: 1000,
-///     suspect_timeout_ms: 5000,
-///     ..Default::default()
+/// A `SwimNode` joins through its [seed members](SwimConfig::known_peers), learns about all other members, and probes
+/// them in the background. Read its current view with [`members`](Self::members), and follow changes with
+/// [`events`](Self::events). The view is [eventually consistent](crate::guide::membership#what-you-can-rely-on): a
+/// member that was declared dead can come back.
+///
+/// Call [`leave`](Self::leave) to shut down gracefully. If you drop the member instead, the others detect a crash.
+///
+/// # Certificates
+///
+/// **Members in different processes need [`credentials`](SwimConfig::credentials) from the same certificate authority
+/// (CA).** Without credentials, each process generates its own CA. The TLS handshakes then fail, and each member stays
+/// alone without returning an error. Create the certificates with `rivven-cluster certs` or with
+/// [`Authority`](crate::quic::Authority).
+///
+/// # Examples
+///
+/// Member 2 joins through member 1, with certificates from
+/// `rivven-cluster certs --cluster demo --nodes 1,2 --out certs`:
+///
+/// ```no_run
+/// use std::path::Path;
+///
+/// use rivven_cluster::quic::Credentials;
+/// use rivven_cluster::{SwimConfig, SwimNode};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let certs = Path::new("certs");
+/// let credentials = Credentials::read(&certs.join("ca.pem"), &certs.join("node-2.pem"), &certs.join("node-2.key"))?;
+/// let node = SwimNode::new(SwimConfig {
+///     cluster: "demo".to_owned(),
+///     credentials: Some(credentials),
+///     bind_addr: "10.0.0.2:7946".parse()?,
+///     known_peers: vec!["10.0.0.1:7946".parse()?],
+///     ..SwimConfig::default()
 /// })
 /// .await?;
-///
-/// let mut events = first.events();
-/// while first.members().await?.len() < 2 {
-///     println!("{:?}", events.recv().await?);
-/// }
-/// second.leave().await?;
 /// # Ok(())
-/// # })
 /// # }
 /// ```
+///
+/// Members in the same process, as in a test, need no certificates:
+///
+/// ```
+/// use rivven_cluster::{SwimConfig, SwimNode};
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let first = SwimNode::new(SwimConfig::default()).await?;
+///     let known_peers = vec![first.address().to_string().parse()?];
+///     let second = SwimNode::new(SwimConfig { known_peers, ..SwimConfig::default() }).await?;
+///
+///     let mut events = first.events();
+///     while first.members().await?.len() < 2 {
+///         println!("{:?}", events.recv().await?);
+///     }
+///     Ok(second.leave().await?)
+/// }
+/// ```
+#[doc(alias("gossip", "membership"))]
 pub struct SwimNode {
     id: NodeId,
     address: SocketAddr,
@@ -158,11 +205,14 @@ pub struct SwimNode {
 }
 
 impl SwimNode {
-    /// Starts a member. It listens when this returns, and sends join requests to its peers until one accepts it.
+    /// Starts a member.
+    ///
+    /// This returns as soon as the member is listening. It then contacts its seeds in the background until one accepts
+    /// it.
     ///
     /// # Errors
     ///
-    /// [`SwimNodeError`]; nothing runs.
+    /// Fails if the configuration is invalid, or if the certificate or the address cannot be used.
     pub async fn new(config: SwimConfig) -> Result<SwimNode, SwimNodeError> {
         let bind = |reason| SwimNodeError::Bind { address: config.bind_addr, reason };
         let environment = Environment::system(config.bind_addr).map_err(bind)?;
@@ -213,18 +263,19 @@ impl SwimNode {
         *self.controls.lifecycle.borrow()
     }
 
-    /// Subscribes to events. A subscriber that falls behind gets `RecvError::Lagged` with the number of missed events.
-    /// It then reads [`SwimNode::members`] again.
+    /// Subscribes to future membership events.
+    ///
+    /// A subscriber that falls behind gets `RecvError::Lagged`, and should read [`members`](Self::members) again.
     #[must_use]
     pub fn events(&self) -> broadcast::Receiver<Event> {
         self.controls.events.subscribe()
     }
 
-    /// Returns all known members, this one first.
+    /// Returns all known members with their states, starting with this one.
     ///
     /// # Errors
     ///
-    /// [`SwimNodeError::Stopped`] if it has left or was fenced.
+    /// Returns [`SwimNodeError::Stopped`] if this member has stopped.
     pub async fn members(&self) -> Result<Vec<Member>, SwimNodeError> {
         self.ask(Command::Members).await
     }
@@ -233,25 +284,26 @@ impl SwimNode {
     ///
     /// # Errors
     ///
-    /// [`SwimNodeError::Stopped`] if it has left or was fenced.
+    /// Returns [`SwimNodeError::Stopped`] if this member has stopped.
     pub async fn stats(&self) -> Result<Stats, SwimNodeError> {
         self.ask(Command::Stats).await
     }
 
-    /// Returns the metadata of a member; empty if it has none, or if it has not arrived yet.
+    /// Returns the metadata of a member. It is empty if the member has none, or if it has not arrived yet.
     ///
     /// # Errors
     ///
-    /// [`SwimNodeError::Stopped`] if this member has left or was fenced.
+    /// Returns [`SwimNodeError::Stopped`] if this member has stopped.
     pub async fn metadata(&self, of: NodeId) -> Result<Vec<u8>, SwimNodeError> {
         self.ask(|reply| Command::Metadata(of, reply)).await
     }
 
-    /// Replaces the metadata of this member, at most 64 KiB, and sends it to the others.
+    /// Replaces the metadata of this member, and publishes it to the others.
     ///
     /// # Errors
     ///
-    /// [`SwimNodeError::Config`] if it is too long, [`SwimNodeError::Stopped`] if this member has left or was fenced.
+    /// Returns [`SwimNodeError::Config`] if the metadata exceeds 64 KiB, and [`SwimNodeError::Stopped`] if this member
+    /// has stopped.
     pub async fn set_metadata(&self, metadata: Vec<u8>) -> Result<(), SwimNodeError> {
         if metadata.len() > METADATA_MAX {
             return Err(ConfigError::Metadata(metadata.len()).into());
@@ -259,7 +311,7 @@ impl SwimNode {
         self.controls.commands.send(Command::Describe(metadata)).await.map_err(|_| SwimNodeError::Stopped)
     }
 
-    /// Returns the number of datagrams that were dropped instead of being sent late.
+    /// Returns the number of datagrams that were dropped because a queue was full or a peer could not be dialed.
     #[must_use]
     pub fn datagrams_dropped(&self) -> u64 {
         self.gossip.dropped()
@@ -271,22 +323,24 @@ impl SwimNode {
         self.resumed.load(Ordering::Relaxed)
     }
 
-    /// Returns the handle that replaces the member's credentials while it runs.
+    /// Returns a handle that replaces the member's certificate without a restart.
     #[must_use]
     pub fn certificate_reloader(&self) -> &CertificateReloader {
         &self.renewal
     }
 
-    /// Leaves the cluster and stops. If a member is dropped instead, the others consider it crashed.
+    /// Announces that this member is leaving, and shuts it down.
+    ///
+    /// This waits up to 10 s for another member to acknowledge the announcement.
     ///
     /// # Errors
     ///
-    /// [`SwimNodeError::Stopped`] if the member had already stopped.
+    /// Returns [`SwimNodeError::Stopped`] if the member had already stopped.
     pub async fn leave(mut self) -> Result<(), SwimNodeError> {
         self.controls.commands.send(Command::Leave).await.map_err(|_| SwimNodeError::Stopped)?;
         let gone = self.controls.lifecycle.wait_for(|lifecycle| *lifecycle == Lifecycle::Gone);
         if timeout(LEAVE_TIMEOUT, gone).await.is_err() {
-            tracing::warn!("no member acknowledged within {LEAVE_TIMEOUT:?} that this one leaves");
+            tracing::warn!("no member acknowledged this member's departure within {LEAVE_TIMEOUT:?}");
         }
         self.gossip.close();
         let (endpoint, socket) = (self.gossip.endpoint(), self.socket.clone());

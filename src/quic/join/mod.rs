@@ -1,14 +1,15 @@
-//! The exchange by which a machine with a token gets an ID and a certificate.
+//! The exchange in which a joining node presents a token, and gets an ID and a certificate.
 //!
 //! ```text
-//!   newcomer                                                       any member
-//!      ◄── certificates of the node and of its authorities ──────   newcomer: is it the authority of the token?
-//!      ─── public keys of the token and of the newcomer, address ─►
-//!          and signatures of both keys over this connection          member ─► leader: Admit ─► a signer: Certify
-//!      ◄── ID, certificate, authorities, members, settings ──────
+//!   joining node                                                 any member
+//!      ◄── certificates of the member and of its CAs ──────────   joining node: does the token pin this CA?
+//!      ─── public keys of the token and of the node, address, ─►
+//!          and signatures of both keys over this connection       member ─► leader: Admit ─► a signer: Certify
+//!      ◄── ID, certificate, CAs, members, settings ────────────
 //! ```
 //!
-//! No secret is sent. The signatures cover keying material of the TLS session, so a stranger in between cannot pass them on.
+//! No secret is sent. The signatures cover keying material of the TLS session, so a man in the middle cannot relay
+//! them.
 
 pub(super) mod newcomer;
 pub(super) mod reception;
@@ -23,7 +24,7 @@ use crate::wire::codec;
 #[derive(Deserialize, Serialize)]
 struct Application {
     newcomer: Newcomer,
-    /// Signatures of the token's key and of the newcomer's.
+    /// Signatures of the token's key and of the joining node's key.
     signatures: [Vec<u8>; 2],
 }
 
@@ -35,15 +36,17 @@ enum Outcome {
     Wait(String),
 }
 
-/// Everything that a new node needs beside its private key.
+/// The ID, certificate and cluster settings that a joining node receives from
+/// [`JoinConfig::enroll`](crate::quic::JoinConfig::enroll).
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[non_exhaustive]
+#[doc(alias = "JoinResponse")]
 pub struct Welcome {
-    /// Its ID.
+    /// The ID that the cluster has assigned to the node.
     pub node: NodeId,
-    /// Its certificate, in DER.
+    /// The node's certificate, in DER.
     pub certificate: Vec<u8>,
-    /// Certificates of the cluster's authorities, in DER.
+    /// The certificates of the cluster's certificate authorities, in DER.
     pub authorities: Vec<Vec<u8>>,
     /// Addresses of the members.
     pub members: Vec<PeerName>,
@@ -51,19 +54,19 @@ pub struct Welcome {
     pub settings: SharedSettings,
 }
 
-/// Settings of the member that has served a newcomer.
+/// The settings that a joining node copies from the member that answered it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct SharedSettings {
     /// Keys and values of the section `raft` in the YAML file.
     pub raft: Vec<(String, String)>,
-    /// Whether it takes part in gossip.
+    /// Whether the member has gossip enabled.
     pub gossips: bool,
     /// Keys and values of the section `partitioning`, if it has one.
     pub partitioning: Option<Vec<(String, String)>>,
 }
 
-/// Returns the bytes that a newcomer signs on this connection.
+/// Returns the bytes that a joining node signs on this connection.
 fn challenge(connection: &Connection, newcomer: &Newcomer) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
     connection.export_keying_material(&mut bytes, b"EXPORTER-rivven-join", &codec::encode(newcomer)).ok()?;

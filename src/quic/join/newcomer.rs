@@ -1,4 +1,4 @@
-//! The newcomer's side of the exchange.
+//! The joining node's side of the exchange.
 
 use core::time::Duration;
 use std::net::SocketAddr;
@@ -18,44 +18,51 @@ use crate::wire::codec;
 
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Time after which an obstacle is reported, or a refusal is final that may pass: the cluster may be new, or a former member may
-/// have stopped a moment ago.
+/// Time after which a delay is logged, and a possibly transient rejection becomes final. The cluster may be new, or the
+/// replaced member may have stopped only a moment ago.
 const GRACE: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 
-/// How a machine asks to join.
+/// A request to join a cluster with a token.
+///
+/// [`enroll`](Self::enroll) performs only the network exchange. `rivven-cluster join` also writes the node's directory.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct JoinConfig {
-    /// The token.
+    /// The join token.
     pub token: JoinToken,
-    /// Addresses of members. A name may stand for several machines, among them this one.
+    /// The addresses of existing members. A DNS name may resolve to several hosts, including this one.
     pub members: Vec<PeerName>,
-    /// Address at which the members reach this machine.
+    /// The address at which the members can reach the joining node.
     pub address: PeerName,
-    /// Member whose disk is lost. One with the same address is replaced in any case.
+    /// The member that this node replaces, such as one whose disk is lost.
+    ///
+    /// A member with the same address is replaced even if this is `None`.
     pub replaces: Option<NodeId>,
-    /// Time for all attempts. One minute by default.
+    /// The timeout for all attempts together. Defaults to one minute.
     pub timeout: Duration,
 }
 
-/// Reason why a machine has not joined. Another attempt with the same key takes no further use of the token.
+/// The reason why a node failed to join.
+///
+/// Retrying with the same private key does not consume another use of the token.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
-    /// The cluster refuses.
+    /// The cluster rejected the request.
     #[error(transparent)]
     Refused(#[from] JoinRefusal),
-    /// The machine at this address is a stranger, or belongs to another cluster.
+    /// The peer at this address could not be authenticated as a node of the token's cluster.
     #[error(
-        "{0} is no node of the cluster that the token names ({1}): check the address, the token and the date of this machine; no secret was sent"
+        "{0} is not a node of the token's cluster ({1}): check the address, the token and this host's clock; no secret was sent"
     )]
     Untrusted(SocketAddr, String),
-    /// The time was over, for this last reason.
+    /// The timeout expired. Contains the reason why the last attempt failed.
     #[error("{0}")]
+    #[doc(alias = "Timeout")]
     TooLate(String),
-    /// The private key is not one of Ed25519 in PEM.
-    #[error("the key of the newcomer is no Ed25519 key in PEM: remove it")]
+    /// The private key is not an Ed25519 key in PEM format.
+    #[error("the joining node's private key is not an Ed25519 key in PEM format: remove it")]
     Key,
     /// The socket cannot be used.
     #[error("cannot use a socket: {0}")]
@@ -63,17 +70,19 @@ pub enum JoinError {
 }
 
 impl JoinConfig {
-    /// Creates a configuration with the defaults.
+    /// Creates a request with the default timeout and no member to replace.
     #[must_use]
     pub fn new(token: JoinToken, members: Vec<PeerName>, address: PeerName) -> JoinConfig {
         JoinConfig { token, members, address, replaces: None, timeout: Duration::from_secs(60) }
     }
 
-    /// Gets an ID and a certificate for this private key of Ed25519, in PEM. It writes no file.
+    /// Requests a node ID and a certificate for `key`, an Ed25519 private key in PEM format.
+    ///
+    /// Only the public key is sent. This writes no file and starts no node.
     ///
     /// # Errors
     ///
-    /// [`JoinError`].
+    /// Fails if the cluster rejects the token, if the peer cannot be authenticated, or if the timeout expires.
     pub async fn enroll(&self, environment: &Environment, key: &str) -> Result<Welcome, JoinError> {
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
         let applicant = Applicant::open(environment.clone(), self.token.clone())?;
@@ -114,7 +123,8 @@ impl JoinConfig {
         result
     }
 
-    /// Dials all addresses at once, and returns the first connection. The order changes, so no member is always the first.
+    /// Dials all addresses at once, and returns the first connection. The order changes, so no member is always the
+    /// first.
     async fn connect(
         &self,
         environment: &Environment,
@@ -147,7 +157,7 @@ impl JoinConfig {
             }
         }
         errors.sort();
-        let advice = "start the member, upgrade it if it is of an earlier version, or name another one";
+        let advice = "start the member, upgrade it if it is older than 0.1.2, or specify another one";
         Err(stranger.unwrap_or_else(|| {
             JoinError::TooLate(format!("no member answers ({}): {advice}", errors.join("; ")))
         }))
@@ -182,7 +192,7 @@ async fn exchange(connection: &Connection, application: &Application) -> Result<
         Some(Outcome::Refused(refusal)) => Err(refusal.into()),
         Some(Outcome::Wait(reason)) => Err(JoinError::TooLate(reason)),
         None => Err(JoinError::TooLate(
-            "the member has closed the connection; many machines may be joining".to_owned(),
+            "the member has closed the connection; too many nodes may be joining at once".to_owned(),
         )),
     }
 }

@@ -16,7 +16,7 @@ use crate::quic::connection::endpoint::joining::REQUEST_BYTES_MAX;
 use crate::quic::server::newcomers::Newcomers;
 use crate::wire::codec;
 
-/// Maximum number of newcomers that are served at a time, and of those that wait. Further ones try again.
+/// Maximum number of joining nodes that are served at a time, and of those that wait. Further ones retry.
 const NEWCOMERS_MAX: usize = 16;
 /// Time limits for the answer of the leader, and for the whole exchange.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(6);
 const RESULTS: [&str; 9] =
     ["welcome", "waiting", "handshake", "unknown", "expired", "revoked", "used_up", "forged", "refused"];
 
-/// Returns a queue for newcomers, and the task that serves them through the client of a member.
+/// Returns a queue for joining nodes, and the task that serves them through the client of a member.
 pub(in crate::quic) fn open(
     client: Client,
     settings: SharedSettings,
@@ -57,7 +57,7 @@ async fn serve(
     let outcome = judge(&connection, application, &client, settings).await;
     metrics::counter!("rivven_joins_total", "result" => result_of(&outcome)).increment(1);
     if let Outcome::Refused(refusal) = &outcome {
-        tracing::info!(from = %connection.remote_address(), "refused a newcomer: {refusal}");
+        tracing::info!(from = %connection.remote_address(), "rejected a join request: {refusal}");
     } else {
         let _ = had_token.send(());
     }
@@ -91,7 +91,7 @@ async fn judge(
             "this is node {node}, but it has no certificate yet: start a node that has ca.key, or run `token sign` where the key is"
         )),
         Ok(Err(TokenError::Refused(refusal))) => Outcome::Refused(refusal),
-        Ok(_) | Err(_) => Outcome::Wait("the cluster has no leader, so it admits no machine".to_owned()),
+        Ok(_) | Err(_) => Outcome::Wait("the cluster has no leader, so it cannot admit a node".to_owned()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! Starts a node from its configuration, over QUIC and with a segment log on disk.
 //!
-//! This file contains all of the wiring. A program that needs another store, transport or event loop uses the same
-//! parts and replaces these few lines.
+//! This file contains all of the wiring. An application that needs another transport or event loop can assemble the
+//! same parts in its own way.
 
 use core::convert::Infallible;
 use std::io;
@@ -26,7 +26,11 @@ use crate::quic::{
 };
 use crate::state_machine::StateMachine;
 
-/// Configuration and resources from which a node is started.
+/// Starts a node from a complete [`Config`], optionally with your own sockets, store and clock.
+///
+/// This is the layer below [`RaftNode`](crate::RaftNode), which most applications use instead. It starts no client, and
+/// the node does not serve join requests. Create a builder with [`new`](Self::new), set its fields, and call
+/// [`start`](Self::start) or [`start_on`](Self::start_on).
 #[derive(Clone, Debug)]
 pub struct NodeBuilder {
     /// Configuration of the node. Gossip, if enabled, uses the IP address of `bind` and the port of the gossip
@@ -36,7 +40,7 @@ pub struct NodeBuilder {
     pub bind: SocketAddr,
     /// Directory for the node's data; created if it does not exist.
     pub data_dir: PathBuf,
-    /// Certificate and private key of the node, and the authorities that it trusts.
+    /// Certificate and private key of the node, and the certificate authorities that it trusts.
     pub credentials: Credentials,
     /// Limits on connections and requests from clients and peers.
     pub limits: ConnectionLimits,
@@ -44,11 +48,12 @@ pub struct NodeBuilder {
     pub recorder: Option<recorder::Settings>,
 }
 
-/// Environment of a node that does not use the system's sockets, disk and clock: see [`NodeBuilder::start_on`].
+/// The sockets, store and clock for [`NodeBuilder::start_on`].
 pub struct Parts<St, C> {
-    /// Socket on which the node listens, with the rest of the environment that QUIC needs.
+    /// The environment of the node's main endpoint, including the socket on which it listens.
+    #[doc(alias = "environment")]
     pub seams: Environment,
-    /// The same for gossip, with a socket of its own; required if the node gossips.
+    /// The environment of the gossip endpoint, with a separate socket. Required if gossip is enabled.
     pub gossip: Option<Environment>,
     /// Store for the node's data.
     pub storage: St,
@@ -58,21 +63,23 @@ pub struct Parts<St, C> {
     pub clock: C,
 }
 
-/// A node that runs in its own task, until it is shut down. It goes on when this value is dropped.
+/// A node that a [`NodeBuilder`] has started.
+///
+/// The node runs in its own task, and keeps running if this value is dropped. Stop it with [`Handle::shutdown`].
 pub struct RunningNode {
     /// Handle that sends requests to the node.
     pub handle: Handle,
-    /// Current leader and members of the cluster, as this node sees them; changes can be awaited.
+    /// Watch channels for the leader and the members of the cluster, as this node sees them.
     pub watched: Watched,
     /// Task of the node. It ends when the node stops, and returns the reason.
     pub task: JoinHandle<Result<(), DriverError>>,
-    /// Replaces the node's certificate while it runs.
+    /// Handle that replaces the node's certificate without a restart.
     pub renewal: CertificateReloader,
-    /// Writes out what the flight recorder holds; `None` if the node has no recorder.
+    /// Trigger that writes a flight recording, or `None` if the flight recorder is disabled.
     pub recorder: Option<recorder::Trigger>,
 }
 
-/// Reason why a node cannot be started. Nothing runs, and no stored data is lost.
+/// The reason why a [`NodeBuilder`] failed to start a node. No stored data is lost.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LaunchError {
@@ -92,7 +99,7 @@ pub enum LaunchError {
         /// Error that the system returned.
         error: io::Error,
     },
-    /// The node gossips but has no socket for it: provide one, or disable gossip.
+    /// Gossip is enabled, but [`Parts::gossip`] is `None`.
     #[error("gossip is enabled, but the node has no socket for it; provide one, or disable gossip")]
     NoGossipSocket,
     /// The transport cannot start.
@@ -101,15 +108,16 @@ pub enum LaunchError {
     /// The store cannot be opened.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The node rejects the content of the store.
+    /// The configuration is invalid, or the node rejects the contents of its store.
     #[error(transparent)]
     Start(#[from] StartError),
 }
 
 impl LaunchError {
-    /// Returns whether starting again fails in the same way until something is corrected: a setting, a file, or the version of
-    /// the program.
+    /// Returns whether the error is permanent, so that a restart fails again until a setting, a file or the binary is
+    /// changed.
     #[must_use]
+    #[doc(alias = "is_permanent")]
     pub fn needs_correction(&self) -> bool {
         match self {
             LaunchError::OtherIdentity { .. }
@@ -127,9 +135,9 @@ impl LaunchError {
 pub(super) struct Tether {
     /// Completes when the owner is dropped. `None` if the node has no owner.
     pub(super) owner: Option<oneshot::Receiver<Infallible>>,
-    /// Temporary folder with the node's data. It is removed when the node has stopped.
+    /// Temporary directory with the node's data. It is deleted when the node has stopped.
     pub(super) _folder: Option<tempfile::TempDir>,
-    /// Where the owner serves newcomers, if it does.
+    /// Queue for the connections of joining nodes, if the owner serves them.
     pub(super) newcomers: Option<Newcomers>,
 }
 
@@ -143,32 +151,32 @@ impl Tether {
 }
 
 impl NodeBuilder {
-    /// Creates a builder with the default limits and without a recorder.
+    /// Creates a builder with the default connection limits and no flight recorder.
     #[must_use]
     pub fn new(config: Config, bind: SocketAddr, data_dir: PathBuf, credentials: Credentials) -> NodeBuilder {
         let (limits, recorder) = (ConnectionLimits::default(), None);
         NodeBuilder { config, bind, data_dir, credentials, limits, recorder }
     }
 
-    /// Checks the configuration and the credentials, without starting anything.
+    /// Validates the configuration and the identity in the certificate, without starting anything.
     ///
     /// # Errors
     ///
-    /// [`LaunchError`], as [`start`](NodeBuilder::start) would return it.
+    /// Returns the error that [`start`](NodeBuilder::start) would return for them.
     pub fn check(&self) -> Result<(), LaunchError> {
         self.check_identity()?;
         self.config.validate()?;
         Ok(())
     }
 
-    /// Starts the node with this `state_machine`, and attaches `observer` to its driver.
+    /// Starts the node with `state_machine`, and attaches `observer` to its driver. Pass `()` for no observer.
     ///
-    /// Call it inside a tokio runtime. The node is running when this returns. Its cluster forms, or becomes available
-    /// again, when its peers are running.
+    /// Call this inside a tokio runtime. It blocks while it reads the log, and returns as soon as the node is running,
+    /// without waiting for its peers.
     ///
     /// # Errors
     ///
-    /// [`LaunchError`]; nothing runs, and no stored data is lost.
+    /// Fails if the configuration is invalid, or if the certificate, a port or the data directory cannot be used.
     pub fn start<S, O>(self, state_machine: S, observer: O) -> Result<RunningNode, LaunchError>
     where
         S: StateMachine + Send + 'static,
@@ -211,7 +219,7 @@ impl NodeBuilder {
     ///
     /// # Errors
     ///
-    /// [`LaunchError`]; nothing runs, and no stored data is lost.
+    /// Fails like [`start`](NodeBuilder::start), or with [`LaunchError::NoGossipSocket`].
     pub fn start_on<S, O, St, C>(
         self,
         parts: Parts<St, C>,
@@ -295,8 +303,7 @@ impl NodeBuilder {
     }
 }
 
-/// Opens the store. If it is damaged, or its records contradict each other, its files are set aside and a new store
-/// is opened.
+/// Opens the store. If it is corrupt or inconsistent, quarantines its files and opens an empty store.
 fn open_sound(
     folder: &SystemFolder,
     owner: &Owner,
@@ -317,13 +324,14 @@ fn listen(bind: SocketAddr) -> Result<Environment, LaunchError> {
     Environment::system(bind).map_err(|error| system(&format!("cannot listen on {bind}"), error))
 }
 
-/// Resolves the address on which a node listens, from the name that others dial.
+/// Resolves a node's advertised address to the socket address on which it should listen.
 ///
-/// Prefers an address that other machines can reach.
+/// This makes a blocking DNS lookup, and prefers an address that is not a loopback address. If a hostname resolves only
+/// to 127.0.1.1, as a host's own name does on Debian and Ubuntu, it returns the wildcard address.
 ///
 /// # Errors
 ///
-/// [`LaunchError::System`] if the name cannot be resolved now.
+/// Returns [`LaunchError::System`] if the name cannot be resolved.
 pub fn resolve(name: &PeerName) -> Result<SocketAddr, LaunchError> {
     use std::net::ToSocketAddrs as _;
     let what = format!("cannot resolve this node's own address {name}");
@@ -331,7 +339,7 @@ pub fn resolve(name: &PeerName) -> Result<SocketAddr, LaunchError> {
     listening(name, found).ok_or_else(|| system(&what, io::ErrorKind::NotFound.into()))
 }
 
-/// Address to which Debian and Ubuntu map a machine's own host name, even if the machine has other addresses.
+/// Address to which Debian and Ubuntu map a host's own name, even if the host has other addresses.
 const DEBIAN_SELF: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 fn listening(name: &PeerName, found: impl Iterator<Item = SocketAddr>) -> Option<SocketAddr> {

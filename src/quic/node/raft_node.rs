@@ -1,7 +1,7 @@
-//! `RaftNode`: starts a complete node in one call, with the built-in key-value map as its state machine.
+//! [`RaftNode`]: starts a complete node in one call, with the key-value store or the application's state machine.
 //!
-//! It combines the parts of this crate: the node, its driver, a store on disk, QUIC and a client. A program that
-//! needs another state machine, store or event loop uses the parts directly; this file shows how they fit together.
+//! It combines the sans-IO node, its driver, a segment log, the QUIC transport and a client. An application that needs
+//! another store or clock uses [`NodeBuilder`] instead.
 
 use core::convert::Infallible;
 use core::ops::Range;
@@ -31,47 +31,92 @@ use crate::state_machine::StateMachine;
 
 /// Default base port. Node `n` listens on this port plus `n`.
 const BASE_PORT: u16 = 9093;
-/// Time after which the client of a node gives up on a request.
+/// Request timeout of the node's client.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval at which a node is asked whether it is ready.
+/// Interval between two readiness checks.
 const READY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Configuration of a [`RaftNode`].
+/// The configuration of a [`RaftNode`].
 ///
-/// The defaults are meant for experiments on one machine: node `n` listens on 127.0.0.1 at port `base_port + n`, uses
-/// a certificate from an authority that exists only in this process, and stores its data in a temporary directory
-/// that is removed with the node.
+/// The defaults suit tests that run all nodes in one process. Node `n` listens on 127.0.0.1 at port `base_port + n`,
+/// gets its certificate from a certificate authority (CA) that exists only in this process, and stores its data in a
+/// temporary directory.
+///
+/// For a real deployment, set [`addresses`](Self::addresses), [`data_dir`](Self::data_dir) and
+/// [`credentials`](Self::credentials). Nodes in different processes can connect only if their certificates come from
+/// the same CA.
+///
+/// This type has only the common settings, and starts a node without gossip, join tokens or a metrics endpoint.
+/// [`RaftNode::from_file`] supports [all settings](crate::guide::configuration).
+///
+/// # Examples
+///
+/// Node 1 of three, with certificates from `rivven-cluster certs --cluster prod --nodes 1,2,3 --out certs`:
+///
+/// ```no_run
+/// use std::path::Path;
+///
+/// use rivven_cluster::quic::Credentials;
+/// use rivven_cluster::{RaftConfig, RaftNode};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let certs = Path::new("certs");
+/// let credentials = Credentials::read(&certs.join("ca.pem"), &certs.join("node-1.pem"), &certs.join("node-1.key"))?;
+/// let node = RaftNode::new(RaftConfig {
+///     node_id: 1,
+///     peers: vec![2, 3],
+///     addresses: (1..=3).map(|id| (id, format!("node{id}.example.com:9093"))).collect(),
+///     data_dir: Some("/var/lib/my-service".into()),
+///     credentials: Some(credentials),
+///     ..RaftConfig::default()
+/// })
+/// .await?;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct RaftConfig {
-    /// ID of this node; not 0.
+    /// The ID of this node, which must not be 0. Defaults to 1.
     pub node_id: u64,
-    /// IDs of all other founding members. For a node that joins an existing cluster: IDs of some of its members.
+    /// The IDs of all other founding nodes, or, to join an existing cluster, of some of its members.
+    ///
+    /// Defaults to none, which bootstraps a single-node cluster.
     pub peers: Vec<u64>,
-    /// Range of the randomized election timeout, in milliseconds. A node that has had no leader for this time starts an
-    /// election.
+    /// The range of the randomized election timeout, in milliseconds. Defaults to `500..1000`.
+    ///
+    /// A voter that does not hear from a leader for this long starts an election.
     pub election_timeout_ms: Range<u64>,
-    /// Interval between two heartbeats of a leader, in milliseconds.
+    /// The interval between the leader's heartbeats, in milliseconds. Defaults to 50.
     pub heartbeat_interval_ms: u64,
-    /// Name of the cluster in the certificates that this process issues.
+    /// The cluster name for the certificate that is issued if `credentials` is `None`. Defaults to `development`.
+    ///
+    /// With `credentials`, the node uses the cluster name in their certificate.
     pub cluster: String,
-    /// Base port: node `n` listens on 127.0.0.1 at this port plus `n`, unless `addresses` contains it.
+    /// The base port for nodes that are not in `addresses`. Defaults to 9093.
+    ///
+    /// Such a node listens on 127.0.0.1, at this port plus its ID.
     pub base_port: u16,
-    /// Addresses of nodes by ID, as `host:port`.
+    /// The addresses of this node and its peers by ID, as `host:port`. The node listens on its own address.
     pub addresses: BTreeMap<u64, String>,
-    /// Directory for the data. `None` creates a temporary directory that is removed when the node has stopped.
+    /// The data directory. With `None`, the default, the node uses a temporary directory and deletes it when it stops.
     pub data_dir: Option<PathBuf>,
-    /// Certificate and private key of the node. `None` uses the authority of this process.
+    /// The node's certificate and private key.
+    ///
+    /// With `None`, the default, the [development CA](development_authority) of this process issues them.
     pub credentials: Option<Credentials>,
-    /// Whether a joining node becomes a voter as soon as it has caught up. Otherwise it remains a learner until an
-    /// operator or the leader promotes it.
+    /// Whether a joining node becomes a voter as soon as it has caught up. Defaults to `true`.
+    ///
+    /// With `false`, it remains a learner until an operator or the leader promotes it.
     pub votes: bool,
-    /// Whether the node answers reads by a lease while it leads. See
-    /// [`Limits::lease_reads`](crate::node::Limits::lease_reads).
+    /// Whether the node serves reads under a leader lease, without contacting a quorum. Defaults to `false`.
+    ///
+    /// Lease reads [rely on clocks](crate::guide::consensus#lease-reads).
     pub lease_reads: bool,
-    /// Settings for hosting partition replicas. Set them on all nodes to use a
-    /// [`PartitionManager`](crate::quic::PartitionManager).
+    /// The settings for hosting partition replicas. Defaults to `None`, which hosts none.
+    ///
+    /// To use [topics](crate::PartitionManager), set this on all nodes.
     pub partitioning: Option<Partitioning>,
-    /// Settings of the flight recorder; `None` disables it. See [`crate::flight`].
+    /// The settings of the [flight recorder](crate::flight). Defaults to `None`, which disables it.
     pub recorder: Option<recorder::Settings>,
 }
 
@@ -95,19 +140,19 @@ impl Default for RaftConfig {
     }
 }
 
-/// Reason why a node does not start, or has stopped.
+/// The reason why a [`RaftNode`] failed to start or has stopped.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RaftNodeError {
     /// The node ID is 0; IDs start at 1.
     #[error("0 is not a node id: use 1 or more")]
     NodeIdZero,
-    /// The list of peers contains this node, or another node twice.
-    #[error("node {0} lists itself, or another node twice, in `peers`")]
+    /// `peers` contains the ID of this node, or contains an ID twice.
+    #[error("`peers` of node {0} contains its own id or a duplicate")]
     PeerTwice(u64),
     /// The port of a node would be above 65535.
     #[error(
-        "base_port {base_port} plus node id {node} is not a valid port: lower the port, or name the node in `addresses`"
+        "base_port {base_port} plus node id {node} is not a valid port: lower the port, or add the node to `addresses`"
     )]
     Port {
         /// Configured base port.
@@ -133,42 +178,57 @@ pub enum RaftNodeError {
     /// The node has stopped.
     #[error(transparent)]
     Driver(#[from] DriverError),
-    /// The node's task was cancelled, so there is no other reason.
-    #[error("the node's task was cancelled")]
+    /// The node's task was cancelled or panicked, so it returned no result.
+    #[error("the node's task was cancelled or panicked")]
     Cancelled,
     /// The node has stopped. [`RaftNode::stopped`] returns the reason.
     #[error("the node has stopped")]
     Stopped,
 }
 
-/// A running node with a key-value map, and a client to its whole cluster.
+/// A running cluster node, with a client for the whole cluster.
 ///
-/// When it is dropped without [`shutdown`](RaftNode::shutdown), the node stops in the background, and the others consider it
-/// crashed. Its port and its folder are free within a few seconds.
+/// A `RaftNode` replicates a state machine with Raft, stores its log and snapshots on disk, and serves peers and
+/// clients over QUIC. It runs in the background on the current tokio runtime, and logs through `tracing`.
+///
+/// | To start a node | Use |
+/// |---|---|
+/// | with the built-in key-value store | [`new`](Self::new) |
+/// | with your own state machine | [`with_state_machine`](Self::with_state_machine) |
+/// | from the YAML file that `rivven-cluster init` or `join` writes | [`from_file`](Self::from_file) |
+///
+/// Send requests through [`client`](Self::client). It finds the leader, so your code is the same on every node.
+///
+/// # Shutdown
+///
+/// Call [`shutdown`](Self::shutdown) to stop the node gracefully. If you drop the node instead, it stops in the
+/// background, and its peers treat that as a crash. It releases its port and its data directory within a few seconds.
+///
+/// A node can also stop by itself, for example when its disk fails or it is removed from the cluster. A server should
+/// wait on [`stopped`](Self::stopped) and exit when that returns.
+///
+/// # Examples
+///
+/// A three-node cluster in one process. [`RaftConfig`] shows the settings for separate hosts.
 ///
 /// ```
-/// use rivven_cluster::quic::{RaftConfig, RaftNode};
-/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # tokio::runtime::Runtime::new()?.block_on(async {
-/// let node1 = RaftNode::new(RaftConfig {
-///     node_id: 1,
-///     peers: vec![2, 3],
-///     election_timeout_ms: 150..300,
-///     heartbeat_interval_ms: 50,
-///     ..Default::default()
-/// })
-/// .await?;
-/// let node2 = RaftNode::new(RaftConfig { node_id: 2, peers: vec![1, 3], ..Default::default() }).await?;
-/// let node3 = RaftNode::new(RaftConfig { node_id: 3, peers: vec![1, 2], ..Default::default() }).await?;
+/// use rivven_cluster::{RaftConfig, RaftNode};
 ///
-/// node1.client().put("colour", "blue").await?;
-/// assert_eq!(node3.client().get("colour").await?.as_deref(), Some(&b"blue"[..]));
-/// # node1.shutdown().await?;
-/// # node2.shutdown().await?;
-/// # node3.shutdown().await?;
-/// # Ok(())
-/// # })
-/// # }
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let config = |node_id, peers| RaftConfig { node_id, peers, ..RaftConfig::default() };
+///     let node1 = RaftNode::new(config(1, vec![2, 3])).await?;
+///     let node2 = RaftNode::new(config(2, vec![1, 3])).await?;
+///     let node3 = RaftNode::new(config(3, vec![1, 2])).await?;
+///
+///     node1.client().put("color", "blue").await?;
+///     assert_eq!(node3.client().get("color").await?, Some("blue".into()));
+///
+///     for node in [node1, node2, node3] {
+///         node.shutdown().await?;
+///     }
+///     Ok(())
+/// }
 /// ```
 pub struct RaftNode {
     running: RunningNode,
@@ -182,24 +242,30 @@ pub struct RaftNode {
 }
 
 impl RaftNode {
-    /// Starts a node. It is running when this returns; its cluster forms when all peers are running.
+    /// Starts a node with the built-in [key-value store](KeyValue).
+    ///
+    /// This returns as soon as the node is running, without waiting for a leader. A new cluster bootstraps when all
+    /// founding nodes are running. Use [`wait_ready`](Self::wait_ready) to wait for that.
     ///
     /// # Errors
     ///
-    /// [`RaftNodeError`]; nothing runs, and no stored data is lost.
+    /// Fails if the configuration is invalid, or if the certificate, the port or the data directory cannot be used. No
+    /// stored data is lost.
     pub async fn new(config: RaftConfig) -> Result<RaftNode, RaftNodeError> {
         RaftNode::with_state_machine(config, KeyValue::default()).await
     }
 
-    /// Starts a node with your own state machine. All nodes of a cluster must run the same one, which they check if it has a
+    /// Starts a node with your own state machine.
+    ///
+    /// All nodes of a cluster must run the same state machine. They verify this if it has a
     /// [name](StateMachine::rules).
     ///
-    /// Send commands through [`Client::propose`] or a [session](Client::open_session), and queries through
-    /// [`Client::query`].
+    /// Pass a [`Replicated`](crate::Replicated) state wrapped in [`Typed`](crate::Typed), and use it through
+    /// [`Client::typed`]. For a [`StateMachine`] that works on bytes, use [`Client::propose`] and [`Client::query`].
     ///
     /// # Errors
     ///
-    /// As [`RaftNode::new`].
+    /// Fails like [`RaftNode::new`].
     pub async fn with_state_machine<S>(
         config: RaftConfig,
         state_machine: S,
@@ -209,7 +275,7 @@ impl RaftNode {
     {
         let (node, credentials) = plan(&config)?;
         let (data_dir, temporary) = data_folder(&config)?;
-        // Looking up the own name and reading the log may take seconds, in which other tasks of the program go on.
+        // The DNS lookup and the log replay can each block for seconds, so neither runs on a worker thread.
         let address = node.address.clone();
         let bind =
             spawn_blocking(move || resolve(&address)).await.map_err(|_| RaftNodeError::Cancelled)??;
@@ -218,7 +284,7 @@ impl RaftNode {
         RaftNode::launch(builder, temporary, None, state_machine, ()).await
     }
 
-    /// Starts a node with its client. With `shared` settings, it serves newcomers.
+    /// Starts a node and its client. With `shared` settings, the node also serves join requests.
     pub(crate) async fn launch<S, O>(
         builder: NodeBuilder,
         temporary: Option<tempfile::TempDir>,
@@ -259,14 +325,17 @@ impl RaftNode {
         self.tasks.spawn(task);
     }
 
-    /// Waits until the node is [ready](Health::ready). [`RaftNode::health`] shows what is missing.
+    /// Waits until the node is [ready](Health::ready).
     ///
-    /// It does not wait for replicas that cannot catch up without an operator, because the disk is full or the node stays
-    /// fenced. The node serves requests then, and the program may be needed to delete data.
+    /// This has no timeout. [`RaftNode::health`] reports why a node is not ready.
+    ///
+    /// It also returns if the node's partition replicas cannot catch up without intervention, because its disk is full
+    /// or it remains fenced. The node still serves requests then, and your application may need to run in order to
+    /// delete data.
     ///
     /// # Errors
     ///
-    /// [`RaftNodeError::Stopped`] if the node stops first.
+    /// Returns [`RaftNodeError::Stopped`] if the node stops first.
     pub async fn wait_ready(&self) -> Result<(), RaftNodeError> {
         loop {
             let ready = self.health().await.ok_or(RaftNodeError::Stopped)?.ready;
@@ -277,16 +346,18 @@ impl RaftNode {
         }
     }
 
-    /// Returns whether this node is ready, or why it is not. `None` if the node has stopped.
+    /// Returns whether this node is ready and, if not, why. Returns `None` if the node has stopped.
     pub async fn health(&self) -> Option<Health> {
         Health::of_reply(&self.running.handle.request(Caller::Operator, NodeRequest::Machine.into()).await?)
     }
 
-    /// Waits until the node stops by itself, for example because it was removed or its disk failed. Cancel safe.
+    /// Waits until the node stops by itself, for example because it was removed or its disk failed.
+    ///
+    /// This method is cancel safe.
     ///
     /// # Errors
     ///
-    /// [`RaftNodeError::Driver`] with the reason.
+    /// Returns [`RaftNodeError::Driver`] with the reason why the node stopped.
     pub async fn stopped(&mut self) -> Result<(), RaftNodeError> {
         if self.ended.is_none() {
             self.ended = Some((&mut self.running.task).await.ok());
@@ -295,19 +366,21 @@ impl RaftNode {
         Ok(self.ended.clone().flatten().ok_or(RaftNodeError::Cancelled)??)
     }
 
-    /// Returns a client for the whole cluster. It finds the leader by itself, and reaches this node without the network.
+    /// Returns a client for the whole cluster.
+    ///
+    /// The client uses the node's certificate and a timeout of 10 s. Its requests to this node bypass the network.
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Returns the handle that sends requests to this node only, not to the cluster's leader.
+    /// Returns a low-level handle that sends requests to this node only, without retries.
     #[must_use]
     pub fn handle(&self) -> &Handle {
         &self.running.handle
     }
 
-    /// Returns the status of this node. `None` if the node has stopped, or if hundreds of requests arrive at once.
+    /// Returns the status of this node, or `None` if it has stopped or is too busy to answer.
     pub async fn status(&self) -> Option<Status> {
         match self.running.handle.request(Caller::Operator, Request::Status).await? {
             Reply::Status(status) => Some(*status),
@@ -329,19 +402,22 @@ impl RaftNode {
         }
     }
 
-    /// Returns the current leader and members of the cluster as this node sees them. Changes can be awaited.
+    /// Returns watch channels for the leader and the members of the cluster, as this node sees them.
+    ///
+    /// # Examples
+    ///
+    /// Wait until this node is the Raft leader:
     ///
     /// ```
-    /// # use rivven_cluster::quic::{RaftConfig, RaftNode};
-    /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # tokio::runtime::Runtime::new()?.block_on(async {
-    /// let node = RaftNode::new(RaftConfig { base_port: 9293, ..Default::default() }).await?;
+    /// # use rivven_cluster::{RaftConfig, RaftNode};
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let node = RaftNode::new(RaftConfig { base_port: 9293, ..Default::default() }).await?;
     /// let mut leadership = node.watched().leadership;
-    /// let now = *leadership.wait_for(|now| now.fencing_token().is_some()).await?;
-    /// println!("this node leads, and shows {:?} to what is outside of the cluster", now.fencing_token());
+    /// let current = *leadership.wait_for(|current| current.fencing_token().is_some()).await?;
+    /// println!("this node is the leader, with fencing token {:?}", current.fencing_token());
     /// # node.shutdown().await?;
     /// # Ok(())
-    /// # })
     /// # }
     /// ```
     #[must_use]
@@ -349,23 +425,26 @@ impl RaftNode {
         self.running.watched.clone()
     }
 
-    /// Returns the trigger that writes out what the flight recorder holds, if the node has a recorder.
+    /// Returns a trigger that writes a flight recording, or `None` if the flight recorder is disabled.
     #[must_use]
     pub fn recorder(&self) -> Option<&recorder::Trigger> {
         self.running.recorder.as_ref()
     }
 
-    /// Returns the handle that replaces the certificate of the node and its client while they run.
+    /// Returns a handle that replaces the certificate of the node and its client without a restart.
     #[must_use]
     pub fn certificate_reloader(&self) -> &CertificateReloader {
         &self.running.renewal
     }
 
-    /// Stops the node and waits until it has stopped.
+    /// Shuts the node down gracefully, and waits until it has stopped.
+    ///
+    /// The node spends up to two seconds transferring its leaderships. It remains a member of the cluster. Its
+    /// [client](Self::client) is closed, including all clones.
     ///
     /// # Errors
     ///
-    /// [`RaftNodeError::Driver`] with the reason, if the node had already stopped by itself.
+    /// Returns [`RaftNodeError::Driver`] with the reason if the node had already stopped by itself.
     pub async fn shutdown(mut self) -> Result<(), RaftNodeError> {
         self.client.close();
         self.running.handle.shutdown().await;
@@ -412,7 +491,7 @@ fn data_folder(config: &RaftConfig) -> Result<(PathBuf, Option<tempfile::TempDir
     if let Some(folder) = &config.data_dir {
         return Ok((folder.clone(), None));
     }
-    let temporary = tempfile::tempdir().map_err(|error| system("cannot create a temporary folder", error))?;
+    let temporary = tempfile::tempdir().map_err(|error| system("cannot create a temporary directory", error))?;
     Ok((temporary.path().to_owned(), Some(temporary)))
 }
 

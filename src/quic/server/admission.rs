@@ -5,8 +5,9 @@
 //! tracked addresses is limited, so an attacker that connects a thousand times a second fills neither the log nor the
 //! memory.
 //!
-//! When half of the allowed handshakes are in progress, a new peer first has to prove that it owns its address (RFC 9000
-//! §8.1.2). So a sender with forged addresses never occupies the other half. It costs an honest peer one round trip.
+//! When half of the allowed handshakes are in progress, a new peer first has to prove that it owns its address (RFC
+//! 9000 §8.1.2). So a sender with forged addresses never occupies the other half. It costs an honest peer one round
+//! trip.
 
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -24,8 +25,8 @@ use crate::quic::connection::reason::Reason;
 
 /// Maximum duration of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time that a peer waits until its handshake may begin. quinn abandons a handshake that has waited for the idle
-/// timeout, which would count as a failure of the peer.
+/// Maximum time that a peer waits until its handshake may begin. quinn abandons a handshake that has waited for the
+/// idle timeout, which would count as a failure of the peer.
 const TURN_TIMEOUT: Duration = IDLE_TIMEOUT.saturating_sub(Duration::from_millis(500));
 /// Number of failures that an unfinished handshake counts as. It occupies a permit for the whole timeout, so it costs
 /// more than a failed one.
@@ -124,7 +125,7 @@ impl Admission {
                 self.record_rejection(from, Reason::Handshake, &"it did not complete its handshake in time");
             }
             Ok(Err(error)) if has_given_up(&error) => {
-                tracing::debug!(%from, "the peer gave up its handshake: {error}");
+                tracing::debug!(%from, "the peer aborted its handshake: {error}");
             }
             Ok(Err(error)) => {
                 let reason = Reason::of(&error);
@@ -157,7 +158,7 @@ impl Admission {
         metrics::counter!("rivven_turned_away_total", "reason" => reason.name()).increment(1);
         if let Some(since) = self.log_throttle(from.ip(), reason) {
             let (reason, why) = (reason.name(), one_line(&why.to_string()));
-            tracing::warn!(%from, reason, since, "turned a peer away: {why}");
+            tracing::warn!(%from, reason, since, "rejected a connection: {why}");
         }
     }
 

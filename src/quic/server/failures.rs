@@ -2,7 +2,7 @@
 //!
 //! A handshake costs the node one signature and the verification of two; a refusal costs one hash. Only failures that
 //! prove a round trip count, so a sender with forged addresses cannot lock out another peer. A peer that shares its
-//! address or its machine with an attacker may have to dial more than once during the attack. Established connections
+//! address or its host with an attacker may have to dial more than once during the attack. Established connections
 //! are not affected.
 
 use core::net::IpAddr;

@@ -4,35 +4,43 @@ use core::time::Duration;
 
 use tokio::sync::Semaphore;
 
-/// Limits on connections, and on the requests that are in progress on them.
+/// Limits on the connections that a node accepts, and on the requests in progress on them.
 ///
-/// A peer that exceeds a limit is rejected or has to wait. Other peers are not affected.
+/// A peer that exceeds a limit is rejected or has to wait. Client connections, requests and memory are shared fairly:
+/// the callers with one role and one IP address (or IPv6 /64 network) can take no more than they leave free. The
+/// clients on one host therefore get at most half, unless one request alone needs more.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct ConnectionLimits {
-    /// Maximum number of connections, at least 1. Further connections are refused.
+    /// The maximum number of connections, at least 1. Further connections are rejected. Defaults to 1,024.
     pub connections_max: usize,
-    /// Maximum number of client connections, at least 1. The remaining ones are reserved for nodes, operators and
-    /// handshakes. Clients at the same address never get more connections than they leave free: half, if there are no
-    /// other clients.
-    pub client_connections_max: usize,
-    /// Maximum number of handshakes in progress, at least 1. Beyond it, a new peer waits. Beyond half of it, a peer first
-    /// has to prove that it owns its address (RFC 9000 §8.1.2), which costs one round trip.
-    pub handshakes_max: usize,
-    /// Maximum number of requests in progress per stream, at least 1. Beyond it, no more requests are read.
-    pub requests_per_stream_max: usize,
-    /// Maximum number of requests in progress, at least 1. Beyond it, a request is rejected as busy. Callers of the
-    /// same kind at the same address never have more requests than they leave free. The node's own limits should have
-    /// room for half of this number; otherwise one address can keep out all others.
-    pub requests_max: usize,
-    /// Maximum number of bytes for all requests and answers in progress, at least 33 MiB: room for two answers of the
-    /// maximum size. Callers of the same kind at the same address never get more of it than they leave free.
+    /// The maximum number of client connections, at least 1. Defaults to 768.
     ///
-    /// Beyond it, a long request waits, and a short one is rejected as busy. An answer without room is dropped: the
-    /// client gets `Busy` for a read, and `Unknown` for a write. In addition, each connection may have 1 MiB in
-    /// flight in each direction.
+    /// The remaining connections are reserved for nodes, operators and handshakes.
+    pub client_connections_max: usize,
+    /// The maximum number of concurrent handshakes, at least 1. Further peers wait. Defaults to 64.
+    ///
+    /// Above half of this number, a new peer must first validate its address (RFC 9000 §8.1.2), which costs a round
+    /// trip.
+    pub handshakes_max: usize,
+    /// The maximum number of requests in progress per stream, at least 1. Defaults to 1,024.
+    ///
+    /// At the limit, the node stops reading from the stream, which applies backpressure.
+    pub requests_per_stream_max: usize,
+    /// The maximum number of requests in progress, at least 1. Further requests are rejected as busy. Defaults to
+    /// 8,192.
+    ///
+    /// The node's [`Limits`](crate::node::Limits) should have room for half of this number. Otherwise one host can
+    /// starve all others.
+    pub requests_max: usize,
+    /// The maximum memory for all requests and responses in progress, in bytes. Defaults to 256 MiB.
+    ///
+    /// It must be at least 33 MiB, which fits two responses of the maximum size. At the limit, a large request waits,
+    /// and a small one is rejected as busy. A response that does not fit is dropped: the client gets `Busy` for a read,
+    /// and `Unknown` for a write. In addition, each connection may have 1 MiB in flight in each direction.
     pub callers_bytes_max: usize,
-    /// Maximum time from the first to the last byte of a frame, and for the caller to read an answer. After that, the
-    /// connection is closed.
+    /// The timeout for receiving a whole frame, and for a caller to read a response. Defaults to 30 s.
+    ///
+    /// When it expires, the node closes the connection.
     pub frame_timeout: Duration,
 }
 

@@ -1,4 +1,4 @@
-//! Passes the connections of newcomers to the task that serves them, under the limits for all handshakes.
+//! Passes the connections of joining nodes to the task that serves them, within the limits for all handshakes.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::admission::Admission;
 use crate::quic::connection::endpoint::Endpoint;
 
-/// Queue of connections, each with a channel that receives a message if the newcomer had a valid token.
+/// Queue of connections, each with a channel that receives a message if the joining node had a valid token.
 pub(crate) type Newcomers = mpsc::Sender<(Connection, oneshot::Sender<()>)>;
 
 pub(super) async fn welcome(
@@ -24,7 +24,7 @@ pub(super) async fn welcome(
         return metrics::counter!("rivven_joins_total", "result" => "handshake").increment(1);
     };
     let (verdict, had_token) = oneshot::channel();
-    // A newcomer that finds no room tries again.
+    // A joining node retries if the queue is full.
     if newcomers.try_send((connection, verdict)).is_ok() && had_token.await.is_err() {
         admission.record_failures(from, 1);
     }

@@ -42,11 +42,29 @@ impl Keys {
     }
 }
 
-/// PKCS #8 header before the 32 bytes of an Ed25519 private key (RFC 8410 §7). OpenSSL before 3.5 reads only this version,
-/// and not the later one with a public key, which ring writes.
+/// PKCS #8 header before the 32 bytes of an Ed25519 private key (RFC 8410 §7). OpenSSL before 3.5 reads only this
+/// version, and not the later one with a public key, which ring writes.
 const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
 
-/// Issues the certificates of one cluster.
+/// A certificate authority (CA) that issues the certificates of one cluster.
+///
+/// `rivven-cluster init` and `rivven-cluster certs` use this type. Anyone who has its private key can issue an operator
+/// certificate, so keep the key secret.
+///
+/// # Examples
+///
+/// ```
+/// use rivven_cluster::proto::node::Caller;
+/// use rivven_cluster::quic::{Authority, Identity};
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let authority = Authority::generate("prod")?;
+/// let credentials = authority.issue(Identity { caller: Caller::Client, cluster: "prod".parse()? })?;
+/// credentials.verify()?;
+/// # Ok(())
+/// # }
+/// ```
+#[doc(alias("CA", "CertificateAuthority"))]
 pub struct Authority {
     keys: Keys,
     issuer: Issuer<'static, KeyPair>,
@@ -61,23 +79,23 @@ const COMMON_NAME: &str = "rivven-cluster authority ";
 const AUTHORITY_FILES: (&str, &str) = ("ca.pem", "ca.key");
 
 impl Authority {
-    /// Creates a new authority.
+    /// Creates a CA with a new Ed25519 key. `name` becomes part of its common name.
     ///
     /// # Errors
     ///
-    /// [`CredentialsError::Issue`] if the system has no entropy.
+    /// Returns [`CredentialsError::Issue`] if the system provides no entropy.
     pub fn generate(name: &str) -> Result<Authority, CredentialsError> {
         Self::with_keys(name, Keys::System)
     }
 
-    /// Creates an authority for a simulation, whose keys are all derived from the seed.
+    /// Creates a CA for a simulation, which derives all keys from `seed`.
     ///
-    /// Every run of the simulation then sends the same bytes. Anyone with the seed can forge all certificates of this
-    /// authority.
+    /// This makes the handshakes of a simulation deterministic. **Do not use it in production:** anyone who knows the
+    /// seed can forge certificates.
     ///
     /// # Errors
     ///
-    /// [`CredentialsError::Issue`] if the name is not valid in a certificate.
+    /// Returns [`CredentialsError::Issue`] if the name is not valid in a certificate.
     pub fn for_simulation(name: &str, seed: Seed) -> Result<Authority, CredentialsError> {
         Self::with_keys(name, Keys::Seeded(seed))
     }
@@ -94,19 +112,19 @@ impl Authority {
         Ok(Authority { keys, issuer: Issuer::new(params, key), certificate: der, certificate_pem })
     }
 
-    /// Reads an authority that was written to `folder`.
+    /// Reads a CA from `ca.pem` and `ca.key` in `dir`.
     ///
     /// # Errors
     ///
-    /// [`CredentialsError::Unreadable`], which names the file.
-    pub fn read(folder: &Path) -> Result<Authority, CredentialsError> {
+    /// Fails if a file is missing or invalid, or if the key does not match the certificate.
+    pub fn read(dir: &Path) -> Result<Authority, CredentialsError> {
         let read = |name: &str| {
-            let path = folder.join(name);
+            let path = dir.join(name);
             fs::read_to_string(&path)
                 .map_err(|error| CredentialsError::Unreadable { path, reason: error.to_string() })
         };
         let (certificate_pem, key) = (read(AUTHORITY_FILES.0)?, read(AUTHORITY_FILES.1)?);
-        let path = folder.join(AUTHORITY_FILES.0);
+        let path = dir.join(AUTHORITY_FILES.0);
         let certificates = CertificateDer::pem_slice_iter(certificate_pem.as_bytes());
         let certificates: Vec<CertificateDer<'static>> =
             certificates.collect::<Result<_, _>>().map_err(|error| CredentialsError::Unreadable {
@@ -114,7 +132,7 @@ impl Authority {
                 reason: what_is_wrong(&error),
             })?;
         let key = KeyPair::from_pem(&key).map_err(|_| CredentialsError::Unreadable {
-            path: folder.join(AUTHORITY_FILES.1),
+            path: dir.join(AUTHORITY_FILES.1),
             reason: "it contains no usable private key in PEM".to_owned(),
         })?;
         // While an authority is being replaced, the file also contains the certificate of the other one.
@@ -130,7 +148,7 @@ impl Authority {
         Ok(Authority { keys: Keys::System, issuer, certificate, certificate_pem })
     }
 
-    /// Returns the name that was passed to [`Authority::generate`]; `None` if another program created the authority.
+    /// Returns the name that was passed to [`Authority::generate`], or `None` if another tool created the CA.
     #[must_use]
     pub fn name(&self) -> Option<String> {
         let subject = webpki::anchor_from_trusted_cert(&self.certificate).ok()?.subject.to_vec();
@@ -138,38 +156,38 @@ impl Authority {
         String::from_utf8(subject[begins + COMMON_NAME.len()..].to_vec()).ok()
     }
 
-    /// Restricts the authority's key in `folder` to its owner (mode 0600).
+    /// Makes `ca.key` in `dir` readable only by its owner (mode 0600 on Unix).
     ///
     /// # Errors
     ///
-    /// [`CredentialsError::Unwritable`], which names the file.
-    pub fn protect(folder: &Path) -> Result<(), CredentialsError> {
-        let path = folder.join(AUTHORITY_FILES.1);
+    /// Returns [`CredentialsError::Unwritable`] if the permissions cannot be changed.
+    pub fn protect(dir: &Path) -> Result<(), CredentialsError> {
+        let path = dir.join(AUTHORITY_FILES.1);
         let protected = fs::File::open(&path).and_then(|file| keep_secret(&file));
         protected.map_err(|error| CredentialsError::Unwritable { path, reason: error.to_string() })
     }
 
-    /// Checks whether `folder` contains an authority.
+    /// Returns whether `dir` contains both `ca.pem` and `ca.key`.
     #[must_use]
-    pub fn exists(folder: &Path) -> bool {
-        folder.join(AUTHORITY_FILES.0).exists() && folder.join(AUTHORITY_FILES.1).exists()
+    pub fn exists(dir: &Path) -> bool {
+        dir.join(AUTHORITY_FILES.0).exists() && dir.join(AUTHORITY_FILES.1).exists()
     }
 
-    /// Writes `ca.pem` and `ca.key` to `folder`. Only the owner can read `ca.key`.
+    /// Writes `ca.pem` and `ca.key` to `dir`, overwriting existing files. On Unix, only the owner can read the key.
     ///
     /// # Errors
     ///
-    /// [`CredentialsError::Unwritable`], which names the file.
-    pub fn write(&self, folder: &Path) -> Result<(), CredentialsError> {
-        write_file(&folder.join(AUTHORITY_FILES.0), &self.certificate_pem, false)?;
-        write_file(&folder.join(AUTHORITY_FILES.1), &self.issuer.key().serialize_pem(), true)
+    /// Returns [`CredentialsError::Unwritable`] if a file cannot be written.
+    pub fn write(&self, dir: &Path) -> Result<(), CredentialsError> {
+        write_file(&dir.join(AUTHORITY_FILES.0), &self.certificate_pem, false)?;
+        write_file(&dir.join(AUTHORITY_FILES.1), &self.issuer.key().serialize_pem(), true)
     }
 
-    /// Issues credentials for this identity.
+    /// Generates a private key, and issues a certificate for it with this identity.
     ///
     /// # Errors
     ///
-    /// [`CredentialsError::Issue`] if the system has no entropy.
+    /// Returns [`CredentialsError::Issue`] if the system provides no entropy.
     pub fn issue(&self, identity: Identity) -> Result<Credentials, CredentialsError> {
         let issued = self.issue_pem(&identity)?;
         let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes())
@@ -178,19 +196,21 @@ impl Authority {
         Ok(Credentials::new(vec![self.certificate.clone()], vec![certificate], key, identity))
     }
 
-    /// Issues credentials and writes them to `folder` as `NAME.pem` and `NAME.key`. Only the owner can read the key.
+    /// Issues credentials, and writes them to `{name}.pem` and `{name}.key` in `dir`.
+    ///
+    /// Returns the paths of the certificate and the key. On Unix, only the owner can read the key.
     ///
     /// # Errors
     ///
-    /// [`CredentialsError::Issue`] or [`CredentialsError::Unwritable`].
+    /// Fails if the system provides no entropy, or if a file cannot be written.
     pub fn issue_files(
         &self,
         identity: &Identity,
-        folder: &Path,
+        dir: &Path,
         name: &str,
     ) -> Result<(PathBuf, PathBuf), CredentialsError> {
         let issued = self.issue_pem(identity)?;
-        let (certificate, key) = (folder.join(format!("{name}.pem")), folder.join(format!("{name}.key")));
+        let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
         write_file(&certificate, &issued.certificate, false)?;
         write_file(&key, &issued.key, true)?;
         Ok((certificate, key))
@@ -202,7 +222,7 @@ impl Authority {
         Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), key_der: key.serialize_der() })
     }
 
-    /// Returns the hash by which tokens name this authority.
+    /// Returns the hash with which join tokens pin this CA.
     pub(crate) fn hash(&self) -> AuthorityHash {
         authority_hash(&self.certificate).unwrap_or_default()
     }
@@ -245,7 +265,7 @@ impl PublicKeyData for Ed25519Key {
     }
 }
 
-/// Makes the private key of a newcomer, in PEM.
+/// Generates the private key of a joining node, in PEM.
 #[cfg(feature = "config")]
 pub(crate) fn generate_key() -> Result<String, CredentialsError> {
     Ok(Keys::System.generate("newcomer")?.serialize_pem())
@@ -297,11 +317,13 @@ fn keep_secret(_file: &fs::File) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Returns the authority of this process, for development and experiments. Its key exists only in memory.
+/// Returns the certificate authority (CA) of this process, for tests and development.
+///
+/// Each process generates its own, and keeps the key only in memory. Nodes in other processes do not trust it.
 ///
 /// # Panics
 ///
-/// If the system has no entropy.
+/// Panics if the system provides no entropy.
 pub fn development_authority() -> &'static Authority {
     static AUTHORITY: OnceLock<Authority> = OnceLock::new();
     AUTHORITY.get_or_init(|| Authority::generate("development").expect("the system has entropy"))

@@ -1,7 +1,6 @@
-//! Credentials: the certificate of a node, a client or an operator, its private key, and the authorities that it trusts.
+//! [`Credentials`]: the certificate of a node, a client or an operator, its private key, and the CAs that it trusts.
 //!
-//! They can come from any authority. The file of the certificate may also contain those of intermediate authorities, in any
-//! order, as most programs write it.
+//! Any CA can issue them. The certificate file may also contain intermediate certificates, in any order.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +10,11 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::quic::{Identity, IdentityError};
 
-/// Certificate and private key of a node, a client or an operator, with the authorities that it trusts.
+/// A certificate and its private key, with the certificate authorities (CAs) that its holder trusts.
+///
+/// Load credentials from PEM files with [`read`](Self::read), or issue them with an
+/// [`Authority`](crate::quic::Authority). The [`Identity`] in the certificate determines the
+/// [permissions](crate::guide::operating#roles) of its holder.
 pub struct Credentials {
     /// Trusted authorities. There are several while an authority is being replaced.
     pub(in crate::quic) authorities: Vec<CertificateDer<'static>>,
@@ -21,11 +24,11 @@ pub struct Credentials {
     identity: Identity,
 }
 
-/// Error in creating, reading or writing credentials.
+/// An error in creating, reading or writing credentials.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CredentialsError {
-    /// A file cannot be read; correct the path, or create the file with `rivven-cluster certs`.
+    /// A file is missing, unreadable or invalid. Correct the path, or create the file with `rivven-cluster certs`.
     #[error("cannot read {path}: {reason}")]
     Unreadable {
         /// Path of the file.
@@ -58,14 +61,14 @@ pub enum CredentialsError {
 }
 
 impl Credentials {
-    /// Reads credentials from PEM files.
+    /// Reads credentials from the PEM files of the CA certificate, the holder's certificate, and its private key.
     ///
-    /// The file of the authority may contain several certificates while an authority is being replaced. That of the
-    /// certificate may contain intermediate authorities.
+    /// The `authority` file may contain several CAs, as it does during a CA rotation. The `certificate` file may also
+    /// contain intermediate certificates, in any order. The key must not be encrypted.
     ///
     /// # Errors
     ///
-    /// [`CredentialsError`], which names the file.
+    /// Fails if a file is missing or invalid, or if the certificate contains no [`Identity`]. The error names the file.
     pub fn read(authority: &Path, certificate: &Path, key: &Path) -> Result<Credentials, CredentialsError> {
         let authorities = read_certificates(authority)?;
         let mut chain = read_certificates(certificate)?;
@@ -85,15 +88,17 @@ impl Credentials {
         Credentials { authorities, chain, key, identity }
     }
 
-    /// Returns these credentials with the authorities of others in addition, as is necessary while an authority is replaced.
+    /// Adds the CAs that `others` trusts to these credentials, as a CA rotation requires.
     #[must_use]
     pub fn trusting(mut self, others: &Credentials) -> Credentials {
         self.authorities.extend(others.authorities.iter().cloned());
         self
     }
 
-    /// Returns when peers stop to accept these credentials, in seconds since 1970: when a certificate of the chain expires, or
-    /// the last authority. `None` if a certificate cannot be parsed.
+    /// Returns when these credentials expire, in seconds since the Unix epoch.
+    ///
+    /// That is when any certificate of the chain expires, or when the last trusted CA does, whichever comes first.
+    /// Returns `None` if a certificate cannot be parsed.
     #[must_use]
     pub fn expires(&self) -> Option<u64> {
         let authority = self.authorities.iter().filter_map(expiry).max();

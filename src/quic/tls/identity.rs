@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | node 3 of cluster `demo` | `node-3.demo.rivven`, `demo.rivven` | server and client |
 //! | an application | `client.demo.rivven` | client |
-//! | a person with more rights | `operator.demo.rivven` | client |
+//! | an operator | `operator.demo.rivven` | client |
 //!
 //! The dialling side asks TLS for the name `demo.rivven`, so a node of another cluster under the same authority is
 //! rejected during the handshake. The accepting side reads the names after it has verified the chain, and rejects a
@@ -24,15 +24,23 @@ use crate::node::Caller;
 const SUFFIX: &str = "rivven";
 
 /// The holder of a certificate, and its cluster.
+///
+/// The identity is encoded in the DNS names of the certificate:
+///
+/// | Holder in cluster `demo` | Subject alternative names |
+/// |---|---|
+/// | node 3 | `node-3.demo.rivven` and `demo.rivven` |
+/// | a client | `client.demo.rivven` |
+/// | an operator | `operator.demo.rivven` |
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Identity {
-    /// Kind of the holder: a node with its ID, a client, or an operator.
+    /// The role of the holder: a node with its ID, a client, or an operator.
     pub caller: Caller,
     /// Cluster for which the certificate was issued.
     pub cluster: ClusterName,
 }
 
-/// Error in a peer's certificate: it identifies no node, client or operator. The connection is rejected.
+/// The reason why a certificate does not identify a node, a client or an operator.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum IdentityError {
@@ -52,11 +60,11 @@ fn listed(names: &[String]) -> String {
 }
 
 impl Identity {
-    /// Reads the identity from a certificate whose chain has been verified.
+    /// Reads the identity from a certificate. The caller must verify the certificate chain.
     ///
     /// # Errors
     ///
-    /// [`IdentityError`] if the certificate contains no identity.
+    /// Fails if the certificate cannot be parsed or contains no identity.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Identity, IdentityError> {
         let parsed = webpki::EndEntityCert::try_from(certificate)
             .map_err(|error| IdentityError::Unreadable(error.to_string()))?;

@@ -16,7 +16,10 @@ use crate::id::ClusterName;
 
 const PREFIX: &str = "rivven1-";
 
-/// A token with which a machine becomes a full member. `Display` shows the secret, and `Debug` does not.
+/// A secret that lets a new node join a cluster and get a certificate.
+///
+/// Create one with [`Client::create_token`](crate::Client::create_token), and parse its text with [`str::parse`]. Treat
+/// it like a password: its holder can add a voter. `Display` prints the secret, and `Debug` does not.
 #[derive(Clone, Eq, PartialEq)]
 pub struct JoinToken {
     pub(crate) cluster: ClusterName,
@@ -24,9 +27,9 @@ pub struct JoinToken {
     secret: [u8; 20],
 }
 
-/// Error for a text that is not a join token.
+/// The error for a string that is not a valid [`JoinToken`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq, thiserror::Error)]
-#[error("the token is incomplete, was changed, or is of a later version: copy it again")]
+#[error("the token is incomplete, corrupted, or from a newer release: copy it again")]
 pub struct MalformedToken;
 
 impl JoinToken {
@@ -36,7 +39,7 @@ impl JoinToken {
         Ok(JoinToken { cluster, authority, secret })
     }
 
-    /// Returns the ID under which the cluster lists it, which is no secret.
+    /// Returns the ID under which the cluster lists the token. The ID is not secret.
     #[must_use]
     pub fn id(&self) -> String {
         token_id(&self.public_key())
@@ -75,7 +78,7 @@ impl fmt::Debug for JoinToken {
 impl FromStr for JoinToken {
     type Err = MalformedToken;
 
-    /// Ignores white space, which terminals and editors add.
+    /// Parses a token, ignoring any whitespace that a terminal or an editor has added.
     fn from_str(text: &str) -> Result<JoinToken, MalformedToken> {
         let text: String = text.split_whitespace().collect();
         let parse = || {
@@ -88,7 +91,8 @@ impl FromStr for JoinToken {
     }
 }
 
-/// Returns the hash by which tokens name an authority. It stays the same if the certificate is renewed with the same key.
+/// Returns the hash by which tokens name an authority. It stays the same if the certificate is renewed with the same
+/// key.
 pub(in crate::quic) fn authority_hash(certificate: &CertificateDer<'_>) -> Option<AuthorityHash> {
     let anchor = webpki::anchor_from_trusted_cert(certificate).ok()?;
     digest(&SHA256, &anchor.subject_public_key_info).as_ref().first_chunk().copied()

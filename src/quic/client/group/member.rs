@@ -1,4 +1,4 @@
-//! The task of a member: opens a lease, carries out the outputs of its [`Group`], and joins again when the lease is lost.
+//! The task of a group member: opens a lease, drives its [`Group`], and rejoins when the lease is lost.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -60,7 +60,7 @@ async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
 struct Session<'a> {
     shared: &'a Arc<Shared>,
     lease: Lease,
-    /// Requests to the map, and the readers, which end only when they are aborted.
+    /// Requests to the key-value store, and the readers, which end only when they are aborted.
     tasks: JoinSet<Result<GroupInput, ClientError>>,
     /// Task of each reader, and the signal that lets it continue.
     readers: BTreeMap<u32, (AbortHandle, Arc<Notify>)>,

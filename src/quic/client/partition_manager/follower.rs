@@ -13,12 +13,12 @@ use crate::quic::{Client, Followed};
 /// Delay before the client contacts an unreachable cluster again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Change of the metadata.
+/// A change of the metadata, from [`PartitionManager::subscribe`](crate::PartitionManager::subscribe).
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum MetadataEvent {
-    /// The command at this index made this change.
+    /// The command at this log index made this change.
     Changed(LogIndex, Delta),
-    /// The manager fetched a full copy, so anything may have changed.
+    /// The manager fetched a full copy as of this log index, so anything may have changed.
     FetchedAnew(LogIndex),
 }
 

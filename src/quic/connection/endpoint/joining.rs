@@ -1,7 +1,8 @@
-//! The connection of a newcomer, which has no certificate yet and knows the authority only by its hash.
+//! The connection of a joining node, which has no certificate yet and knows the CA only by its hash.
 //!
-//! It uses the ordinary port. Its first connection ID begins with a mark, by which the node chooses another TLS configuration
-//! before the handshake. So the ordinary one still demands a certificate, and this one leads to nothing but the request to join.
+//! It uses the regular port. Its first connection ID starts with a marker, by which the member selects another TLS
+//! configuration before the handshake. The regular configuration therefore still requires a certificate, and this one
+//! permits only the join request.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, PoisonError};
@@ -51,7 +52,7 @@ impl Endpoint {
         authority_hash(&own?)
     }
 
-    /// Returns the configuration for a newcomer. It sends the authorities with the certificate of the node.
+    /// Returns the configuration for a joining node. It sends the CA certificates with the certificate of the node.
     pub(in crate::quic) fn config_for_newcomer(&self) -> Option<Arc<quinn::ServerConfig>> {
         let (TlsSettings { crypto, wall, entropy, .. }, Credentials { chain, authorities, key, .. }) =
             self.source();
@@ -71,7 +72,7 @@ impl Endpoint {
     }
 }
 
-/// The endpoint of a newcomer.
+/// The endpoint of a joining node.
 #[derive(Clone)]
 pub(in crate::quic) struct Applicant {
     pub(in crate::quic) quinn: quinn::Endpoint,
@@ -79,7 +80,7 @@ pub(in crate::quic) struct Applicant {
     token: JoinToken,
 }
 
-/// Reason why a newcomer has no connection.
+/// Reason why a joining node could not connect.
 pub(in crate::quic) enum NotConnected {
     /// The peer is not a node under the authority of the token.
     Untrusted(rustls::Error),

@@ -1,0 +1,92 @@
+//! Creates, configures and closes a [`Client`].
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, OnceLock};
+
+use quinn::VarInt;
+use tokio::sync::Semaphore;
+
+use super::{Client, ClientConfig, OWN_REQUESTS_MAX, OwnNode, Shared};
+use crate::client::{Namespace, Nodes};
+use crate::driver::{Handle, TokioClock};
+use crate::id::PeerName;
+use crate::quic::connection::endpoint::{self, Use};
+use crate::quic::{CertificateReloader, Credentials, EndpointError, Environment};
+
+/// # Connecting
+impl Client {
+    /// Creates a client on the socket of `environment`. Call this inside a tokio runtime.
+    ///
+    /// The client connects when it sends its first request, so this succeeds even if no node is running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `config` has no address, if TLS rejects the credentials, or if the socket fails.
+    #[doc(alias = "connect")]
+    pub fn open(
+        environment: &Environment,
+        credentials: &Credentials,
+        config: ClientConfig,
+    ) -> Result<Client, EndpointError> {
+        if config.addresses.is_empty() {
+            return Err(EndpointError::NoAddress);
+        }
+        let (endpoint, renewable) = endpoint::open(environment, credentials, &Use::Client)?;
+        let renewal = CertificateReloader::default();
+        renewal.add(renewable);
+        let shared = Shared {
+            own_node: OnceLock::new(),
+            has_transactions: AtomicBool::new(false),
+            has_map: AtomicBool::new(false),
+            caller: credentials.identity().caller,
+            endpoint,
+            renewal,
+            cluster: credentials.identity().cluster.clone(),
+            clock: TokioClock::start(),
+            patience: config.timeout,
+            node_connections: Mutex::default(),
+            failures: Arc::default(),
+            nodes: Mutex::new(Nodes::new(config.addresses)),
+            jitter: Mutex::new(environment.entropy.stream("client backoff", 0)),
+        };
+        Ok(Client { shared: Arc::new(shared), namespace: Namespace::default() })
+    }
+
+    /// Returns a client that adds `prefix`, such as `shop/`, to all of its keys.
+    ///
+    /// The prefix also applies to the names of locks, elections, services and consumer groups. It is removed from the
+    /// keys that the client returns. It does not apply to topics, or to the commands and queries of your own state
+    /// machine. Both clients share their connections.
+    ///
+    /// A prefix is a namespace, not access control: any client can read and write any key.
+    #[must_use]
+    #[doc(alias("namespace", "chroot"))]
+    pub fn with_prefix(&self, prefix: &str) -> Client {
+        Client { shared: Arc::clone(&self.shared), namespace: self.namespace.within(prefix) }
+    }
+
+    /// Closes the connections of this client and all of its clones.
+    ///
+    /// The outcome of requests in flight is unknown. The client cannot connect again.
+    pub fn close(&self) {
+        self.shared.endpoint.close(VarInt::from_u32(0), b"the client was closed");
+    }
+
+    /// Returns a handle that replaces the client's certificate for new connections.
+    #[must_use]
+    pub fn certificate_reloader(&self) -> &CertificateReloader {
+        &self.shared.renewal
+    }
+
+    /// Routes requests for the node at `address` to the in-process `handle` instead of the network.
+    ///
+    /// The client then prefers this node for queries. Only the first call has an effect. The client of a
+    /// [`RaftNode`](crate::RaftNode) is already attached.
+    pub fn attach(&self, address: PeerName, handle: Handle) {
+        let in_progress = Semaphore::new(OWN_REQUESTS_MAX);
+        let own_node = OwnNode { address: address.clone(), handle, in_progress };
+        if self.shared.own_node.set(own_node).is_ok() {
+            self.shared.nodes().set_own(address);
+        }
+    }
+}
