@@ -112,10 +112,15 @@ pub enum GroupEvent {
 /// use rivven_cluster::{GroupConsumer, PartitionManager};
 ///
 /// async fn bill_orders(partitions: Arc<PartitionManager>) -> Result<(), GroupFailure> {
-///     let mut member = GroupConsumer::join(partitions, "billing", "orders", GroupSettings::default()).await?;
+///     let mut member =
+///         GroupConsumer::join(partitions, "billing", "orders", GroupSettings::default())
+///             .await?;
 ///     loop {
 ///         match member.next().await {
-///             Ok(batch) => batch.records.iter().for_each(|read| println!("{:?}", read.record.value)),
+///             Ok(batch) => batch
+///                 .records
+///                 .iter()
+///                 .for_each(|read| println!("{:?}", read.record.value)),
 ///             Err(failure) if failure.is_temporary() => eprintln!("{failure}"),
 ///             Err(failure) => return Err(failure),
 ///         }

@@ -53,7 +53,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// /// Publishes a key for as long as this process is alive and connected.
 /// async fn announce(client: &Client) -> Result<(), ClientError> {
 ///     let lease = client.lease(Duration::from_secs(10)).await?;
-///     lease.session().transact(&Transaction::new().then(Operation::hold("workers/7", "idle"))).await?;
+///     lease
+///         .session()
+///         .transact(&Transaction::new().then(Operation::hold("workers/7", "idle")))
+///         .await?;
 ///     lease.lost().await;
 ///     Err(ClientError::LeaseLost)
 /// }

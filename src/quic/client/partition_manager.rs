@@ -175,17 +175,28 @@ fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
 /// #[tokio::main]
 /// async fn main() -> Result<(), Box<dyn std::error::Error>> {
 ///     let partitioning = Some(Partitioning::default());
-///     let node = RaftNode::new(RaftConfig { node_id: 7, partitioning, ..RaftConfig::default() }).await?;
+///     let node =
+///         RaftNode::new(RaftConfig { node_id: 7, partitioning, ..RaftConfig::default() })
+///             .await?;
 ///
-///     let settings = PartitionSettings { replication_factor: 1, ..PartitionSettings::default() };
-///     let partitions = Arc::new(PartitionManager::open(node.client().clone(), settings).await?);
+///     let settings =
+///         PartitionSettings { replication_factor: 1, ..PartitionSettings::default() };
+///     let partitions =
+///         Arc::new(PartitionManager::open(node.client().clone(), settings).await?);
 ///     partitions.wait_for_nodes(1).await;
 ///     partitions.create_topic(NewTopic::new("orders", 8)).await?;
 ///
-///     let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
-///     let written = producer.send(Record { key: None, value: "a bicycle".into() }).await?;
+///     let producer =
+///         Producer::new(partitions.clone(), "orders", ProducerSettings::default());
+///     let written =
+///         producer.send(Record { key: None, value: "a bicycle".into() }).await?;
 ///
-///     let mut consumer = Consumer::new(partitions, "orders", written.partition.number, StartAt::Earliest);
+///     let mut consumer = Consumer::new(
+///         partitions,
+///         "orders",
+///         written.partition.number,
+///         StartAt::Earliest,
+///     );
 ///     assert_eq!(consumer.next().await?[0].record.value, "a bicycle");
 ///     Ok(node.shutdown().await?)
 /// }

@@ -40,7 +40,9 @@ pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// /// Returns whether this call claimed the job, even if the first response is lost.
 /// async fn claim(client: &Client) -> Result<bool, ClientError> {
 ///     let session = client.open_session(Duration::from_secs(60)).await?;
-///     let claim = Transaction::new().when("jobs/7", Test::Absent).then(Operation::put("jobs/7", "claimed"));
+///     let claim = Transaction::new()
+///         .when("jobs/7", Test::Absent)
+///         .then(Operation::put("jobs/7", "claimed"));
 ///     let is_claimed = session.transact(&claim).await?.is_met;
 ///     session.end().await?;
 ///     Ok(is_claimed)

@@ -55,7 +55,8 @@ use crate::wire::codec;
 /// #[tokio::main]
 /// async fn main() -> Result<(), Box<dyn std::error::Error>> {
 ///     let config = RaftConfig { base_port: 9393, ..RaftConfig::default() };
-///     let node = RaftNode::with_state_machine(config, Typed::new(Counter::default())).await?;
+///     let node =
+///         RaftNode::with_state_machine(config, Typed::new(Counter::default())).await?;
 ///
 ///     let session = node.client().open_session(Duration::from_secs(60)).await?;
 ///     let counter = session.typed::<Counter>();

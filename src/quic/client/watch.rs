@@ -40,7 +40,9 @@ const INTERVAL: Duration = Duration::from_millis(200);
 ///     loop {
 ///         for change in watch.next().await?.changes {
 ///             match change.after {
-///                 Some(entry) => println!("{:?} was set to {:?}", change.key, entry.value),
+///                 Some(entry) => {
+///                     println!("{:?} was set to {:?}", change.key, entry.value)
+///                 }
 ///                 None => println!("{:?} was deleted", change.key),
 ///             }
 ///         }

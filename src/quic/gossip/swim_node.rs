@@ -162,7 +162,11 @@ pub enum SwimNodeError {
 ///
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let certs = Path::new("certs");
-/// let credentials = Credentials::read(&certs.join("ca.pem"), &certs.join("node-2.pem"), &certs.join("node-2.key"))?;
+/// let credentials = Credentials::read(
+///     &certs.join("ca.pem"),
+///     &certs.join("node-2.pem"),
+///     &certs.join("node-2.key"),
+/// )?;
 /// let node = SwimNode::new(SwimConfig {
 ///     cluster: "demo".to_owned(),
 ///     credentials: Some(credentials),
@@ -184,7 +188,8 @@ pub enum SwimNodeError {
 /// async fn main() -> Result<(), Box<dyn std::error::Error>> {
 ///     let first = SwimNode::new(SwimConfig::default()).await?;
 ///     let known_peers = vec![first.address().to_string().parse()?];
-///     let second = SwimNode::new(SwimConfig { known_peers, ..SwimConfig::default() }).await?;
+///     let second =
+///         SwimNode::new(SwimConfig { known_peers, ..SwimConfig::default() }).await?;
 ///
 ///     let mut events = first.events();
 ///     while first.members().await?.len() < 2 {

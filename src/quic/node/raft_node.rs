@@ -61,7 +61,11 @@ const READY_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let certs = Path::new("certs");
-/// let credentials = Credentials::read(&certs.join("ca.pem"), &certs.join("node-1.pem"), &certs.join("node-1.key"))?;
+/// let credentials = Credentials::read(
+///     &certs.join("ca.pem"),
+///     &certs.join("node-1.pem"),
+///     &certs.join("node-1.key"),
+/// )?;
 /// let node = RaftNode::new(RaftConfig {
 ///     node_id: 1,
 ///     peers: vec![2, 3],
@@ -216,7 +220,8 @@ pub enum RaftNodeError {
 ///
 /// #[tokio::main]
 /// async fn main() -> Result<(), Box<dyn std::error::Error>> {
-///     let config = |node_id, peers| RaftConfig { node_id, peers, ..RaftConfig::default() };
+///     let config =
+///         |node_id, peers| RaftConfig { node_id, peers, ..RaftConfig::default() };
 ///     let node1 = RaftNode::new(config(1, vec![2, 3])).await?;
 ///     let node2 = RaftNode::new(config(2, vec![1, 3])).await?;
 ///     let node3 = RaftNode::new(config(3, vec![1, 2])).await?;

@@ -59,7 +59,8 @@ const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65,
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let authority = Authority::generate("prod")?;
-/// let credentials = authority.issue(Identity { caller: Caller::Client, cluster: "prod".parse()? })?;
+/// let credentials =
+///     authority.issue(Identity { caller: Caller::Client, cluster: "prod".parse()? })?;
 /// credentials.verify()?;
 /// # Ok(())
 /// # }
