@@ -10,6 +10,8 @@
 
 #[path = "laws/client.rs"]
 mod client_subject;
+#[path = "laws/group.rs"]
+mod group_subject;
 #[path = "laws/partitions.rs"]
 mod partitions;
 mod support;
@@ -199,6 +201,7 @@ laws!(whole_node, Node<KeyValue>);
 laws!(formed_node, Formed);
 laws!(swim_machine, Swim);
 laws!(client_machine, rivven_cluster::client::ClientMachine);
+laws!(group_machine, group_subject::Member);
 
 fn any_id() -> BoxedStrategy<NodeId> {
     (1..5_u64).prop_map(node_id).boxed()

@@ -61,7 +61,9 @@ impl Range {
     /// Moves the start of the range forward to `start`, for example to read the next [`Page`](super::Page).
     #[must_use]
     pub fn starting_at(self, start: Bytes) -> Range {
-        Range { start: start.max(self.start), end: self.end }
+        let is_past_key = self.end == End::Alone && start > self.start;
+        let end = if is_past_key { End::Before(start.clone()) } else { self.end };
+        Range { start: start.max(self.start), end }
     }
 
     /// Returns the range with `prefix` prepended to each of its keys.
@@ -131,6 +133,8 @@ mod tests {
             (Range::between("b", &b"b\xff"[..]), 2, b"b"),
             (Range::between("c", "a"), 0, b""),
             (Range::all(), 8, b""),
+            (Range::key("b").starting_at("b".into()), 1, b"b"),
+            (Range::key("a").starting_at("b".into()), 0, b"b"),
             (Range::prefix("b").starting_at(Bytes::from(&b"b\xff"[..])), 2, b"b\xff"),
         ] {
             assert_eq!(count(&range), expected, "{range:?}");

@@ -87,6 +87,9 @@ async fn a_cluster_without_the_map_refuses_its_commands_before_they_change_anyth
     client.typed::<Sum>().apply(&Command::Add(5)).await.unwrap();
     assert_eq!(client.put("key", "value").await, Err(ClientError::NoMap));
     assert_eq!(client.delete("key").await, Err(ClientError::NoMap));
+    // A key that looks like a query is read with a command.
+    let query = rivven_cluster::kv::Query::Version("key".into()).encode();
+    assert_eq!(client.get(query).await, Err(ClientError::NoMap));
     let lock = client.lock("sum", Duration::from_secs(10)).await;
     assert_eq!(lock.err(), Some(ClientError::NoMap));
     assert_eq!(client.typed::<Sum>().query(&()).await, Ok(5));

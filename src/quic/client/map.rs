@@ -26,6 +26,7 @@ impl Client {
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>, ClientError> {
         let key = self.namespace.key(key.into());
         let answer = if kv::looks_like_a_query(&key) {
+            self.must_have_map().await?;
             self.propose(Command::Get { key }.encode()).await?.answer
         } else {
             self.query(key).await?.answer
