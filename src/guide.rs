@@ -1,90 +1,57 @@
-//! The guide: from the central concept to a cluster in production, in about an hour.
+//! The guide: how to use, operate and test a cluster, and how the library works inside.
 //!
-//! | chapter | afterwards you know |
+//! | Reader | Chapters |
 //! |---|---|
-//! | [`idea`] | what a machine is, and which files a write, a datagram and a record pass through |
-//! | [`driving`] | how to drive a node from your own loop, and what the production driver does |
-//! | [`state_machine`] | how to replicate a state of your own, and to replace its program while the cluster runs |
-//! | [`gate`] | which messages wait for the disk, and what happens when a disk fails |
-//! | [`consensus`] | what this crate adds to raft-rs, and what a client is promised |
-//! | [`coordination`] | how to build locks, elections, service discovery and configuration, and what they guarantee |
-//! | [`membership`] | how members detect failures, and what you may build on that |
-//! | [`partitions`] | how topics are replicated, and when a record is safe |
-//! | [`simulating`] | how to find a bug with the simulator, and how to see its cause |
-//! | [`found`] | which bugs the simulator has found in this crate |
-//! | [`joining`] | how machines join with a token, also under systemd and Kubernetes |
-//! | [`operating`] | how to run a cluster, and how to react to its alarms |
-//! | [`damage`] | what a bad disk costs, and how to read what is left |
-//! | [`performance`] | how fast it is, and how to measure that yourself |
-//! | [`limits`] | what it does not do, and at which sizes it was tried |
+//! | Use | [setting up a cluster](joining), [keys, locks and leases](coordination), [your own state machine](state_machine), [topics and partitions](partitions), [examples] |
+//! | Operate | [operations](operating), [configuration], [metrics](self::metrics), [upgrades](upgrading), [disk damage](damage), [limits], [performance] |
+//! | Test | [simulation](simulating), [fuzzing], [bugs that the simulator found](found) |
+//! | Internals | [the sans-IO design](idea), [drivers](driving), [the durability gate](gate), [consensus], [membership] |
 //!
-//! Four example programs follow, which you can copy. All run when the documentation is tested. The first drives bare
-//! nodes in its own loop (`examples/own_loop.rs`). The second is a replicated store with its own state machine
-//! (`examples/store.rs`). The third is a queue of jobs whose workers may crash (`examples/jobs.rs`). The fourth is a service with
-//! one active instance (`examples/one_active.rs`). Another example
-//! runs its own state machine in the simulator (`sim/examples/bank.rs`).
-#![cfg_attr(feature = "quic", doc = "```")]
-#![cfg_attr(not(feature = "quic"), doc = "```text")]
-#![doc = include_str!("../examples/own_loop.rs")]
-#![doc = "```"]
-#![doc = ""]
-#![cfg_attr(feature = "quic", doc = "```")]
-#![cfg_attr(not(feature = "quic"), doc = "```text")]
-#![doc = include_str!("../examples/store.rs")]
-#![doc = "```"]
-#![doc = ""]
-#![cfg_attr(feature = "quic", doc = "```")]
-#![cfg_attr(not(feature = "quic"), doc = "```text")]
-#![doc = include_str!("../examples/jobs.rs")]
-#![doc = "```"]
-#![doc = ""]
-#![cfg_attr(feature = "quic", doc = "```")]
-#![cfg_attr(not(feature = "quic"), doc = "```text")]
-#![doc = include_str!("../examples/one_active.rs")]
-#![doc = "```"]
+//! # Files in the repository
+//!
+//! Some links in the guide lead here, because their targets are not part of this crate's documentation. Run
+//! `cargo doc --open -p rivven-sim` for the reference, tutorial and examples of the simulator. The deployment files
+//! (`examples/deploy`), fuzz targets (`fuzz`), tests and changelog are in the repository.
 
-pub mod idea {
-    #![doc = include_str!("guide/idea.md")]
+/// Includes Markdown pages as modules.
+///
+/// A page defines its links as relative paths, which work on a git host. Markdown uses the first definition of a label, so the
+/// ones in `rustdoc-links.txt` replace them here. `tests/guide.rs` checks both sets.
+macro_rules! chapters {
+    ($($name:ident)*) => {$(
+        pub mod $name {
+            #![cfg_attr(not(doctest), doc = include_str!("guide/rustdoc-links.txt"))]
+            #![doc = include_str!(concat!("guide/", stringify!($name), ".md"))]
+        }
+    )*};
 }
-pub mod driving {
-    #![doc = include_str!("guide/driving.md")]
-}
-pub mod state_machine {
-    #![doc = include_str!("guide/state_machine.md")]
-}
-pub mod gate {
-    #![doc = include_str!("guide/gate.md")]
-}
-pub mod consensus {
-    #![doc = include_str!("guide/consensus.md")]
-}
-pub mod coordination {
-    #![doc = include_str!("guide/coordination.md")]
-}
-pub mod membership {
-    #![doc = include_str!("guide/membership.md")]
-}
-pub mod partitions {
-    #![doc = include_str!("guide/partitions.md")]
-}
-pub mod simulating {
-    #![doc = include_str!("guide/simulating.md")]
-}
-pub mod found {
-    #![doc = include_str!("guide/found.md")]
-}
-pub mod joining {
-    #![doc = include_str!("guide/joining.md")]
-}
-pub mod operating {
-    #![doc = include_str!("guide/operating.md")]
-}
-pub mod damage {
-    #![doc = include_str!("guide/damage.md")]
-}
-pub mod performance {
-    #![doc = include_str!("guide/performance.md")]
-}
-pub mod limits {
-    #![doc = include_str!("guide/limits.md")]
+
+chapters!(joining coordination state_machine partitions);
+chapters!(operating configuration metrics upgrading damage limits performance);
+chapters!(simulating fuzzing found);
+chapters!(idea driving gate consensus membership);
+
+pub mod examples {
+    //! Complete programs. Run one with `cargo run --example NAME`.
+
+    /// Includes programs as modules. The documentation tests run those that are marked `"rust"`.
+    macro_rules! examples {
+        ($($name:ident, $language:literal, $summary:literal;)*) => {$(
+            #[doc = concat!($summary, "\n\n```", $language)]
+            #[doc = include_str!(concat!("../examples/", stringify!($name), ".rs"))]
+            #[doc = "```"]
+            pub mod $name {}
+        )*};
+    }
+
+    examples! {
+        counter, "no_run", "The shortest service with its own state machine.";
+        store, "rust", "A replicated store whose state machine is in its second version.";
+        jobs, "rust", "A job queue that survives worker crashes.";
+        one_active, "rust", "A service with one active instance, and its failover.";
+        swim_node, "no_run", "Membership between processes, over QUIC.";
+        own_loop, "rust", "Three sans-IO nodes in one loop, without sockets.";
+        tcp_node, "no_run", "A sans-IO node over TCP, with a file as its disk.";
+        udp_swim, "no_run", "Sans-IO membership over UDP.";
+    }
 }

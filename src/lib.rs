@@ -1,64 +1,71 @@
-//! Simulation-first cluster coordination: consensus, membership and replicated partitions over QUIC.
+//! Cluster coordination to embed in a broker, a store or a scheduler: consensus (Raft), membership (SWIM), locks and
+//! leases, and replicated partitions, over QUIC. The production code also runs in a deterministic simulator.
 //!
-//! Each protocol is a [`Machine`](machine::Machine): a state that takes events and the current time, and returns what
-//! to send, write and answer. It uses no socket, clock, disk or random source of its own. The same machines run in
-//! production (tokio, quinn and a segment log), in a simulation that replays seeded network and disk faults against the
-//! production driver, and under a fuzzer.
+//! | To | Use |
+//! |---|---|
+//! | run a node in your process | [`RaftNode`], from a [YAML file](guide::configuration) or a [`RaftConfig`] |
+//! | read, write and watch keys | [`Client`] and [`Watch`], with the built-in [`KeyValue`] store |
+//! | take a lock, or elect a leader | [`Lease`] and [`LockGuard`] |
+//! | replicate your own state | [`Replicated`] with [`Typed`], or [`StateMachine`] for raw bytes |
+//! | produce and consume records | [`PartitionManager`], [`Producer`], [`Consumer`] and [`GroupConsumer`] |
+//! | detect failures or place keys, without Raft | [`SwimNode`] and [`HashRing`] |
+//! | bring your own event loop, sockets and disk | the sans-IO protocols in [`proto`] |
+//! | set up, operate or simulate a cluster | the [guide] |
 //!
-//! # Modules
+//! # Example
 //!
-//! ```text
-//!            ┌──────── pure: no sockets, clocks, disks, threads ────────┐
-//!            │  formation ─┐                                            │
-//!   bytes ◄──┤  raft ──────┼─ node (route, gate) ── state_machine / kv  │
-//!   wire     │             └────────────▲───────────────────────────────┤
-//!            └──────────────────────────┼───────────────────────────────┘
-//!                                       │ Input / Output
-//!                    driver: one tokio task, a storage thread
-//!                                       │
-//!                    quic: quinn, mutual TLS, client, RaftNode ── config, the binary
+//! `rivven-cluster init` or `join` [creates the node's directory](guide::joining). Then, on each host:
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use rivven_cluster::{KeyValue, RaftNode};
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let mut node = RaftNode::from_file("rivven/node.yaml", KeyValue::default()).await?;
+//!     node.wait_ready().await?;
+//!
+//!     // Returns once the write is durable on a quorum.
+//!     node.client().put("color", "blue").await?;
+//!
+//!     let lock = node.client().lock("painting", Duration::from_secs(10)).await?;
+//!     println!("painting, with fencing token {}", lock.token());
+//!     lock.release().await?;
+//!     Ok(node.stopped().await?)
+//! }
 //! ```
 //!
-//! | module | what it is |
+//! # Cargo features
+//!
+//! An application that embeds a node typically sets `default-features = false, features = ["config"]`.
+//!
+//! | Feature | Adds |
 //! |---|---|
-//! | [`machine`] | the trait of all protocols, and its laws |
-//! | [`raft`] | consensus on TiKV's `raft`: deterministic, with an asynchronous disk, and checks on every message |
-//! | [`swim`] | membership by gossip: the members, their addresses, and which of them are alive |
-//! | [`partition`] | replicated partitions: placement, metadata, the controller, and in-sync replicas |
-//! | [`formation`] | how the founding nodes form a cluster, once |
-//! | [`node`] | the protocols composed into one node; messages wait until the writes they depend on are durable |
-//! | [`session`] | commands that are executed once, however often a client sends them |
-//! | [`description`] | what nodes publish about themselves by gossip |
-//! | [`directory`], [`ledger`] | addresses of the members; everything that is replicated beside the state machine |
-//! | [`state_machine`], [`typed`] | the trait for your state machine, with bytes or with types |
-//! | [`kv`] | the built-in key-value map, alone or beside your state machine |
-//! | [`history`], [`shared_map`] | parts for your state machine: the last changes, for watches; a map that is cheap to copy |
-//! | [`wire`] | frames |
-//! | [`effort`] | counts the work of a step, so that simulations can charge time for it |
-//! | [`payload`] | marks user data, so that recordings can hide it |
-//! | [`flight`] | flight recorder: the last inputs of a node, and their replay |
-//! | `driver` | the task that runs a node, and its storage |
-//! | `quic` | transport, certificates, and `RaftNode`: a whole node in one call |
-//! | `client` | clients, producers and consumers |
-//! | `config` | the YAML file |
+//! | none | [`proto`], [`state_machine`], [`kv`] and [`id`]: no IO and no async runtime |
+//! | `driver-core` | [`driver`]: the tokio task that runs a node, and the segment log |
+//! | `quic-core` | `driver-core`, plus [`quic`], [`RaftNode`], [`SwimNode`] and the clients |
+//! | `config` | `quic-core`, plus [`config`] and [`RaftNode::from_file`] |
+//! | `driver`, `quic` | the corresponding `-core` feature, plus a store on redb |
+//! | `cli` (default) | all of the above, and the `rivven-cluster` binary |
 //!
-//! # Features
+//! # Layers
 //!
-//! | feature | adds |
-//! |---|---|
-//! | none | the pure part: everything above `driver`, for a loop of your own |
-//! | `driver-core` | `driver` with the segment log |
-//! | `driver` | and a store on redb |
-//! | `quic-core` | `quic` and `client`, with `driver-core` |
-//! | `quic` | and a store on redb |
-//! | `config` | `config` and `RaftNode::from_file`, with `quic-core` |
-//! | `cli` (default) | all of these, and the program `rivven-cluster` |
-//!
-//! Programs that embed a node use `default-features = false, features = ["config"]`, or `quic-core` if they read no file.
-//!
-//! The [guide] explains the design and how to run a cluster. The README follows.
-#![doc = include_str!("../README.md")]
+//! ```text
+//!   config          the YAML file, init and join
+//!   quic, client    RaftNode, Client, SwimNode: quinn and mutual TLS
+//!   driver          one tokio task for each node, and a storage thread
+//!  ─────────────────── below this line: no sockets, clocks, disks or threads ───
+//!   proto::client   retries, sessions, locks, producers, consumers
+//!   proto::node     combines the protocols, and holds messages until writes are durable
+//!     ├─ raft       consensus, applied to a StateMachine such as KeyValue
+//!     ├─ swim       membership and failure detection
+//!     ├─ partition  placement, the controller, and in-sync replicas
+//!     └─ formation  cluster bootstrap
+//! ```
 #![warn(unused_qualifications)]
+// The documentation links to the items of all features.
+#![cfg_attr(not(all(feature = "config", feature = "quic")), allow(rustdoc::broken_intra_doc_links))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(not(target_pointer_width = "64"))]
@@ -137,6 +144,11 @@ pub use self::{
     state_machine::StateMachine,
     typed::{Replicated, Typed},
 };
+
+/// Compiles the example of the README.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
 
 // The cluster for tests is shared with other crates, and names this one as they do.
 #[cfg(test)]

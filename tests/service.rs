@@ -451,10 +451,10 @@ fn a_file_is_checked_with_all_that_it_names_and_printed_with_all_that_it_means()
     let checked = rivven(&["check", "--config", &wrong.config()]);
     assert_eq!(checked.status.code(), Some(1));
     for problem in [
-        "unknown.invalid:9093: cannot resolve it",
-        "it is not a folder",
-        "use a name or an address of this machine",
-        "there are 3 problems",
+        "unknown.invalid:9093: DNS lookup failed",
+        "it is not a directory",
+        "use a name or an address of this host",
+        "found 3 problems",
     ] {
         assert!(text(&checked.stderr).contains(problem), "{problem}: {}", text(&checked.stderr));
     }

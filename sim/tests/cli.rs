@@ -143,7 +143,7 @@ fn only_the_last_events_of_a_run_are_drawn_if_that_is_asked_for() {
 #[test]
 fn when_nothing_is_broken_there_is_nothing_inevitable() {
     let (code, text, _) = sim(&["inevitable", "--seed", "3"]);
-    assert_eq!((code, text.trim()), (Some(0), "no violation: there is nothing to ask"));
+    assert_eq!((code, text.trim()), (Some(0), "no violation: there is nothing to analyze"));
 }
 
 #[test]

@@ -176,13 +176,13 @@ fn a_panic_in_production_is_a_picture_in_two_commands() {
     let flight = flight.display().to_string();
     let (code, told) = sim(&["replay", "--flight", &flight]);
     assert_eq!(code, Some(0), "{told}");
-    assert!(told.contains("panics as it did: time went back"), "{told}");
+    assert!(told.contains("panics again: time went back"), "{told}");
     let picture = folder.path().join("report.html").display().to_string();
     let (code, told) = sim(&["report", "--flight", &flight, "--out", &picture]);
     assert_eq!(code, Some(0), "{told}");
     let page = std::fs::read_to_string(&picture).expect("a picture");
     assert!(
-        page.contains("time went back") && page.contains("a flight of node 1"),
+        page.contains("time went back") && page.contains("flight recording of node 1"),
         "it is not in the picture"
     );
 }
@@ -205,7 +205,7 @@ fn some_inputs_could_have_been_lost_and_a_finished_write_could_not() {
     let written = inputs.iter().position(|input| matches!(input, Input::Written(_))).expect("it writes") + 1;
     let (code, told) = command_line(written);
     assert_eq!(code, Some(0), "{told}");
-    assert!(told.contains("it says something else first"), "nothing goes on without the disk: {told}");
+    assert!(told.contains("the outputs first differ"), "nothing goes on without the disk: {told}");
     let makes_no_difference = |number: &usize| {
         let turn = Turn { input: *number, then: Duration::from_secs(1) };
         let branched = branch(&flight, turn, &mut Trace::off()).expect("there is such an input");
@@ -215,7 +215,7 @@ fn some_inputs_could_have_been_lost_and_a_finished_write_could_not() {
     let lost = (1..=inputs.len()).find(makes_no_difference).expect("some are said twice, or late");
     let (code, told) = command_line(lost);
     assert_eq!(code, Some(0), "{told}");
-    assert!(told.contains("it says what it said then"), "{told}");
+    assert!(told.contains("all outputs match the recording"), "{told}");
     let (code, told) = command_line(inputs.len() + 1);
     assert_eq!(code, Some(2), "{told}");
     assert!(told.contains(&format!("the flight has {} inputs", inputs.len())), "{told}");

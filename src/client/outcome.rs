@@ -94,7 +94,9 @@ pub enum ClientError {
     #[error("the cluster does not support this request yet; upgrade all nodes: {0}")]
     NotUpgraded(String),
     /// The lease could not be renewed in time, or the key of a lock was deleted. Stop the work that it protects.
-    #[error("the lease is lost: it was not renewed in time, or its key was deleted; stop the work that it protects")]
+    #[error(
+        "the lease is lost: it was not renewed in time, or its key was deleted; stop the work that it protects"
+    )]
     LeaseLost,
     /// The wait for a lock, an election, a permit or a barrier timed out. The client leaves the queue.
     #[error("timed out waiting for the lock, election, permit or barrier")]

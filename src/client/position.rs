@@ -126,7 +126,10 @@ impl fmt::Display for Discontinuity {
                 write!(f, "skipped records before offset {start}, which were deleted")
             }
             Discontinuity::Differs { had, from: Some(from) } => {
-                write!(f, "the log has diverged: it was read up to offset {had}, but differs from offset {from} on")
+                write!(
+                    f,
+                    "the log has diverged: it was read up to offset {had}, but differs from offset {from} on"
+                )
             }
             Discontinuity::Differs { had, from: None } => {
                 write!(

@@ -86,7 +86,9 @@ impl NodeFolder {
         if !path.join(MARK).exists() {
             let names = [FILE, "data", "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
             if let Some(name) = names.into_iter().find(|name| path.join(name).exists()) {
-                return Err(folder.occupied(format!("contains other files, such as {name}: use an empty directory")));
+                return Err(
+                    folder.occupied(format!("contains other files, such as {name}: use an empty directory"))
+                );
             }
             let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
             made.and_then(|()| fs::write(path.join(MARK), "")).map_err(|error| folder.failed(error))?;

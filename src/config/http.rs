@@ -50,7 +50,9 @@ impl Port {
         listener.set_nonblocking(true)?;
         let metrics = METRICS.get_or_init(|| PrometheusBuilder::new().install_recorder().ok()).clone();
         let metrics = metrics.ok_or_else(|| {
-            io::Error::other("the application has installed its own metrics exporter: remove `metrics_address`")
+            io::Error::other(
+                "the application has installed its own metrics exporter: remove `metrics_address`",
+            )
         })?;
         meter::describe();
         Ok(Port { listener, metrics })

@@ -77,9 +77,7 @@ pub(super) fn of_connections(given: &Given) -> Result<ConnectionLimits, ConfigEr
 pub(super) fn of_requests(given: &Given, limits: Limits) -> Result<Limits, ConfigError> {
     let limits = read_requests(given, limits)?;
     if let (Some(line), true) = (&given.command_bytes_max, limits.command_bytes_max > COMMAND_BYTES_MAX) {
-        let problem = format!(
-            "a command must fit into a message: use at most {COMMAND_BYTES_MAX} bytes"
-        );
+        let problem = format!("a command must fit into a message: use at most {COMMAND_BYTES_MAX} bytes");
         return Err(wrong("cluster.limits.command_bytes_max", line, &problem));
     }
     Ok(limits)

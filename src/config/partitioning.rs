@@ -55,8 +55,9 @@ pub(super) fn read(given: &Given, rack: Option<&str>) -> Result<PartitioningSett
     if let (Some(min), Some(line)) = (min_in_sync, &given.min_in_sync)
         && min > replication_factor
     {
-        let problem =
-            format!("this many replicas can never be in sync: use at most replication_factor, which is {replication_factor}");
+        let problem = format!(
+            "this many replicas can never be in sync: use at most replication_factor, which is {replication_factor}"
+        );
         return Err(wrong("cluster.partitioning.min_in_sync", line, &problem));
     }
     Ok(PartitioningSettings {

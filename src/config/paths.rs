@@ -36,9 +36,7 @@ pub(super) fn read(key: &str, given: &Spanned<PathBuf>, folder: &Path) -> Result
     let is_for_a_shell =
         text.starts_with('~') || text.split('/').any(|part| part.starts_with('$') || part.contains("${"));
     if is_for_a_shell && !path.exists() {
-        let problem = format!(
-            "{text:?} is taken literally, without shell expansion: use the full path"
-        );
+        let problem = format!("{text:?} is taken literally, without shell expansion: use the full path");
         return Err(wrong(key, given, &problem));
     }
     Ok(path)

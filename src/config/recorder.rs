@@ -32,8 +32,7 @@ pub(super) fn read(given: &Given) -> Result<Option<RecorderSettings>, ConfigErro
     let bytes = match &given.memory_bytes {
         None => 32 * 1024 * 1024,
         Some(line) if line.value < BYTES_LEAST => {
-            let problem =
-                format!("too small: use at least {BYTES_LEAST} bytes, or `enabled: false`");
+            let problem = format!("too small: use at least {BYTES_LEAST} bytes, or `enabled: false`");
             return Err(wrong("cluster.recorder.memory_bytes", line, &problem));
         }
         Some(line) => line.value,

@@ -272,8 +272,7 @@ fn start_saver(
     std::thread::Builder::new().name("rivven snapshots".to_owned()).spawn(move || {
         while let Some(snapshot) = inbox.blocking_recv() {
             let saved = catch_unwind(AssertUnwindSafe(|| saver.save(&snapshot)));
-            let done =
-                saved.map_or_else(|_| lost("it panicked while saving a snapshot"), Completion::Saved);
+            let done = saved.map_or_else(|_| lost("it panicked while saving a snapshot"), Completion::Saved);
             if outbox.send(done).is_err() {
                 break;
             }

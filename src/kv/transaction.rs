@@ -270,13 +270,17 @@ pub enum Refusal {
     #[error("a session can own at most {HELD_MAX} keys; use an additional session")]
     SessionFull,
     /// The conditions or one of the branches exceed [`OPERATIONS_MAX`]. Split the transaction.
-    #[error("a transaction is limited to {OPERATIONS_MAX} conditions and as many operations per branch; split it")]
+    #[error(
+        "a transaction is limited to {OPERATIONS_MAX} conditions and as many operations per branch; split it"
+    )]
     TooManyOperations,
     /// The transaction would delete more than [`DELETED_MAX`] keys. Delete them in several steps.
     #[error("a transaction deletes at most {DELETED_MAX} keys; delete them in several steps")]
     TooManyKeys,
     /// The request is corrupt, or uses a feature that this release or feature level does not support.
-    #[error("the key-value store cannot decode the request; it is corrupt, or needs a later release or feature level")]
+    #[error(
+        "the key-value store cannot decode the request; it is corrupt, or needs a later release or feature level"
+    )]
     Malformed,
 }
 

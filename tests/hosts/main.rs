@@ -73,11 +73,11 @@ fn a_founder_without_its_disk_founds_no_second_cluster_while_its_name_is_out_of_
     wiped.data = "data-new".to_owned();
     wiped.configure(&[]);
     wiped.start(true);
-    until("the reason", || wiped.output().contains("founds no cluster before").then_some(()));
+    until("the reason", || wiped.output().contains("will not bootstrap a cluster").then_some(()));
     std::thread::sleep(Duration::from_secs(5));
     assert!(wiped.status().is_null() || wiped.status()["raft"].is_null(), "{}", wiped.status());
     lab.names.set("node1", &[21]);
-    until("the members", || wiped.output().contains("data folder is empty").then_some(()));
+    until("the members", || wiped.output().contains("data directory is empty").then_some(()));
     assert!(!wiped.output().contains("the cluster has formed; its voters are 1\nthe cluster has formed"));
 }
 

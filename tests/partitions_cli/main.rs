@@ -110,7 +110,7 @@ fn looks(topic: &Value) -> ([usize; 4], usize) {
 
 fn a_node_that_is_away_is_explained(nodes: &Nodes) {
     let explained = nodes.shown(&["explain", "node", "3"], 1);
-    assert!(explained.contains("away: it stays fenced"), "{explained}");
+    assert!(explained.contains("unavailable: it stays fenced"), "{explained}");
     assert!(explained.contains("gossip     dead"), "{explained}");
 }
 
@@ -160,7 +160,7 @@ fn partitions_have_leaders_whoever_is_killed_and_move_to_who_comes_and_from_who_
         leads[0] + leads[1] == 64 && in_sync == 128 && topic["fenced"] == serde_json::json!([3])
     });
     let described = nodes.shown(&["topic", "describe", "orders"], 2);
-    assert!(described.contains("is fenced: the members consider it dead"), "{described}");
+    assert!(described.contains("is fenced: gossip reports it dead"), "{described}");
     assert_eq!(described.matches("since node 3 was fenced").count(), leads[2], "{described}");
     // Creating an existing topic needs no active nodes.
     nodes.shown(&["topic", "create", "orders", "--partitions", "64"], 1);
@@ -172,7 +172,7 @@ fn partitions_have_leaders_whoever_is_killed_and_move_to_who_comes_and_from_who_
     nodes
         .until(&["topic", "describe", "orders"], 3, |topic| (looks(topic).0, looks(topic).1) == (leads, 192));
     let explained = nodes.shown(&["explain", "node", "3"], 2);
-    assert!(explained.contains("all is well") && explained.contains("it was fenced"), "{explained}");
+    assert!(explained.contains("healthy") && explained.contains("it was fenced"), "{explained}");
 
     a_new_cluster_has_all_features(&nodes);
 

@@ -168,7 +168,7 @@ async fn a_node_whose_disk_was_wiped_is_refused_and_told_what_to_do() {
     let third = nodes.launch(3, credentials(3)).expect("it starts");
     let status = until(&third, "a refusal", |status| status.refusal.is_some()).await;
     let refusal = status.refusal.expect("checked").to_string();
-    assert!(refusal.contains("data folder is empty") && refusal.contains("new id"), "{refusal}");
+    assert!(refusal.contains("data directory is empty") && refusal.contains("new id"), "{refusal}");
     assert_eq!(status.raft, None, "it never votes");
     client.put("k", "still").await.expect("the other two go on");
 }

@@ -100,7 +100,7 @@ impl FromStr for Rule {
     fn from_str(name: &str) -> Result<Rule, String> {
         Rule::ALL.iter().copied().find(|rule| rule.to_string() == name).ok_or_else(|| {
             let names: Vec<String> = Rule::ALL.iter().map(Rule::to_string).collect();
-            format!("no rule is called {name:?}; there are {}", names.join(", "))
+            format!("unknown invariant {name:?}; expected one of {}", names.join(", "))
         })
     }
 }

@@ -94,7 +94,8 @@ fn parse<B: Default>(
 ) -> Result<Option<B>, String> {
     let mut budget = B::default();
     for text in allow {
-        let wrong = || format!("invalid --allow {text}: expected WHAT=COUNT with a count up to 255; see --help");
+        let wrong =
+            || format!("invalid --allow {text}: expected WHAT=COUNT with a count up to 255; see --help");
         let (name, count) = text.split_once('=').ok_or_else(wrong)?;
         *count_of(&mut budget, name).ok_or_else(wrong)? = count.parse().map_err(|_| wrong())?;
     }

@@ -66,7 +66,10 @@ pub fn load(arguments: &Arguments) -> Result<bool, String> {
 
 fn run(command: &str, arguments: &Arguments, play: fn(u64, bool) -> Played) -> Result<bool, String> {
     let Arguments { seed: from, seeds, .. } = *arguments;
-    let end = from.checked_add(seeds).filter(|end| *end > from).ok_or("--seeds must be at least 1, and the last seed must fit into 64 bits")?;
+    let end = from
+        .checked_add(seeds)
+        .filter(|end| *end > from)
+        .ok_or("--seeds must be at least 1, and the last seed must fit into 64 bits")?;
     // Panics are reported as violations, so they are not printed.
     std::panic::set_hook(Box::new(|_| {}));
     if arguments.narrate {

@@ -29,7 +29,7 @@ pub struct Arguments {
 }
 
 /// Commits of the releases whose data and messages this version understands.
-const RELEASES: [&str; 2] = ["6dd7fb8", "eb9ebe3"];
+const RELEASES: [&str; 3] = ["6dd7fb8", "eb9ebe3", "e801d50"];
 
 /// Manifest of the program that runs a node of a release.
 const MANIFEST: &str = r#"[package]
@@ -51,7 +51,8 @@ exclude = ["tree"]
 
 /// Runs the seeds with each release. Returns whether all invariants held.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let end = arguments.from.checked_add(arguments.seeds).ok_or("--from plus --seeds must fit into 64 bits")?;
+    let end =
+        arguments.from.checked_add(arguments.seeds).ok_or("--from plus --seeds must fit into 64 bits")?;
     let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let named: Vec<&str> = arguments.release.iter().map(String::as_str).collect();
     let mut is_sound = true;
@@ -125,7 +126,8 @@ fn build(commit: &str) -> Result<Release, String> {
 fn release(program: PathBuf) -> Result<Release, String> {
     let output = Command::new(&program).arg("feature-level").output().map_err(|error| error.to_string())?;
     let level = String::from_utf8_lossy(&output.stdout).trim().parse();
-    let feature_level = level.map_err(|error| format!("{} did not print its feature level: {error}", program.display()))?;
+    let feature_level =
+        level.map_err(|error| format!("{} did not print its feature level: {error}", program.display()))?;
     Ok(Release { program, feature_level })
 }
 

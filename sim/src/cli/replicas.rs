@@ -37,7 +37,9 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let Arguments { seed, seeds, steps, .. } = *arguments;
     if seeds == 0 || steps == 0 || seed.checked_add(seeds).is_none() {
-        return Err("--seeds and --steps must be at least 1, and the last seed must fit into 64 bits".to_owned());
+        return Err(
+            "--seeds and --steps must be at least 1, and the last seed must fit into 64 bits".to_owned()
+        );
     }
     if let Some(name) = &arguments.scenario {
         return act(name, arguments.narrate);

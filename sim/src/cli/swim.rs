@@ -91,7 +91,11 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     }
     println!(
         "{}",
-        if missed == 0 { "all results are as expected".to_owned() } else { format!("{missed} results are not as expected") }
+        if missed == 0 {
+            "all results are as expected".to_owned()
+        } else {
+            format!("{missed} results are not as expected")
+        }
     );
     Ok(missed == 0)
 }

@@ -138,7 +138,7 @@ impl FromStr for FaultKind {
     fn from_str(name: &str) -> Result<FaultKind, String> {
         FaultKind::ALL.iter().copied().find(|kind| kind.name() == name).ok_or_else(|| {
             let names: Vec<&str> = FaultKind::ALL.iter().map(|kind| kind.name()).collect();
-            format!("no kind of fault is called {name:?}; there are {}", names.join(", "))
+            format!("unknown fault kind {name:?}; expected one of {}", names.join(", "))
         })
     }
 }

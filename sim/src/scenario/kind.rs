@@ -2,7 +2,7 @@
 //!
 //! A bug that needs a few events is found soonest by many short runs. Others need a long load, an operation on the whole
 //! cluster, redb, or a cluster of an unusual size. These runs cost more, so there are fewer of them.
-//! The guide has a table of them, in the chapter on simulating.
+//! The [guide](crate::guide#kinds-of-runs) has a table of them.
 //!
 //! The number of a seed decides its kind.
 

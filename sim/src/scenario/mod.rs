@@ -25,7 +25,7 @@ const TIME_MAX: u64 = 3_600_000;
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum WorldKind {
-    /// The machines alone, on a queue of events.
+    /// The sans-IO nodes and their stores, on an event queue.
     Pure,
     /// The production driver, QUIC and store, on simulated hosts.
     Turmoil,
@@ -62,13 +62,13 @@ pub enum ScenarioError {
     #[error("not a scenario: {0}")]
     Syntax(#[from] serde_json::Error),
     /// Another version of this program has written the file.
-    #[error("the scenario has format {found}, this build plays format {SCENARIO_FORMAT}")]
+    #[error("the scenario has format {found}, but this build supports only format {SCENARIO_FORMAT}")]
     Format {
         /// Format of the file.
         found: u64,
     },
     /// The values of the scenario contradict each other or are out of range.
-    #[error("the scenario makes no sense: {0}")]
+    #[error("the scenario is invalid: {0}")]
     Senseless(String),
 }
 

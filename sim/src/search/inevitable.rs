@@ -61,10 +61,10 @@ pub struct SearchArguments {
     /// Number of times that the interval with the steepest rise is divided into four.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(0..=16))]
     cuts: u32,
-    /// Number of runs for each time, each with other random draws from there on.
+    /// Number of continuations from each point in time, each with different random choices.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     draws: u64,
-    /// Number of runs in parallel. The default is the number of processors.
+    /// Number of runs in parallel. The default is the number of CPUs.
     #[arg(long)]
     jobs: Option<usize>,
 }
@@ -161,7 +161,7 @@ impl Answer {
     pub fn to_text(&self, picture: &Picture) -> String {
         let draws = self.draws;
         let mut text = format!(
-            "with other random choices from a time on, {draws} times each, this many runs break the same rule:\n"
+            "share of {draws} runs that violate the same invariant if the random choices change from this time on:\n"
         );
         for share in &self.shares {
             let bar = "█".repeat(usize::try_from(share.failed * WIDTH / draws.max(1)).unwrap_or_default());
@@ -171,7 +171,7 @@ impl Answer {
         match self.step {
             Some((before, after)) => self.describe_step(before, after, picture, &mut text),
             None => text.push_str(
-                "it rises nowhere by more than chance: either timing plays no part under this plan of faults, or more\n\
+                "the failure rate has no significant rise: either timing does not matter with this fault plan, or more\n\
                  --draws are needed to see it\n",
             ),
         }
@@ -181,7 +181,7 @@ impl Answer {
     fn describe_step(&self, before: Share, after: Share, picture: &Picture, text: &mut String) {
         let _ = writeln!(
             text,
-            "it rises most between {:.6} s and {:.6} s, from {} % to {} %; this happened there:",
+            "the failure rate rises most between {:.6} s and {:.6} s, from {} % to {} %; events in this interval:",
             before.at.as_secs_f64(),
             after.at.as_secs_f64(),
             self.percent(before),

@@ -38,23 +38,19 @@ struct Saved<S> {
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
 pub enum ShardError {
     /// The file was not written by `sweep --save`.
-    #[error("this is no file that `sweep --save` has written: {0}")]
+    #[error("not a file written by `sweep --save`: {0}")]
     Malformed(String),
     /// The file is from another build. Run all shards with one build.
-    #[error(
-        "it was written by a build whose traces are of format {0}; this one's are of format {TRACE_FORMAT}"
-    )]
+    #[error("the shard has trace format {0}, but this build has trace format {TRACE_FORMAT}; run it again")]
     Format(u64),
     /// No files were given.
-    #[error("there is nothing to add up")]
+    #[error("no shards to merge")]
     Nothing,
     /// The shards are from different sweeps. Run all of them with one build and the same arguments.
-    #[error(
-        "shard {0} and shard {1} were run from different commits, or were to run different seeds or rules"
-    )]
+    #[error("shard {0} and shard {1} were run from different commits or with different arguments")]
     Different(u64, u64),
     /// Two files have the same shard. Name each file once.
-    #[error("shard {0} is there twice")]
+    #[error("shard {0} appears twice")]
     Twice(u64),
     /// Shards are missing. Run them, or wait until they are done.
     #[error("of {of} shards these are missing: {}", list(.missing))]

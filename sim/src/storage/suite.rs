@@ -8,7 +8,7 @@
 //! truncate, trim, restart and remove them.
 //!
 //! ```text
-//! rivven_sim::storage_suite!(my_store, MyRig::new);
+//! rivven_sim::storage_suite!(my_store, MyRig);
 //! ```
 
 mod rigs;

@@ -211,7 +211,7 @@ fn the_command_line_draws_and_explores() {
     let (code, text) = start("register", &[&["point-of-no-return", "--file", &small][..], &few].concat());
     assert!(code == Some(0) && text.contains(" 100 %  ████"), "{text}");
     let (code, text) = start("fixed-register", &["inevitable", "--seed", "3"]);
-    assert!(code == Some(0) && text.contains("no violation: there is nothing to ask"), "{text}");
+    assert!(code == Some(0) && text.contains("no violation: there is nothing to analyze"), "{text}");
 
     let (code, text) = start("commit", &["explore"]);
     assert!(
@@ -219,7 +219,7 @@ fn the_command_line_draws_and_explores() {
         "{text}"
     );
     let (code, text) = start("fixed-register", &["explore", "--limit", "requests=3", "--limit", "kills=2"]);
-    assert!(code == Some(0) && text.contains("all that there are"), "{text}");
+    assert!(code == Some(0) && text.contains("search complete"), "{text}");
     let (code, text) = start("lease", &["explore"]);
     assert!(code == Some(2) && text.contains("Protocol::EXPLORE"), "{text}");
     for wrong in [["--limit", "storms=1"], ["--limit", "kills=many"], ["--nodes", "2"]] {
@@ -577,7 +577,7 @@ fn a_scenario_that_makes_no_sense_is_refused_with_a_reason() {
         Scenario::parse(&protocol, &text.replacen(from, to, 1)).expect_err("it makes no sense").to_string()
     };
     assert!(refused("\"format\": 1", "\"format\": 9").contains("format 9"));
-    assert!(refused("\"nodes\": ", "\"nodes\": 9").contains("the protocol has 2..=4"));
+    assert!(refused("\"nodes\": ", "\"nodes\": 9").contains("the protocol allows 2..=4"));
     assert!(refused("\"begins\": ", "\"begins\": 99").contains("it must end by 20000 ms"));
     assert!(refused("\"seed\": ", "\"seed\": -").contains("not a scenario"));
 }

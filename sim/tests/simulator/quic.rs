@@ -209,7 +209,7 @@ fn own_tls_configurations_are_reproducible_too() {
 }
 
 #[test]
-#[should_panic(expected = "power-loss is no fault between QUIC endpoints")]
+#[should_panic(expected = "power-loss is not a datagram fault")]
 fn a_fault_that_cannot_strike_datagrams_is_rejected() {
     let _ = Network::new(1, ["server"]).with_fault(0..1, Fault::PowerLoss { node: 1 });
 }

@@ -1,7 +1,7 @@
-//! Scenarios that once failed, each with a line on what it found. They are played as they were shrunk.
+//! Regression tests: shrunk scenarios that exposed a bug.
 //!
-//! `rivven-sim shrink` prints such a test. Add the line that says when the bug was in the code, and which rule noticed it.
-//! The table in the guide has all of them that were in the library.
+//! `rivven-sim shrink` prints such a test. Add a comment that describes the bug and ends with "Detected by `INVARIANT`.", or with
+//! "The simulator was wrong." The guide's table of bugs is generated from these comments.
 
 #![expect(clippy::disallowed_methods, reason = "the table of the guide is read and written")]
 
@@ -21,9 +21,10 @@ fn passes(text: &str) {
     assert_eq!(run(&scenario, Options::default()).violation, None);
 }
 
-/// A crash while redb made its file left one that it never opened again: "magic number mismatch".
+/// A crash while redb was creating its database left a file that redb could never open again ("magic number
+/// mismatch").
 ///
-/// In the code from 2026-11-22 to 2026-11-22, noticed by `invariant`.
+/// Detected by `invariant`.
 #[test]
 fn pure_seed_52_keeps_invariant() {
     passes(
@@ -31,9 +32,10 @@ fn pure_seed_52_keeps_invariant() {
     );
 }
 
-/// A rejected founder with an emptied disk founded a second cluster when it restarted while it was cut off.
+/// Split brain: a founding node that had been rejected after losing its disk bootstrapped a second cluster when it
+/// restarted during a network partition.
 ///
-/// In the code from 2026-11-25 to 2026-12-20, noticed by `one-cluster`.
+/// Detected by `one-cluster`.
 #[test]
 fn pure_seed_4457_keeps_one_cluster() {
     passes(
@@ -41,10 +43,10 @@ fn pure_seed_4457_keeps_one_cluster() {
     );
 }
 
-/// A node whose disk was damaged twice within a second began with the snapshot that was meant for the first disk. Its cluster
-/// suspended it at the same time, and kept it out for ever.
+/// A node whose disk was damaged twice within a second started from the snapshot that was meant for its first disk.
+/// The cluster suspended the node at the same time and never readmitted it.
 ///
-/// In the code from 2026-11-25 to 2026-12-23, noticed by `liveness`.
+/// Detected by `liveness`.
 #[test]
 fn pure_seed_3819_keeps_liveness() {
     passes(
@@ -52,8 +54,8 @@ fn pure_seed_3819_keeps_liveness() {
     );
 }
 
-/// The disk of a founder was damaged before the cluster had formed. The other founders waited for it forever, and the
-/// run still passed as correct.
+/// A founding node's disk was damaged before bootstrap. The other founding nodes waited for it forever, and the run
+/// still passed.
 ///
 /// The simulator was wrong.
 #[test]
@@ -63,9 +65,10 @@ fn turmoil_seed_94_forms_a_cluster() {
     );
 }
 
-/// A misdirected write replaced the two batches before it. So no record followed them, and the log seemed to end there.
+/// A misdirected write overwrote the two preceding batches. No valid record followed them, so recovery mistook the
+/// damage for the end of the log.
 ///
-/// In the code from 2026-11-22 to 2026-12-21, noticed by `stored`.
+/// Detected by `stored`.
 #[test]
 fn pure_seed_30645_keeps_stored() {
     passes(
@@ -73,10 +76,10 @@ fn pure_seed_30645_keeps_stored() {
     );
 }
 
-/// Disks were slow, and an append had one entry. The controller repeated commands that were still in the log, which grew
-/// faster than its followers could write it.
+/// With slow disks and one entry per append, the controller proposed commands again that were still waiting in the
+/// log. The log grew faster than the followers could write it.
 ///
-/// In the code from 2026-11-26 to 2026-12-21, noticed by `liveness`.
+/// Detected by `liveness`.
 #[test]
 fn pure_seed_32459_keeps_liveness() {
     passes(
@@ -84,8 +87,9 @@ fn pure_seed_32459_keeps_liveness() {
     );
 }
 
-/// A node that started with a wrong clock wrote records with an early time, and they expired early, as the guide says. The
-/// checker expected it to keep them, because a follower that knew the time had written them first.
+/// A node that started with a wrong clock wrote records with an early timestamp, so they expired early, as
+/// documented. The checker expected them to be kept, because a follower with a correct clock had written them
+/// first.
 ///
 /// The simulator was wrong.
 #[test]
@@ -95,10 +99,10 @@ fn pure_seed_807_keeps_records() {
     );
 }
 
-/// Three of five members were removed and had stopped. The other two had told them so, forgot the removal in a crash, and
-/// could not elect a leader without them.
+/// Three of five members were removed and shut down. The other two had announced the removal to them, lost it in a
+/// crash, and then could not elect a leader without them.
 ///
-/// In the code from 2026-11-25 to 2026-12-22, noticed by `liveness`.
+/// Detected by `liveness`.
 #[test]
 fn pure_seed_1742_keeps_liveness() {
     passes(
@@ -106,8 +110,8 @@ fn pure_seed_1742_keeps_liveness() {
     );
 }
 
-/// All members had a later version and used its messages. One of them reached a newcomer of the earlier version by mistake,
-/// and the checker expected that it could be decoded.
+/// All members had been upgraded and used new messages. One message was misdelivered to a joining node of the older
+/// version, and the checker expected that node to decode it.
 ///
 /// The simulator was wrong.
 #[test]
@@ -117,10 +121,10 @@ fn pure_seed_3470_keeps_features() {
     );
 }
 
-/// The leader took its snapshots faster than it could send one. A follower needed the next one each time, and never caught
-/// up, so it lacked the last metadata, and a plan that waited for it never ended.
+/// The leader took snapshots faster than it could send one, so a follower always needed the next snapshot and never
+/// caught up. A reassignment plan that waited for this follower never finished.
 ///
-/// In the code from 2026-11-22 to 2026-12-22, noticed by `liveness`.
+/// Detected by `liveness`.
 #[test]
 fn pure_seed_1797952789522_keeps_metadata() {
     passes(
@@ -128,9 +132,10 @@ fn pure_seed_1797952789522_keeps_metadata() {
     );
 }
 
-/// A few short entries changed thousands of partitions each, and a node applied all of them in one step of 35 ms.
+/// A few small entries each changed thousands of partitions, and a node applied all of them in a single step of 35
+/// ms.
 ///
-/// In the code from 2026-11-26 to 2026-12-22, noticed by `resources`.
+/// Detected by `resources`.
 #[test]
 fn pure_seed_1797952790073_keeps_steps_short() {
     passes(
@@ -138,9 +143,10 @@ fn pure_seed_1797952790073_keeps_steps_short() {
     );
 }
 
-/// The driver reported an unreachable node for each message of a step, and each report renewed the limits of the step.
+/// The driver reported an unreachable node once for each message of a step, and each report reset the work limits
+/// of that step.
 ///
-/// In the code from 2026-12-18 to 2026-12-22, noticed by `resources`.
+/// Detected by `resources`.
 #[test]
 fn pure_seed_1797952790229_keeps_steps_short() {
     passes(
@@ -148,10 +154,10 @@ fn pure_seed_1797952790229_keeps_steps_short() {
     );
 }
 
-/// A node stopped before its first batch was durable, and was upgraded to a program with another first state. Its log kept the
-/// file with the earlier state, so this node differed from the others after its next start.
+/// A node stopped before its first batch was durable and was then upgraded to a binary with a different initial
+/// state. Its store kept the old initial snapshot, so the node diverged after its next restart.
 ///
-/// In the code from 2026-11-22 to 2026-12-22, noticed by `stores`.
+/// Detected by `stores`.
 #[test]
 fn store_seed_16_keeps_the_first_snapshot() {
     let disk = SimFolder::default();
@@ -174,7 +180,7 @@ fn store_seed_16_keeps_the_first_snapshot() {
 /// The table in the guide says what the simulator has found. After a change of this file, run this once with `UPDATE=1`.
 #[test]
 fn the_guide_has_all_bugs_of_this_file() {
-    let mut table = "| bug | in the code | noticed by | test |\n|---|---|---|---|\n".to_owned();
+    let mut table = "| Bug | Detected by | Regression test |\n|---|---|---|\n".to_owned();
     let tests = include_str!("seeds.rs").split("\n#[test]\nfn ").collect::<Vec<_>>();
     for pair in tests.windows(2) {
         let name = pair[1].split_once('(').expect("a function").0;
@@ -184,21 +190,21 @@ fn the_guide_has_all_bugs_of_this_file() {
         match found.last() {
             Some(&"The simulator was wrong.") => {}
             Some(found) => {
-                let found =
-                    found.strip_prefix("In the code from ").and_then(|rest| rest.split_once(", noticed by "));
-                let (dates, rule) = found.expect("`In the code from DATE to DATE, noticed by `RULE`.`");
-                let rule = rule.trim_end_matches('.');
-                let _ = writeln!(table, "| {} | {dates} | {rule} | `{name}` |", what.join(" "));
+                let invariant =
+                    found.strip_prefix("Detected by ").expect("the last line names the invariant");
+                let _ = writeln!(
+                    table,
+                    "| {} | {} | `{name}` |",
+                    what.join(" "),
+                    invariant.trim_end_matches('.')
+                );
             }
-            None => assert!(
-                name.starts_with("the_guide"),
-                "{name}: when was it in the code, and which rule noticed it?"
-            ),
+            None => assert!(name.contains("guide"), "{name}: which invariant detected it?"),
         }
     }
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/guide/found.md");
     let text = std::fs::read_to_string(page).expect("the page");
-    let (before, rest) = text.split_once("| bug |").expect("the page has the table");
+    let (before, rest) = text.split_once("| Bug |").expect("the page has the table");
     let (_, after) = rest.split_once("\n\n").expect("text follows the table");
     let wanted = format!("{before}{table}\n{after}");
     if std::env::var_os("UPDATE").is_some() {

@@ -61,7 +61,8 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
         note(&what, lookup.await?);
     }
     if runnable.advertise_address.is_local() && !settings.peers.iter().all(PeerName::is_local) {
-        let problem = "other hosts cannot reach this node at a loopback address: use a name or an address of this host";
+        let problem =
+            "other hosts cannot reach this node at a loopback address: use a name or an address of this host";
         note(&format!("advertise_address {}", runnable.advertise_address), Err(problem.to_owned()));
     }
     match problems {

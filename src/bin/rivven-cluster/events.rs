@@ -70,9 +70,7 @@ fn describe(event: &Event) -> String {
         Event::RecordsUnreadable { reason } => format!("operator action required: {reason}"),
         Event::Diverged(difference) => format!("ALARM: {difference}"),
         Event::StateUnreadable { at, reason } => {
-            format!(
-                "ALARM: the state at index {at} cannot be decoded, so the log is not compacted: {reason}"
-            )
+            format!("ALARM: the state at index {at} cannot be decoded, so the log is not compacted: {reason}")
         }
         Event::QueryPanicked { reason } => format!("a query panicked, and was rejected: {reason:?}"),
         Event::Gossip(event) => describe_gossip(*event),

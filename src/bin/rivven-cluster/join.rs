@@ -123,9 +123,8 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
     let earlier = || Some(NodeFile::read(&folder.file()).ok()?.runnable.advertise_address);
     let address =
         options.address.clone().or_else(earlier).or_else(|| options.members.iter().find_map(own_address));
-    let address = address.ok_or_else(|| {
-        Failure("no route to any member: check their names, or use --address".to_owned())
-    })?;
+    let address = address
+        .ok_or_else(|| Failure("no route to any member: check their names, or use --address".to_owned()))?;
     let mut config = JoinConfig::new(token, options.members.clone(), address);
     (config.replaces, config.timeout) = (options.replace.map(access::id).transpose()?, options.timeout);
     let id = folder.join(&config, &node).await?;

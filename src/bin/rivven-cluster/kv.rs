@@ -275,7 +275,9 @@ impl Pages<'_> {
         let Some(scan) = self.next.take() else { return Ok(None) };
         let page = match self.client.scan(scan.clone()).await {
             Err(ClientError::Refused(Refusal::Compacted(_))) => {
-                eprintln!("the keys change too fast for a consistent listing; the remaining keys are read at a later index");
+                eprintln!(
+                    "the keys change too fast for a consistent listing; the remaining keys are read at a later index"
+                );
                 self.client.scan(Scan { at: None, ..scan.clone() }).await?
             }
             page => page?,

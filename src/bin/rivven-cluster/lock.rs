@@ -267,9 +267,7 @@ async fn hold(
     let code = match (released, ended) {
         (Ok(Err(ClientError::LeaseLost)), _) | (_, None) => {
             terms.report(command, &json!({ "event": "lost" }));
-            eprintln!(
-                "error: {name:?} is lost: its lease expired, or its key was deleted"
-            );
+            eprintln!("error: {name:?} is lost: its lease expired, or its key was deleted");
             LEASE_LOST
         }
         (Ok(Ok(())), Some(code)) => {
@@ -277,7 +275,9 @@ async fn hold(
             code
         }
         (Ok(Err(_)) | Err(_), Some(code)) => {
-            eprintln!("the cluster did not confirm the release of {name:?}: it is free once the lease expires");
+            eprintln!(
+                "the cluster did not confirm the release of {name:?}: it is free once the lease expires"
+            );
             code
         }
     };

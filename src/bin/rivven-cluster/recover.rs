@@ -80,10 +80,7 @@ fn explain_partitions(holdings: &Holdings) {
         println!("LOST: records that only other nodes had, of {}.", named(partial));
     }
     if !missing.is_empty() {
-        println!(
-            "LOST: all records of {}. `topic elect` restarts these partitions empty.",
-            named(missing)
-        );
+        println!("LOST: all records of {}. `topic elect` restarts these partitions empty.", named(missing));
     }
 }
 

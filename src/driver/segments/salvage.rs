@@ -165,10 +165,7 @@ impl<F: Folder> Salvage<F> {
     }
 
     fn refusal(&self) -> StorageError {
-        StorageError::Failed {
-            place: self.folder.place(),
-            reason: "a salvaged log is read-only".to_owned(),
-        }
+        StorageError::Failed { place: self.folder.place(), reason: "a salvaged log is read-only".to_owned() }
     }
 }
 

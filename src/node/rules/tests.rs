@@ -154,7 +154,7 @@ fn a_node_with_another_state_machine_neither_starts_on_the_folder_nor_joins() {
     let members: Vec<u64> = cluster.nodes[&1].membership().unwrap().members().map(NodeId::value).collect();
     assert_eq!(members, [1, 2, 3, 5]);
     let refusal = cluster.nodes[&4].status().refusal.unwrap().to_string();
-    assert!(refusal.contains("the state machine \"store\", but this program runs \"shop\""), "{refusal}");
+    assert!(refusal.contains("the state machine \"store\", but this binary runs \"shop\""), "{refusal}");
 }
 
 #[test]

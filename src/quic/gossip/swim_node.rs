@@ -102,7 +102,9 @@ pub enum SwimNodeError {
     Credentials(#[from] CredentialsError),
     /// The certificate is not a node certificate, or does not match [`SwimConfig::node_id`] and
     /// [`SwimConfig::cluster`].
-    #[error("the certificate is for {0}, not for this member: use the certificate of this member, and check `node_id` and `cluster`")]
+    #[error(
+        "the certificate is for {0}, not for this member: use the certificate of this member, and check `node_id` and `cluster`"
+    )]
     NotOurs(Identity),
     /// The endpoint cannot be opened.
     #[error(transparent)]

@@ -496,7 +496,8 @@ fn data_folder(config: &RaftConfig) -> Result<(PathBuf, Option<tempfile::TempDir
     if let Some(folder) = &config.data_dir {
         return Ok((folder.clone(), None));
     }
-    let temporary = tempfile::tempdir().map_err(|error| system("cannot create a temporary directory", error))?;
+    let temporary =
+        tempfile::tempdir().map_err(|error| system("cannot create a temporary directory", error))?;
     Ok((temporary.path().to_owned(), Some(temporary)))
 }
 

@@ -21,9 +21,8 @@ pub(super) struct ExploreArguments {
 /// Tries every order of events, and prints the result. Returns whether all invariants held.
 pub(super) fn explore<P: Protocol>(protocol: &P, arguments: &ExploreArguments) -> Result<bool, String> {
     let Some(explore) = P::EXPLORE else {
-        return Err(
-            "`explore` is not enabled for this protocol; set `Protocol::EXPLORE` to `Some(explore)`".to_owned()
-        );
+        return Err("`explore` is not enabled for this protocol; set `Protocol::EXPLORE` to `Some(explore)`"
+            .to_owned());
     };
     let range = protocol.setting().nodes;
     let nodes = arguments.nodes.unwrap_or(*range.start());
@@ -51,7 +50,8 @@ pub(super) fn explore<P: Protocol>(protocol: &P, arguments: &ExploreArguments) -
 fn parse(given: &[String]) -> Result<Limits, String> {
     let mut limits = Limits::default();
     for text in given {
-        let wrong = || format!("invalid --limit {text}: expected WHAT=COUNT with a count up to 255; see --help");
+        let wrong =
+            || format!("invalid --limit {text}: expected WHAT=COUNT with a count up to 255; see --help");
         let (what, count) = text.split_once('=').ok_or_else(wrong)?;
         let limit = match what {
             "requests" => &mut limits.requests,
