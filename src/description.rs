@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_description_is_read_as_it_was_written_and_nothing_else_is_taken_for_one() {
+    fn description_round_trips_and_invalid_bytes_are_rejected() {
         let description = Description { address: "node1.example:9093".parse().unwrap() };
         let bytes = description.encode();
         assert_eq!(Description::decode(&bytes), Some(description));

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_taken_is_spent_once() {
+    fn take_resets_the_counter() {
         let _ = take();
         spend(3);
         spend(4);

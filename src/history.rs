@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn it_returns_all_later_changes_or_says_that_some_are_deleted() {
+    fn history_returns_all_later_changes_or_reports_compaction() {
         let mut history = History::begin(LogIndex::new(5));
         for (at, key) in [(6, "a"), (6, "b"), (8, "c")] {
             history.record(change(at, key), 8);
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_changes_of_one_command_are_deleted_together() {
+    fn changes_of_one_command_are_compacted_together() {
         let mut history = History::begin(LogIndex::new(0));
         for at in 1..=10 {
             history.record(change(at, "x"), CHANGE_BYTES_MAX / 8);

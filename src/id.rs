@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zero_is_no_node() {
+    fn zero_is_not_a_valid_node_id() {
         assert_eq!(NodeId::new(0), None);
         assert_eq!(NodeId::new(3).map(NodeId::value), Some(3));
     }

@@ -316,7 +316,7 @@ mod tests {
     use crate::session::seal_listing;
 
     #[test]
-    fn a_listing_is_in_the_snapshot_and_goes_with_its_member() {
+    fn listing_survives_a_snapshot_and_is_removed_with_its_member() {
         let node = NodeId::new(4).unwrap();
         let listing = Listing { address: "node4:1".parse().unwrap(), token: Token::new(7), votes: true };
         let mut ledger = ClusterState::default();
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_executed_by_the_rules_in_force_also_after_a_snapshot() {
+    fn command_is_applied_with_the_active_version_even_after_a_snapshot() {
         let (mut state, mut machine) = (ClusterState::default(), Versions::default());
         let mut at = Position { index: LogIndex::new(1), term: Term::new(2) };
         let command = crate::session::Proposal::Command("x".into()).seal(ClusterTime::default());

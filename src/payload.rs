@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disguise_is_worn_inside_only_and_also_taken_off_by_a_panic() {
+    fn redaction_applies_only_within_its_scope_and_is_reset_by_a_panic() {
         let said = Said { command: Bytes::from_static(b"secret") };
         let bare = codec::encode(&said.command);
         assert_eq!(codec::encode(&said), bare, "nothing else is written than without the declaration");

@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tape_decides_first_and_then_the_seed_goes_on_as_if_there_had_been_none() {
+    fn tape_is_consumed_first_and_does_not_advance_the_seeded_stream() {
         let seeded = || Seed::new(1).stream("test", 0);
         let mut stream = seeded().behind(&[7, 1, 2, 3]);
         assert_eq!((stream.below(5), stream.below(300), stream.below(1 << 20)), (2, 0x0201 % 300, 3));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_fixed_for_ever() {
+    fn stream_outputs_are_stable() {
         let mut stream = Seed::new(42).stream("election", 1);
         let drawn: Vec<u64> = (0..3).map(|_| stream.below(1000)).collect();
         assert_eq!(drawn, GOLDEN, "a change here breaks the replay of every recorded run");
@@ -182,7 +182,7 @@ mod tests {
     const GOLDEN: [u64; 3] = [711, 311, 131];
 
     #[test]
-    fn a_draw_in_one_stream_leaves_the_others_alone() {
+    fn streams_are_independent() {
         let seed = Seed::new(7);
         let mut quiet = seed.stream("b", 0);
         let mut busy = seed.stream("a", 0);

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_executes_only_versions_that_it_knows_of_its_own_state_machine() {
+    fn binary_accepts_only_supported_versions_of_its_own_state_machine() {
         let program = Rules::new("store", 2..=3);
         assert_eq!([2, 3].map(|version| program.check(&store(version))), [Ok(()), Ok(())]);
         let errors =
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_cluster_begins_with_the_oldest_version_that_all_know() {
+    fn new_cluster_starts_at_the_oldest_version_that_all_members_support() {
         let (early, late) = (Rules::new("store", 1..=3), Rules::new("store", 2..=3));
         let next = |members: &[Option<&Rules>], is_new| early.next(None, members, is_new);
         assert_eq!(next(&[Some(&early), Some(&late)], true), Next::Ready(store(2)));

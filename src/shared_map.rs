@@ -277,7 +277,7 @@ mod tests {
     use crate::wire::codec;
 
     #[test]
-    fn it_does_what_an_ordinary_map_does_and_copies_stay_as_they_were() {
+    fn map_matches_btree_map_and_clones_are_isolated() {
         let mut draws = Seed::new(1).stream("shared map", 0);
         let (mut shared, mut plain) = (SharedMap::default(), BTreeMap::new());
         let mut copies = Vec::new();

@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn other_commands_change_nothing() {
+    fn undecodable_and_untyped_commands_change_nothing() {
         let mut counter = Typed::new(Counter(7));
         let unknown = own_command(&[TYPED, 1, 9]);
         assert_eq!(decode_done::<u64>(&counter.apply_in(&context(1), &unknown)), Ok(Done::Malformed));
@@ -391,13 +391,13 @@ mod tests {
     }
 
     #[test]
-    fn it_knows_whether_its_state_is_large_without_encoding_all_of_it() {
+    fn size_check_does_not_encode_the_whole_state() {
         let counter = Typed::new(Counter(u64::MAX));
         assert_eq!([8, 9].map(|bytes| counter.is_larger_than(bytes)), [Some(true), Some(false)]);
     }
 
     #[test]
-    fn its_state_is_in_the_snapshot() {
+    fn state_round_trips_through_a_snapshot() {
         let counter = Typed::new(Counter(7));
         let mut copy = Typed::new(Counter::default());
         copy.restore_as(2, &counter.snapshot()).unwrap();

@@ -24,7 +24,7 @@ fn commands() -> u64 {
 }
 
 #[test]
-fn logs_stay_short_under_an_endless_load() {
+fn logs_stay_bounded_under_sustained_load() {
     let limits = Limits { snapshot_entries: 1000, retained_entries: 100, ..Limits::default() };
     let mut cluster = Cluster::form_with(limits, vec![KeyValue::default(); 3]);
     let mut longest = 0;

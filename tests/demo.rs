@@ -24,7 +24,7 @@ fn the_demo_kills_leaders_and_loses_nothing() {
 }
 
 #[test]
-fn wrong_usage_exits_with_2_and_failure_with_1() {
+fn usage_error_exits_with_2_and_failure_with_1() {
     assert_eq!(rivven(&["no-such-command"]).status.code(), Some(2));
     assert_eq!(rivven(&["run", "--config"]).status.code(), Some(2));
     let missing = rivven(&["run", "--config", "/no/such/file.yaml"]);

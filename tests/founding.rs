@@ -80,7 +80,7 @@ fn voters(status: &Value) -> Vec<u64> {
 }
 
 #[test]
-fn a_founder_that_lists_no_peers_and_lost_its_disk_founds_no_second_cluster() {
+fn founding_node_without_peers_bootstraps_no_second_cluster_after_disk_loss() {
     let mut nodes = Nodes::founded_by_one();
     nodes.kill(1);
     std::fs::remove_dir_all(nodes.data(1)).expect("it is ours");
@@ -93,7 +93,7 @@ fn a_founder_that_lists_no_peers_and_lost_its_disk_founds_no_second_cluster() {
 }
 
 #[test]
-fn a_founder_that_lists_no_peers_and_has_a_damaged_disk_is_taken_in_again() {
+fn founding_node_without_peers_is_readmitted_after_disk_corruption() {
     let mut nodes = Nodes::founded_by_one();
     nodes.kill(1);
     let log = std::fs::File::options().write(true).open(nodes.data(1).join("log-0000000000000001"));
@@ -105,7 +105,7 @@ fn a_founder_that_lists_no_peers_and_has_a_damaged_disk_is_taken_in_again() {
 }
 
 #[test]
-fn a_cluster_that_was_founded_by_mistake_says_so_and_gives_way_to_the_older_one() {
+fn cluster_bootstrapped_by_mistake_reports_it_and_yields_to_the_older_one() {
     let mut nodes = Nodes::prepare(ALONE);
     nodes.found_alone(1);
     // The ages of two clusters count as equal if they differ by less than a second.
@@ -125,7 +125,7 @@ fn a_cluster_that_was_founded_by_mistake_says_so_and_gives_way_to_the_older_one(
 }
 
 #[test]
-fn a_node_that_lists_itself_under_another_name_says_so() {
+fn node_that_lists_itself_under_another_name_reports_it() {
     let mut nodes = Nodes::prepare("");
     nodes.configure(1, &[2]);
     let file = nodes.config(1);

@@ -11,7 +11,7 @@ fn target(name: &str) -> Target {
 
 /// The corpora also contain the input of each bug that a fuzzer found, once it is fixed.
 #[test]
-fn the_corpora_in_git_hold() {
+fn committed_fuzz_corpora_pass() {
     for (name, body) in TARGETS {
         let folder = format!("{}/fuzz/corpus/{name}", env!("CARGO_MANIFEST_DIR"));
         let mut got_far = 0;
@@ -35,43 +35,43 @@ fn noise(name: &str, tapes: u64, longest: u64) -> usize {
 }
 
 #[test]
-fn the_metadata_withstands_noise() {
+fn metadata_survives_random_input() {
     let done = noise("metadata", 1500, 1000);
     assert!(done > 30_000, "only {done} commands were not refused");
 }
 
 #[test]
-fn the_planner_withstands_noise() {
+fn planner_survives_random_input() {
     let changed = noise("planner", 3000, 300);
     assert!(changed > 10_000, "only {changed} partitions were planned");
 }
 
 #[test]
-fn raft_withstands_noise() {
+fn raft_survives_random_input() {
     let committed = noise("raft", 2000, 3000);
     assert!(committed > 1000, "only {committed} entries were committed");
 }
 
 #[test]
-fn a_store_withstands_noise() {
+fn store_survives_random_input() {
     let done = noise("storage", 300, 1600);
     assert!(done > 20_000, "only {done} steps were done");
 }
 
 #[test]
-fn whole_nodes_withstand_noise() {
+fn nodes_survive_random_input() {
     let answered = noise("node", 120, 8000);
     assert!(answered > 1000, "only {answered} requests were answered as wished");
 }
 
 #[test]
-fn members_replicas_and_a_cluster_withstand_noise() {
+fn members_replicas_and_cluster_survive_random_input() {
     assert_eq!(noise("replica", 300, 3000), 300);
     assert_eq!(noise("swim", 20, 200), 20);
     assert_eq!(noise("cluster", 4, 300), 4);
 }
 
 #[test]
-fn a_file_of_noise_is_refused() {
+fn file_of_random_bytes_is_rejected() {
     assert_eq!(noise("config", 2000, 300), 0);
 }

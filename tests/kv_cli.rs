@@ -60,7 +60,7 @@ fn transact(nodes: &Nodes, transaction: &Value) -> (Option<i32>, Value) {
 }
 
 #[test]
-fn keys_and_values_are_bytes_and_changes_are_seen_in_their_order() {
+fn keys_and_values_are_bytes_and_changes_are_watched_in_order() {
     let nodes = Nodes::start("");
     any_bytes_survive(&nodes);
     a_transaction_is_executed_as_a_whole(&nodes);
@@ -258,7 +258,7 @@ fn token(holder: &Beside) -> u64 {
 }
 
 #[test]
-fn one_program_at_a_time_holds_a_lock() {
+fn only_one_process_holds_a_lock_at_a_time() {
     let mut nodes = Nodes::start("");
     a_lock_passes_on_in_order(&nodes);
     a_killed_holder_loses_the_lock(&nodes);

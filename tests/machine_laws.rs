@@ -188,7 +188,7 @@ macro_rules! laws {
             }
 
             #[test]
-            fn time_never_goes_back() {
+            fn time_is_monotonic() {
                 time_must_not_go_back::<$subject>();
             }
         }
@@ -578,7 +578,7 @@ impl Subject for Formed {
 }
 
 #[test]
-fn a_batch_number_that_was_never_given_stops_the_driver() {
+fn unknown_write_id_panics() {
     let mut node = support::start_node(1, 3, 1, Durable::default(), Instant::ORIGIN);
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         node.handle(Instant::ORIGIN, node::Input::Written(WriteId::new(9)));

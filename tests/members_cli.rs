@@ -67,7 +67,7 @@ fn voters(members: &serde_json::Value) -> Vec<u64> {
 }
 
 #[test]
-fn members_come_hand_over_leave_and_the_last_one_recovers() {
+fn members_join_transfer_leadership_leave_and_the_last_one_recovers() {
     let mut nodes = Nodes::start("");
     nodes.until(1, |members| voters(members) == [1, 2, 3] && members["leader"].is_u64());
 
@@ -124,7 +124,7 @@ fn members_come_hand_over_leave_and_the_last_one_recovers() {
 }
 
 #[test]
-fn status_tells_who_is_there_who_died_and_who_said_goodbye() {
+fn status_shows_alive_dead_and_departed_members() {
     let mut nodes = Nodes::start("");
     for by in 1..=3 {
         (1..=3).for_each(|of| nodes.until_held(by, of, "Alive"));
@@ -154,7 +154,7 @@ fn status_tells_who_is_there_who_died_and_who_said_goodbye() {
 }
 
 #[test]
-fn a_demoted_voter_stays_a_learner_whoever_leads_and_however_often_it_starts() {
+fn demoted_voter_stays_a_learner_across_leader_changes_and_restarts() {
     let mut nodes = Nodes::start("");
     nodes.until(1, |members| voters(members) == [1, 2, 3] && members["leader"].is_u64());
     let demoted = nodes.operate(&["member", "demote", "3"], 1);

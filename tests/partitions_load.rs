@@ -256,7 +256,7 @@ impl Load {
 }
 
 #[test]
-fn producers_lose_nothing_while_a_node_comes_one_drains_and_one_is_killed() {
+fn producers_lose_nothing_while_nodes_join_drain_and_crash() {
     let mut nodes = Nodes::start(PARTITIONING);
     let load = Load::begin(&nodes);
 
@@ -311,7 +311,7 @@ fn run_on_a_small_disk(nodes: &mut Nodes, node: u64) {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_node_whose_disk_is_full_says_so_and_stops_and_nothing_is_lost() {
+fn node_with_a_full_disk_reports_it_and_stops_without_data_loss() {
     let mut nodes = Nodes::start(PARTITIONING);
     nodes.kill(3);
     run_on_a_small_disk(&mut nodes, 3);

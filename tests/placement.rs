@@ -27,7 +27,7 @@ fn nodes() -> Vec<RingNode> {
 }
 
 #[test]
-fn nodes_and_their_points_are_hashed_as_written_down() {
+fn node_and_ring_point_hashes_match_the_golden_values() {
     assert_eq!(rows("node").count(), 23);
     for row in rows("node") {
         let node = hash::node(row[0]);
@@ -37,7 +37,7 @@ fn nodes_and_their_points_are_hashed_as_written_down() {
 }
 
 #[test]
-fn keys_and_whose_they_are_on_a_ring_and_by_rendezvous_are_as_written_down() {
+fn ring_and_rendezvous_key_placement_matches_the_golden_values() {
     let mut ring = HashRing::new(8);
     ring.add_nodes(nodes()).expect("sound nodes");
     let (mut weighted, mut equal) = (Rendezvous::new(), Rendezvous::new());

@@ -200,7 +200,7 @@ impl Service {
 }
 
 #[test]
-fn what_is_counted_can_be_scraped_with_what_it_means() {
+fn metrics_can_be_scraped_with_their_help_text() {
     let mut service = Service::new("");
     service.start("");
     service.until_it_leads();
@@ -214,7 +214,7 @@ fn what_is_counted_can_be_scraped_with_what_it_means() {
 }
 
 #[test]
-fn the_log_says_as_much_as_it_is_asked_for_and_of_which_node_and_term() {
+fn log_output_respects_the_level_and_includes_node_and_term() {
     for (asked, is_said) in [("RUST_LOG=rivven_cluster=debug", true), ("RUST_LOG=error", false)] {
         let mut service = Service::new("");
         service.start(&format!("export {asked}"));
@@ -230,7 +230,7 @@ fn the_log_says_as_much_as_it_is_asked_for_and_of_which_node_and_term() {
 
 /// The recent inputs of a node are written to a file when an operator or a signal requests it.
 #[test]
-fn what_it_was_told_last_is_written_down_when_somebody_asks() {
+fn flight_recording_is_written_on_request() {
     let mut service = Service::new("  recorder: {payloads: whole}\n");
     service.start("");
     service.until_it_leads();
@@ -257,7 +257,7 @@ fn what_it_was_told_last_is_written_down_when_somebody_asks() {
 /// The allocator reads this setting when the process starts.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_node_keeps_free_memory_for_ten_seconds_unless_it_has_another_setting() {
+fn node_retains_freed_memory_for_ten_seconds_by_default() {
     for (set, kept) in [("", "10000"), ("export MIMALLOC_PURGE_DELAY=5", "5")] {
         let mut service = Service::new("");
         service.start(set);
@@ -270,7 +270,7 @@ fn a_node_keeps_free_memory_for_ten_seconds_unless_it_has_another_setting() {
 }
 
 #[test]
-fn certificates_are_renewed_when_their_files_change() {
+fn certificates_are_reloaded_when_their_files_change() {
     let mut service = Service::new("");
     service.start("");
     service.until_it_leads();
@@ -293,7 +293,7 @@ fn certificates_are_renewed_when_their_files_change() {
 
 /// Ctrl-S in a terminal stops its output, and so does a log service that is down.
 #[test]
-fn a_node_goes_on_although_nothing_reads_its_output() {
+fn node_keeps_running_while_its_output_is_not_read() {
     let service = Service::new("");
     let mut node = Command::new(env!("CARGO_BIN_EXE_rivven-cluster"));
     let node = node.args(["run", "--config", &service.config()]).env("RUST_LOG", "trace");
@@ -314,7 +314,7 @@ fn a_node_goes_on_although_nothing_reads_its_output() {
 /// The folder of the certificates does not answer, like one on a network whose server is down.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_node_goes_on_while_its_certificates_cannot_be_read() {
+fn node_keeps_running_while_its_certificates_are_unreadable() {
     use std::os::unix::fs::OpenOptionsExt as _;
     const O_NONBLOCK: i32 = 0o4000;
     let mut service = Service::new("");
@@ -342,7 +342,7 @@ fn a_node_goes_on_while_its_certificates_cannot_be_read() {
 }
 
 #[test]
-fn a_folder_that_cannot_be_written_is_named_before_anything_starts() {
+fn unwritable_directory_is_reported_before_startup() {
     let mut service = Service::new("");
     std::fs::write(service.folder.path().join("data"), "a file is in the way").expect("a writable folder");
     service.start("");
@@ -380,7 +380,7 @@ fn a_node_whose_disk_is_full_stops_with_a_reason_and_loses_nothing() {
 }
 
 #[test]
-fn with_however_few_files_it_may_open_it_runs_or_says_why_not() {
+fn node_runs_or_reports_an_error_at_any_open_file_limit() {
     let mut service = Service::new("");
     let mut ran = false;
     for most in (3..40).step_by(2) {
@@ -409,7 +409,7 @@ fn with_however_few_files_it_may_open_it_runs_or_says_why_not() {
 /// Only on Linux does a node find out which signals it ignores.
 #[cfg(target_os = "linux")]
 #[test]
-fn a_node_whose_terminal_is_closed_stops_in_order_unless_it_is_to_outlive_it() {
+fn sighup_shuts_a_node_down_gracefully_unless_it_is_ignored() {
     use rustix::process::Signal;
     let mut service = Service::new("");
     // Under `nohup` the node would inherit the ignored signal from this test, and a shell cannot reset it.
@@ -429,7 +429,7 @@ fn a_node_whose_terminal_is_closed_stops_in_order_unless_it_is_to_outlive_it() {
 }
 
 #[test]
-fn a_node_that_is_not_there_is_asked_until_the_time_is_over() {
+fn status_retries_an_unreachable_node_until_the_timeout() {
     let service = Service::new("");
     let asked = rivven(&["status", "--timeout", "1", "--config", &service.config()]);
     assert_eq!(asked.status.code(), Some(1));
@@ -437,7 +437,7 @@ fn a_node_that_is_not_there_is_asked_until_the_time_is_over() {
 }
 
 #[test]
-fn a_file_is_checked_with_all_that_it_names_and_printed_with_all_that_it_means() {
+fn check_validates_referenced_files_and_prints_the_effective_configuration() {
     let service = Service::new("");
     let checked = rivven(&["check", "--config", &service.config()]);
     assert!(checked.status.success(), "{}", text(&checked.stderr));
@@ -461,7 +461,7 @@ fn a_file_is_checked_with_all_that_it_names_and_printed_with_all_that_it_means()
 }
 
 #[test]
-fn an_authority_issues_for_its_own_cluster_only_and_keys_are_for_their_owner() {
+fn ca_issues_only_for_its_own_cluster_and_key_files_are_owner_only() {
     use std::os::unix::fs::PermissionsExt as _;
     let folder = tempfile::tempdir().expect("a folder");
     certs(folder.path());
@@ -483,7 +483,7 @@ fn an_authority_issues_for_its_own_cluster_only_and_keys_are_for_their_owner() {
 }
 
 #[test]
-fn shells_complete_its_commands() {
+fn shell_completions_list_the_commands() {
     for shell in ["bash", "zsh", "fish"] {
         let script = rivven(&["completions", shell]);
         assert!(script.status.success() && text(&script.stdout).contains("consume"), "{shell}");

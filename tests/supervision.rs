@@ -110,7 +110,7 @@ impl Drop for Service {
 }
 
 #[test]
-fn a_node_is_ready_when_its_cluster_has_a_leader_and_alive_before() {
+fn node_is_live_at_once_and_ready_when_its_cluster_has_a_leader() {
     let mut lonely = Service::new("\"127.0.0.1:1\"");
     lonely.run(None);
     let alive = until("an answer", || lonely.get("/health"));
@@ -132,7 +132,7 @@ fn a_node_is_ready_when_its_cluster_has_a_leader_and_alive_before() {
 
 /// Connections that send nothing take no file and no time from the node.
 #[test]
-fn idle_connections_do_not_keep_others_from_the_metrics() {
+fn idle_connections_do_not_block_the_metrics_endpoint() {
     let mut service = Service::new("");
     service.run(None);
     until("an answer", || service.get("/health"));
@@ -143,7 +143,7 @@ fn idle_connections_do_not_keep_others_from_the_metrics() {
 }
 
 #[test]
-fn systemd_learns_that_the_node_runs_works_and_stops() {
+fn systemd_is_notified_of_readiness_liveness_and_shutdown() {
     let mut service = Service::new("");
     let path = service.folder.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("a writable folder");
@@ -161,7 +161,7 @@ fn systemd_learns_that_the_node_runs_works_and_stops() {
 }
 
 #[test]
-fn the_exit_code_says_whether_it_is_useful_to_start_the_node_again() {
+fn exit_code_indicates_whether_a_restart_can_help() {
     let service = Service::new("");
     let run = || rivven(&["run", "--config", &service.config()]);
     let correct = std::fs::read_to_string(service.config()).expect("a file");
@@ -183,7 +183,7 @@ fn the_exit_code_says_whether_it_is_useful_to_start_the_node_again() {
 
 /// The system passes only those signals to the first process of a container that it handles.
 #[test]
-fn a_command_that_is_the_first_process_of_a_container_ends_with_a_signal() {
+fn command_running_as_pid_1_terminates_on_a_signal() {
     let probe = Command::new("unshare").args(["--pid", "--fork", "true"]).output();
     if !probe.is_ok_and(|probe| probe.status.success()) {
         eprintln!("left out: this test needs root and namespaces of processes");

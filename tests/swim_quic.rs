@@ -68,7 +68,7 @@ async fn three() -> [SwimNode; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_find_each_other_hear_what_they_say_and_see_them_leave() {
+async fn members_discover_each_other_exchange_metadata_and_observe_departures() {
     let [first, second, third] = three().await;
     let mut events = first.events();
     let long = vec![7; 3000];
@@ -87,7 +87,7 @@ async fn members_find_each_other_hear_what_they_say_and_see_them_leave() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_dropped_is_dead_and_comes_back_under_its_id() {
+async fn dropped_member_is_declared_dead_and_rejoins_with_its_id() {
     let [first, second, third] = three().await;
     let (id, address) = (third.id(), third.address());
     drop(third);
@@ -115,7 +115,7 @@ async fn a_member_that_is_dropped_is_dead_and_comes_back_under_its_id() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_are_refused_and_wrong_configurations_explained() {
+async fn unauthenticated_peers_are_rejected_and_invalid_configurations_explained() {
     let first = SwimNode::new(quick()).await.unwrap();
     let stranger = Authority::generate("other").unwrap();
     let identity =
@@ -155,7 +155,7 @@ async fn gossip(node: &RunningNode) -> Option<(SocketAddr, usize)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_listen_everywhere_find_the_address_at_which_their_peers_reach_them() {
+async fn nodes_bound_to_a_wildcard_address_discover_their_reachable_address() {
     let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::generate("test").unwrap());
     let ports = [1, 2].map(|_| (free_address().port(), free_address().port()));
     let names = ports.map(|(port, _)| format!("localhost:{port}").parse::<PeerName>().unwrap());

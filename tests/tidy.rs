@@ -278,7 +278,7 @@ fn complain(complaints: &[String]) {
 }
 
 #[test]
-fn imports_follow_the_arrows() {
+fn imports_follow_the_layering() {
     let mut complaints = Vec::new();
     for (path, text) in all_sources().iter().filter(|(path, _)| !is_test(path)) {
         let Some(part) = part_of(path) else { continue };
@@ -308,7 +308,7 @@ fn imports_follow_the_arrows() {
 }
 
 #[test]
-fn the_cores_are_pure() {
+fn sans_io_modules_are_pure() {
     let mut complaints = Vec::new();
     for (path, text) in all_sources() {
         let is_core = part_of(&path).is_some_and(|part| CORES.contains(&part.as_str()));
@@ -324,7 +324,7 @@ fn the_cores_are_pure() {
 }
 
 #[test]
-fn nothing_is_left_undone() {
+fn no_placeholders_debug_macros_or_ignored_tests() {
     let mut complaints = Vec::new();
     for (path, text) in all_sources().iter().filter(|(path, _)| !path.ends_with("tidy.rs")) {
         for (number, line) in (1..).zip(text.lines()) {
@@ -339,7 +339,7 @@ fn nothing_is_left_undone() {
 }
 
 #[test]
-fn files_say_why_they_exist() {
+fn every_file_has_a_module_doc() {
     let mut complaints = Vec::new();
     for (path, text) in all_sources() {
         let is_target = path.components().any(|part| part.as_os_str() == "fuzz_targets");
@@ -442,7 +442,7 @@ impl Imports {
 }
 
 #[test]
-fn no_modules_import_each_other() {
+fn modules_have_no_import_cycles() {
     let imports = Imports::read();
     let mut arrows: BTreeMap<Module, BTreeSet<Module>> = BTreeMap::new();
     for (module, path) in &imports.paths {

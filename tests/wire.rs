@@ -42,7 +42,7 @@ fn decode_one(bytes: &[u8]) -> Result<Decoded, WireError> {
 }
 
 #[test]
-fn what_was_written_reads_back_one_frame_after_the_other() {
+fn written_frames_read_back_in_order() {
     let mut stream = BytesMut::new();
     for frame in frames() {
         stream.extend_from_slice(&encoded(&frame));
@@ -66,13 +66,13 @@ fn the_commands_of_an_append_are_decoded_into_one_allocation() {
 }
 
 #[test]
-fn the_bytes_of_a_frame_are_fixed() {
+fn frame_encoding_is_stable() {
     let frame = Frame::Request { id: 1, request: Request::Status };
     assert_eq!(encoded(&frame), [1, 2, 0, 0, 2, 0, 0, 0, 254, 200, 108, 109, 1, 3]);
 }
 
 #[test]
-fn every_part_of_a_frame_is_incomplete_and_left_alone() {
+fn every_prefix_of_a_frame_is_incomplete_and_not_consumed() {
     let whole = encoded(&append());
     for length in 0..whole.len() {
         let mut part = BytesMut::from(&whole[..length]);
@@ -83,14 +83,14 @@ fn every_part_of_a_frame_is_incomplete_and_left_alone() {
 }
 
 #[test]
-fn another_version_is_refused() {
+fn different_version_is_rejected() {
     let mut bytes = encoded(&append());
     bytes[0] = VERSION + 1;
     assert_eq!(decode_one(&bytes), Err(WireError::Version { found: VERSION + 1 }));
 }
 
 #[test]
-fn an_unknown_kind_is_passed_over_by_its_length() {
+fn unknown_frame_kind_is_skipped_by_its_length() {
     let mut bytes = encoded(&append());
     bytes[1] = 200;
     bytes.extend_from_slice(&encoded(&append()));
@@ -100,7 +100,7 @@ fn an_unknown_kind_is_passed_over_by_its_length() {
 }
 
 #[test]
-fn a_length_beyond_the_limit_is_refused_before_anything_is_read() {
+fn oversized_length_is_rejected_before_the_body_is_read() {
     let mut bytes = encoded(&append());
     bytes[4..8].copy_from_slice(&u32::MAX.to_le_bytes());
     let length = usize::try_from(u32::MAX).unwrap();
@@ -108,14 +108,14 @@ fn a_length_beyond_the_limit_is_refused_before_anything_is_read() {
 }
 
 #[test]
-fn reserved_bits_are_refused() {
+fn reserved_bits_are_rejected() {
     let mut bytes = encoded(&append());
     bytes[2] = 1;
     assert_eq!(decode_one(&bytes), Err(WireError::Reserved { found: 1 }));
 }
 
 #[test]
-fn a_flipped_bit_in_the_body_is_found() {
+fn flipped_bit_in_the_body_is_detected() {
     let whole = encoded(&append());
     for byte in HEADER_BYTES..whole.len() {
         let mut bytes = whole.clone();
@@ -125,7 +125,7 @@ fn a_flipped_bit_in_the_body_is_found() {
 }
 
 #[test]
-fn a_body_of_another_kind_is_refused() {
+fn body_of_another_kind_is_rejected() {
     let mut bytes = encoded(&append());
     bytes[1] = 3;
     assert!(matches!(decode_one(&bytes), Err(WireError::Body { kind: 3, .. })), "{:?}", decode_one(&bytes));
@@ -139,7 +139,7 @@ fn a_value_that_is_too_long_for_a_frame_is_not_encoded() {
 }
 
 #[test]
-fn a_node_id_of_zero_and_a_wrong_voter_set_cannot_be_decoded() {
+fn zero_node_id_and_invalid_voter_set_fail_to_decode() {
     use rivven_cluster::wire::codec;
     assert!(codec::decode::<rivven_cluster::id::NodeId>(&codec::encode(&0_u64)).is_err());
     for wrong in [vec![], vec![2_u64, 1], vec![1, 1]] {
@@ -149,7 +149,7 @@ fn a_node_id_of_zero_and_a_wrong_voter_set_cannot_be_decoded() {
 
 /// Replays the corpus in git on stable Rust. After a change of the frames, run it once with `UPDATE=1`.
 #[test]
-fn the_fuzz_corpus_holds() {
+fn fuzz_corpus_passes() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/wire");
     if std::env::var_os("UPDATE").is_some() {
         let names = ["append", "greeting", "propose", "done", "busy"];
@@ -170,7 +170,7 @@ fn the_fuzz_corpus_holds() {
 
 /// Tries the inputs with which libFuzzer would begin: valid frames with each byte changed.
 #[test]
-fn bytes_near_a_frame_never_panic() {
+fn mutated_frames_never_panic() {
     for frame in frames() {
         let whole = encoded(&frame);
         for place in 0..whole.len() {

@@ -14,7 +14,7 @@ fn sim(arguments: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn wrong_usage_exits_with_2_and_says_what_there_is() {
+fn usage_error_exits_with_2_and_lists_the_choices() {
     assert_eq!(sim(&["run"]).0, Some(2));
     let (code, _, error) = sim(&["run", "--seed", "1", "--ignore", "no-such-rule"]);
     assert_eq!(code, Some(2));
@@ -60,7 +60,7 @@ fn a_run_writes_its_plan_its_trace_and_its_history_and_replays_from_the_plan() {
 }
 
 #[test]
-fn shards_of_a_sweep_are_its_parts() {
+fn shards_partition_a_sweep() {
     let seeds = |shard: &str| {
         let (code, text, _) = sim(&["sweep", "--seeds", "9", "--shard", shard, "--hashes"]);
         assert_eq!(code, Some(0), "{text}");
@@ -106,7 +106,7 @@ fn column(data: &serde_json::Value, table: &str, name: &str) -> Vec<i64> {
 }
 
 #[test]
-fn a_report_is_one_page_with_every_event_and_arrows_that_go_forward() {
+fn report_is_one_page_with_every_event_and_forward_arrows() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("report.html");
     for world in ["pure", "turmoil"] {
@@ -130,7 +130,7 @@ fn a_report_is_one_page_with_every_event_and_arrows_that_go_forward() {
 }
 
 #[test]
-fn only_the_last_events_of_a_run_are_drawn_if_that_is_asked_for() {
+fn report_can_be_limited_to_the_last_events() {
     let folder = tempfile::tempdir().expect("a folder");
     let out = folder.path().join("report.html").display().to_string();
     let (code, text, _) = sim(&["report", "--seed", "3", "--events", "500", "--out", &out]);
@@ -141,13 +141,13 @@ fn only_the_last_events_of_a_run_are_drawn_if_that_is_asked_for() {
 }
 
 #[test]
-fn when_nothing_is_broken_there_is_nothing_inevitable() {
+fn inevitable_reports_nothing_without_a_violation() {
     let (code, text, _) = sim(&["inevitable", "--seed", "3"]);
     assert_eq!((code, text.trim()), (Some(0), "no violation: there is nothing to analyze"));
 }
 
 #[test]
-fn a_hunt_that_finds_nothing_says_so_in_json() {
+fn hunt_without_findings_reports_json() {
     let (code, text, _) = sim(&["hunt", "--seeds", "3"]);
     assert_eq!(code, Some(0), "{text}");
     let found: serde_json::Value = serde_json::from_str(&text).expect("JSON");

@@ -95,7 +95,7 @@ async fn fly(folder: &Path, base_port: u16, payloads: Payloads) -> Vec<PathBuf> 
 }
 
 #[test]
-fn what_nodes_of_a_cluster_were_told_makes_bare_nodes_say_the_same() {
+fn flight_recordings_of_a_cluster_replay_to_the_same_outputs() {
     for (payloads, base_port) in [(Payloads::Hashed, 27_400), (Payloads::Whole, 27_410)] {
         let folder = tempfile::tempdir().expect("a folder");
         let flights = block_on(fly(folder.path(), base_port, payloads));
@@ -159,7 +159,7 @@ fn launch(folder: &Path, clock: Broken) -> rivven_cluster::quic::RunningNode {
 
 /// Something that no test has thought of: the node panics. What is left is a file; and two commands later, a picture.
 #[test]
-fn a_panic_in_production_is_a_picture_in_two_commands() {
+fn production_panic_becomes_a_report_in_two_commands() {
     let folder = tempfile::tempdir().expect("a folder");
     let ended = block_on(async {
         let is_broken = Arc::new(AtomicBool::new(false));
@@ -193,7 +193,7 @@ fn a_flight(folder: &Path, base_port: u16) -> PathBuf {
 }
 
 #[test]
-fn some_inputs_could_have_been_lost_and_a_finished_write_could_not() {
+fn branching_can_drop_some_inputs_but_not_a_completed_write() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = a_flight(folder.path(), 27_420);
     let flight = Flight::decode(&std::fs::read(&path).expect("a flight")).expect("a flight");
@@ -229,7 +229,7 @@ fn as_input(step: &Step) -> Option<&Input> {
 }
 
 #[test]
-fn what_is_no_flight_or_not_the_same_any_more_is_refused_or_shows() {
+fn invalid_or_altered_flight_recording_is_rejected_or_diverges() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = a_flight(folder.path(), 27_430);
     let bytes = std::fs::read(&path).expect("a flight");

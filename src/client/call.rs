@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_is_followed_at_once_but_the_next_one_after_a_pause() {
+    fn first_redirect_is_followed_immediately_and_the_next_after_a_backoff() {
         let (mut call, mut nodes) = (command(), nodes());
         assert_eq!(rejected(&mut call, &mut nodes, 1, hint(2)), Next::AtOnce);
         assert_eq!(call.begin(NOW, &mut nodes), Ok(name(2)));
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_names_its_own_address_is_not_asked_again() {
+    fn redirect_to_the_same_node_is_ignored() {
         let (mut call, mut nodes) = (command(), nodes());
         assert_eq!(call.begin(NOW, &mut nodes), Ok(name(1)));
         assert_eq!(rejected(&mut call, &mut nodes, 1, hint(1)), Next::Pause);
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_leaves_a_node_that_is_busy_or_cut_off_from_the_others() {
+    fn query_fails_over_from_a_busy_or_partitioned_node() {
         for rejection in [Rejection::Unconfirmed, Rejection::Busy] {
             let (mut call, mut nodes) = (query(), nodes());
             nodes.prefer(Some(name(2)));
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_was_not_reached_is_tried_after_all_others() {
+    fn unreachable_node_is_tried_last() {
         let (mut call, mut nodes) = (query(), nodes());
         let failed = || Err(Failure::NotSent("it does not answer".to_owned()));
         let mut asked = Vec::new();
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_repeated_after_a_lost_answer_only_if_it_may_be() {
+    fn only_idempotent_commands_are_retried_after_a_lost_reply() {
         let lost = || Err(Failure::Lost("the connection broke".to_owned()));
         let next = command().answered(NOW, &name(1), lost(), &mut nodes());
         assert!(matches!(next, Next::Done(Err(ClientError::Unknown(_)))));
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_gives_up_when_no_node_accepts_its_certificate() {
+    fn request_fails_when_all_nodes_reject_the_certificate() {
         let (mut call, mut nodes) = (query(), nodes());
         let refused = || Err(Failure::Refused("expired".to_owned()));
         assert_eq!(call.answered(NOW, &name(1), refused(), &mut nodes), Next::Pause);
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_attempt_of_a_query_goes_to_the_node_of_the_process() {
+    fn only_the_first_attempt_of_a_query_goes_to_the_in_process_node() {
         let (mut call, mut nodes) = (query(), nodes());
         nodes.set_own(name(3));
         assert_eq!(call.begin(NOW, &mut nodes), Ok(name(3)));
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_of_the_node_in_the_process_changes_no_preference() {
+    fn failure_of_the_in_process_node_keeps_the_preferred_node() {
         let (mut call, mut nodes) = (query(), nodes());
         nodes.set_own(name(3));
         nodes.prefer(Some(name(2)));

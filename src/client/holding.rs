@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_learns_that_its_key_is_gone() {
+    fn lock_holder_detects_deletion_of_its_key() {
         let put = &Transaction::new().then(Operation::hold("k", "other"));
         let delete = &Transaction::new().then(Operation::delete("k"));
         assert_eq!(follow(&[], false), Ok(()));

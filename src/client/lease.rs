@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_counts_from_the_request_and_a_late_answer_does_not_revive_it() {
+    fn lease_counts_from_send_time_and_a_late_reply_does_not_revive_it() {
         let mut time = LeaseTime::new(Duration::from_secs(20), at(0));
         assert_eq!((time.due(), time.until()), (at(5), Some(at(18))));
         time.renewed(at(5), at(17));

@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commands_of_a_session_are_in_flight_together() {
+    fn session_commands_are_pipelined() {
         let mut client = client();
         [1, 2, 3].into_iter().for_each(|id| execute(&mut client, id, "a"));
         let ticket = |number, oldest| Ticket { session: SESSION, number, oldest };
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_command_gets_another_number_and_the_others_wait_for_it() {
+    fn rejected_command_is_renumbered_and_blocks_later_commands() {
         let mut client = client();
         execute(&mut client, 1, "a");
         answer(&mut client, 1, 1, Reply::Expired);
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_without_an_answer_is_sent_again_until_its_time_is_over() {
+    fn unanswered_session_command_is_retried_until_its_deadline() {
         let mut client = client();
         execute(&mut client, 1, "a");
         let outcome = Err(Failure::Lost("the connection broke".to_owned()));

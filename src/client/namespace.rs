@@ -103,7 +103,7 @@ mod tests {
     use crate::state_machine::{Context, StateMachine as _};
 
     #[test]
-    fn two_programs_use_the_same_keys_in_one_map() {
+    fn namespaces_isolate_equal_keys() {
         let (mut map, mut index) = (KeyValue::default(), 1);
         let mut transact = |namespace: &Namespace, transaction: Transaction| {
             index += 1;

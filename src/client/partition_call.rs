@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_may_be_written_is_repeated_with_a_stamp_for_a_limited_time() {
+    fn possibly_written_batch_is_retried_only_if_idempotent_and_for_a_limited_time() {
         let mut call = batch(Some(Stamp { producer: ProducerId::new(1), sequence: 0 }));
         assert_eq!(call.begin(at(1000)), Ok(ATTEMPT));
         assert_eq!(answered(&mut call, PartitionRequestError::Deposed), None);
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_every_leader_has_rejected_is_not_written() {
+    fn batch_rejected_by_every_leader_is_reported_as_not_written() {
         let mut call = batch(None);
         assert_eq!(
             call.not_sent(PartitionError::Leaderless(PartitionId { topic: TopicId::new(1), number: 0 })),

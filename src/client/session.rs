@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_was_overtaken_gets_another_number_and_then_goes_alone() {
+    fn overtaken_command_is_renumbered_and_retried_alone() {
         let mut numbers = numbers();
         assert_eq!(numbers.begin(false), Ok(Some(1)));
         assert_eq!(numbers.answered(NOW, 1, Reply::Expired, &call(false)), Ok(None));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_command_that_may_be_executed_is_not_sent_again() {
+    fn possibly_applied_command_is_not_retried_under_a_new_number() {
         let mut numbers = numbers();
         assert_eq!(numbers.begin(false), Ok(Some(1)));
         assert_eq!(numbers.answered(NOW, 1, Reply::Expired, &call(true)), Err(ClientError::SessionExpired));

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_advertises_an_address_that_others_reach_or_finds_one_while_it_runs() {
+    fn gossip_address_is_reachable_or_discovered_at_runtime() {
         for (host, bind, advertised) in [
             ("10.0.0.5", "0.0.0.0", "10.0.0.5"),
             ("203.0.113.7", "10.0.0.5", "203.0.113.7"),

@@ -36,7 +36,7 @@ fn assert_says(error: &ConfigError, key: &str, line: u64, parts: &[&str]) {
 }
 
 #[test]
-fn what_a_file_means_is_a_file_that_means_the_same() {
+fn effective_settings_round_trip() {
     let all = format!(
         "{PUBLISHED}  rack: \"a \\\"b\\\": #1 'c'\"\n  name: demo\n  data_dir: /data here\n  tls: {{ ca: a, cert: b, key: c }}\n  \
          metrics_address: 127.0.0.1:9100\n  recorder: {{ enabled: false }}\n"
@@ -50,7 +50,7 @@ fn what_a_file_means_is_a_file_that_means_the_same() {
 }
 
 #[test]
-fn the_published_file_parses_as_it_stands() {
+fn published_example_parses_unchanged() {
     let settings = parse(PUBLISHED).unwrap();
     assert_eq!(settings.node_id.value(), 1);
     assert_eq!(settings.bind_address.port(), 9093);
@@ -63,7 +63,7 @@ fn the_published_file_parses_as_it_stands() {
 }
 
 #[test]
-fn gossip_begins_with_the_peers_of_raft_if_it_names_none_and_is_off_without_its_section() {
+fn gossip_is_opt_in_and_seeds_default_to_raft_peers() {
     let short = PUBLISHED.replace("    known_peers: [\"node2:7946\"]\n", "");
     let gossip = parse(&short).unwrap().gossip.unwrap();
     let names: Vec<&str> = gossip.known_peers.iter().map(PeerName::as_str).collect();
@@ -73,7 +73,7 @@ fn gossip_begins_with_the_peers_of_raft_if_it_names_none_and_is_off_without_its_
 }
 
 #[test]
-fn a_file_that_cannot_be_run_says_what_is_missing() {
+fn runnable_reports_the_first_missing_key() {
     let error = parse(PUBLISHED).unwrap().runnable().unwrap_err();
     assert_eq!(error.key, "cluster.advertise_address");
     let advertised = PUBLISHED.replace("  raft:", "  advertise_address: \"node1:9093\"\n  raft:");
@@ -88,13 +88,13 @@ fn a_file_that_cannot_be_run_says_what_is_missing() {
 }
 
 #[test]
-fn a_wrong_key_is_named_with_its_line_and_the_right_ones() {
+fn unknown_key_error_has_its_line_and_the_valid_keys() {
     let error = error_of("    election_timeout_min_ms: 150", "    electon_timeout_min_ms: 150");
     assert_says(&error, "cluster.raft.electon_timeout_min_ms", 6, &["election_timeout_min_ms"]);
 }
 
 #[test]
-fn a_wrong_value_is_named_with_its_line() {
+fn invalid_value_error_has_its_key_and_line() {
     let error = error_of("    virtual_nodes: 128", "    virtual_nodes: many");
     assert_says(&error, "cluster.partitioning.virtual_nodes", 13, &["many", "whole number"]);
     let error = error_of("  node_id: 1", "  node_id: 0");
@@ -110,7 +110,7 @@ fn a_wrong_value_is_named_with_its_line() {
 }
 
 #[test]
-fn an_impossible_combination_is_named_with_its_line() {
+fn conflicting_values_error_has_a_key_and_line() {
     let error = error_of("    election_timeout_min_ms: 150", "    election_timeout_min_ms: 400");
     assert_says(&error, "cluster.raft.election_timeout_min_ms", 6, &["from 400ms to 300ms"]);
     let error = error_of(
@@ -123,7 +123,7 @@ fn an_impossible_combination_is_named_with_its_line() {
 }
 
 #[test]
-fn partitioning_says_how_patient_the_controller_is() {
+fn partitioning_section_is_parsed_and_validated() {
     let without = PUBLISHED.split("  partitioning:").next().unwrap();
     assert_eq!(parse(without).unwrap().partitioning, None);
     let plain = parse(PUBLISHED).unwrap().partitioning.unwrap();
@@ -153,7 +153,7 @@ fn partitioning_says_how_patient_the_controller_is() {
 }
 
 #[test]
-fn limits_are_what_the_file_says_and_those_that_make_no_sense_are_named() {
+fn limits_section_is_parsed_and_validated() {
     let plain = parse(PUBLISHED).unwrap();
     let defaults = (ConnectionLimits::default(), Limits::default());
     assert_eq!((plain.connections, plain.limits, plain.metrics_address), (defaults.0, defaults.1, None));
@@ -199,7 +199,7 @@ fn limits_are_what_the_file_says_and_those_that_make_no_sense_are_named() {
 }
 
 #[test]
-fn a_leader_has_leases_only_if_the_file_says_so() {
+fn lease_reads_are_opt_in() {
     assert!(!parse(PUBLISHED).unwrap().limits.lease_reads);
     let given = parse(&PUBLISHED.replace("  raft:\n", "  raft:\n    lease_reads: true\n")).unwrap();
     assert!(given.limits.lease_reads);
@@ -207,7 +207,7 @@ fn a_leader_has_leases_only_if_the_file_says_so() {
 }
 
 #[test]
-fn a_missing_key_and_broken_yaml_are_named() {
+fn missing_key_and_malformed_yaml_are_reported() {
     let error = error_of("  node_id: 1\n", "");
     assert!(error.to_string().contains("node_id"), "{error}");
     let error = parse("cluster: [").unwrap_err();
@@ -215,7 +215,7 @@ fn a_missing_key_and_broken_yaml_are_named() {
 }
 
 #[test]
-fn a_key_that_stands_twice_is_an_error() {
+fn duplicate_key_is_rejected() {
     let error = error_of("  node_id: 1", "  node_id: 1\n  node_id: 2");
     assert!(error.to_string().contains("node_id"), "{error}");
 }
@@ -232,7 +232,7 @@ fn a_section_without_keys_has_its_defaults() {
 }
 
 #[test]
-fn a_file_is_read_however_editors_save_it() {
+fn utf16_byte_order_marks_and_crlf_are_accepted() {
     let expected = parse(PUBLISHED).unwrap();
     let wide = |mark: &[u8], unit: fn(u16) -> [u8; 2]| {
         [mark, &PUBLISHED.encode_utf16().flat_map(unit).collect::<Vec<u8>>()].concat()

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn members_with_one_address_and_local_ones_beside_others_are_reported() {
+    fn duplicate_addresses_and_mixed_loopback_addresses_are_reported() {
         for (addresses, wrong) in [
             (&["node1:9093", "node2:9093"][..], &[][..]),
             (&["localhost:9093", "127.0.0.1:9094", "[::1]:9093"], &[]),

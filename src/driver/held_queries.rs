@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn only_those_who_wait_for_a_key_are_answered_when_it_changes() {
+    fn key_change_releases_only_matching_queries() {
         let mut world = Watched::default();
         world.put("a/1");
         world.watch("all", Range::all(), 1);
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_concerns_many_is_reported_in_turns_and_missed_by_none() {
+    fn many_watchers_are_answered_in_batches_without_missing_a_change() {
         let mut world = Watched::default();
         world.put("a");
         (0..2500).for_each(|_| world.watch("a", Range::key("a"), 1));

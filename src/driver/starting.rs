@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_long_start_is_reported_and_only_while_it_lasts() {
+    async fn progress_is_reported_only_during_a_slow_startup() {
         let folder = tempfile::tempdir().unwrap();
         let report = StartReport::begin(&SystemFolder::claim(folder.path()).unwrap());
         report.note(Progress { read: 1, segments: 9 });

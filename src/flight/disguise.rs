@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disguise_keeps_the_length_and_the_digest_of_everything() {
+    fn hashed_payloads_keep_their_length_and_digest() {
         let plain = |active_disguise: &dyn Disguise, bytes: &[u8]| active_disguise.plain(bytes);
         for text in ["", "x", "seven77", "exactly8", "something longer than that"] {
             is_kept(text, text.as_bytes(), b"something else", plain);
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_in_disguise_has_its_ledger_and_nothing_of_the_state() {
+    fn hashed_snapshot_keeps_cluster_state_and_hides_application_state() {
         let snapshot = ClusterState::default().snapshot(b"what users wrote");
         let disguise = Hashes::new(KEY).snapshot(&snapshot);
         let (ledger, state) = ClusterState::restore(disguise.as_ref()).expect("a snapshot");

@@ -105,7 +105,7 @@ mod tests {
     use crate::state_machine::catch_panic;
 
     #[test]
-    fn a_recorded_panic_of_a_query_is_repeated_with_its_message() {
+    fn recorded_query_panic_is_replayed_with_its_message() {
         let said = [Said::Restored(Err("out of bounds".to_owned())), Said::Answer("next".into())];
         let stand_in = StandIn::of(&said.map(Step::Said));
         let query = || catch_panic(|| stand_in.query(b""));

@@ -146,7 +146,7 @@ mod tests {
 
     /// A status of a node is also read by commands of earlier versions.
     #[test]
-    fn reasons_keep_their_numbers() {
+    fn variant_numbers_are_stable() {
         let number = |refusal: Refusal| {
             bincode::serde::encode_to_vec(refusal, bincode::config::standard()).unwrap()[0]
         };

@@ -49,7 +49,7 @@ fn hear(machine: &mut Formation, from: u64, standing: FormationState) -> Vec<Out
 }
 
 #[test]
-fn a_node_pledges_when_every_listed_peer_has_said_that_it_is_not_formed() {
+fn node_pledges_after_every_peer_reports_it_is_not_formed() {
     let mut machine = start(FormationState::Fresh);
     assert_eq!(identify(&mut machine, 2, 2), []);
     assert_eq!(identify(&mut machine, 3, 3), []);
@@ -59,7 +59,7 @@ fn a_node_pledges_when_every_listed_peer_has_said_that_it_is_not_formed() {
 }
 
 #[test]
-fn a_wiped_node_never_pledges_although_it_has_identified_everybody() {
+fn wiped_node_never_pledges_even_with_all_peers_identified() {
     let mut machine = start(FormationState::Fresh);
     identify(&mut machine, 2, 2);
     identify(&mut machine, 3, 3);
@@ -70,7 +70,7 @@ fn a_wiped_node_never_pledges_although_it_has_identified_everybody() {
 }
 
 #[test]
-fn a_node_does_not_pledge_against_a_peer_that_is_pledged_to_others() {
+fn node_does_not_pledge_if_peer_pledged_different_voters() {
     let mut machine = start(FormationState::Fresh);
     identify(&mut machine, 2, 2);
     identify(&mut machine, 3, 3);
@@ -81,7 +81,7 @@ fn a_node_does_not_pledge_against_a_peer_that_is_pledged_to_others() {
 }
 
 #[test]
-fn a_pledge_is_told_only_when_it_is_durable() {
+fn pledge_is_reported_only_when_durable() {
     let mut machine = start(FormationState::Fresh);
     identify(&mut machine, 2, 2);
     identify(&mut machine, 3, 3);
@@ -122,7 +122,7 @@ fn a_pledged_node_follows_a_peer_that_has_formed() {
 }
 
 #[test]
-fn other_voters_are_refused_with_both_sets() {
+fn voter_mismatch_is_reported_with_both_sets() {
     let mut machine = start(FormationState::Pledged(set(&[1, 2, 3])));
     identify(&mut machine, 2, 2);
     let theirs = set(&[1, 2, 4]);
@@ -134,7 +134,7 @@ fn other_voters_are_refused_with_both_sets() {
 }
 
 #[test]
-fn a_fresh_node_that_a_formed_cluster_counts_as_voter_was_wiped() {
+fn fresh_node_among_founding_voters_is_detected_as_wiped() {
     let mut machine = start(FormationState::Fresh);
     identify(&mut machine, 2, 2);
     let theirs = set(&[1, 2, 3]);
@@ -144,7 +144,7 @@ fn a_fresh_node_that_a_formed_cluster_counts_as_voter_was_wiped() {
 }
 
 #[test]
-fn a_rejected_founder_founds_no_cluster_after_a_restart_without_peers() {
+fn rejected_founding_node_does_not_bootstrap_after_restart_without_peers() {
     let mut machine = start_with(&[], FormationState::Fresh);
     let theirs = set(&[1]);
     let outputs = greet(&mut machine, 2, FormationState::Formed(theirs.clone()));
@@ -196,7 +196,7 @@ fn refused(outputs: &[Output], theirs: &VoterSet) -> Refusal {
 }
 
 #[test]
-fn a_fresh_node_that_meets_a_cluster_joins_it_under_a_token_of_its_own() {
+fn fresh_node_joins_existing_cluster_with_own_disk_token() {
     let mut machine = start(FormationState::Fresh);
     identify(&mut machine, 2, 2);
     let cluster = set(&[2, 3, 4]);
@@ -212,7 +212,7 @@ fn a_fresh_node_that_meets_a_cluster_joins_it_under_a_token_of_its_own() {
 }
 
 #[test]
-fn a_damaged_node_founds_nothing_and_may_only_be_taken_in_again() {
+fn damaged_node_never_bootstraps_and_must_be_readmitted() {
     let mut machine = start(FormationState::Damaged);
     assert_eq!(machine.poll(), Some(Output::Refused(Refusal::Damaged)));
     identify(&mut machine, 2, 2);
@@ -225,7 +225,7 @@ fn a_damaged_node_founds_nothing_and_may_only_be_taken_in_again() {
 }
 
 #[test]
-fn a_peer_with_a_past_is_no_founder() {
+fn peer_with_cluster_history_does_not_count_as_founding_node() {
     for past in [FormationState::Damaged, FormationState::Removed] {
         let mut machine = start(FormationState::Fresh);
         identify(&mut machine, 2, 2);
@@ -236,7 +236,7 @@ fn a_peer_with_a_past_is_no_founder() {
 }
 
 #[test]
-fn why_a_cluster_does_not_take_a_node_in_is_said_once() {
+fn join_rejection_is_reported_once() {
     let standing = FormationState::Joining { cluster: set(&[2, 3]), token: Token::new(7), repairs: false };
     let mut machine = start(standing);
     let refusal = Refusal::WasRemoved { peer: node(2) };
@@ -247,7 +247,7 @@ fn why_a_cluster_does_not_take_a_node_in_is_said_once() {
 }
 
 #[test]
-fn a_changed_list_of_peers_after_the_pledge_is_refused() {
+fn peer_list_change_after_pledge_is_rejected() {
     let mut machine = start(FormationState::Pledged(set(&[1, 2, 3])));
     identify(&mut machine, 2, 2);
     let (pledged, found) = (set(&[1, 2, 3]), set(&[1, 2, 4]));
@@ -256,7 +256,7 @@ fn a_changed_list_of_peers_after_the_pledge_is_refused() {
 }
 
 #[test]
-fn a_peer_listed_twice_and_ourselves_among_the_peers_are_refused() {
+fn duplicate_peer_and_self_as_peer_are_rejected() {
     let mut machine = start(FormationState::Fresh);
     identify(&mut machine, 2, 2);
     let twice = Refusal::SamePeerTwice { first: peer(2), second: peer(3), node: node(2) };
@@ -273,7 +273,7 @@ fn a_pledged_node_ignores_unlisted_nodes() {
 }
 
 #[test]
-fn a_founder_without_a_disk_is_refused_by_a_member_that_it_does_not_list() {
+fn wiped_founding_node_is_rejected_by_unlisted_member() {
     let mut machine = start_with(&[], FormationState::Fresh);
     let theirs = set(&[1]);
     let outputs = greet(&mut machine, 2, FormationState::Formed(theirs.clone()));
@@ -283,7 +283,7 @@ fn a_founder_without_a_disk_is_refused_by_a_member_that_it_does_not_list() {
 }
 
 #[test]
-fn a_member_that_says_no_more_than_the_log_begins_the_listening_anew() {
+fn log_traffic_from_member_restarts_bootstrap_wait() {
     let mut machine = start_with(&[], FormationState::Fresh);
     let half = Instant::ORIGIN + LISTENING_TIME / 2;
     machine.note_member(half, node(2));
@@ -300,7 +300,7 @@ fn a_member_that_says_no_more_than_the_log_begins_the_listening_anew() {
 }
 
 #[test]
-fn a_damaged_founder_without_peers_joins_the_cluster_of_a_member_that_greets_it() {
+fn damaged_node_without_peers_joins_cluster_of_greeting_member() {
     let mut machine = start_with(&[], FormationState::Damaged);
     assert_eq!(machine.poll(), Some(Output::Refused(Refusal::Damaged)));
     let (standing, token) = joining(&greet(&mut machine, 2, FormationState::Formed(set(&[1]))));
@@ -319,7 +319,7 @@ fn a_member_greets_each_node_that_it_reaches() {
 }
 
 #[test]
-fn a_node_without_peers_listens_and_then_forms_alone() {
+fn node_without_peers_waits_and_then_bootstraps_alone() {
     let mut machine = start_with(&[], FormationState::Fresh);
     assert_eq!(machine.poll(), None);
     assert_eq!(machine.deadline(), Some(Instant::ORIGIN + LISTENING_TIME));
@@ -359,7 +359,7 @@ fn wait(machine: &mut Formation, until: Instant) -> Vec<Output> {
 }
 
 #[test]
-fn a_node_without_peers_founds_a_cluster_once_it_has_reached_itself() {
+fn node_without_peers_bootstraps_after_reaching_itself() {
     let (mut machine, later) = (founder(), Instant::ORIGIN + LISTENING_TIME);
     assert_eq!(wait(&mut machine, later), []);
     machine.handle(later, Input::Identified { name: peer(1), node: node(1) });
@@ -372,7 +372,7 @@ fn founder_with_peers() -> Formation {
 }
 
 #[test]
-fn a_node_whose_name_has_led_elsewhere_listens_until_all_caches_are_up_to_date() {
+fn node_waits_for_dns_caches_after_failed_address_check() {
     let (mut machine, later) = (founder(), Instant::ORIGIN + LISTENING_TIME);
     machine.note_unreached(Instant::ORIGIN, &peer(1));
     let refused = Output::Refused(Refusal::NotAtItsAddress { address: peer(1) });

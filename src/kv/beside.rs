@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_that_is_decoded_elsewhere_equals_a_restored_one() {
+    fn state_decoded_on_another_thread_equals_a_restored_state() {
         let [mut both, mut copy] = [(); 2].map(|()| WithMap::new(KeyValue::default()));
         both.apply_in(&context(1, 1), &own_command(&put("own")));
         both.apply_in(&context(2, 1), &put("key"));
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_query_is_asked_again_after_a_command_to_its_own_part() {
+    fn waiting_query_wakes_after_a_command_to_its_own_part() {
         let mut both = WithMap::new(Journal::default());
         let waits = both.waits_for(&own_query(b"")).unwrap();
         let begin = crate::kv::Transaction::new().encode();
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn the_map_can_come_later() {
+    fn key_value_store_can_be_added_in_a_later_version() {
         let mut alone = Journal::default();
         let mut both = WithMap::new(Journal::default()).map_since(2);
         assert_eq!(both.apply_in(&context(1, 1), &put("key")), alone.apply(LogIndex::new(1), &put("key")));
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_state_machine_can_come_later() {
+    fn user_state_machine_can_be_added_in_a_later_version() {
         let mut alone = KeyValue::default();
         let mut both = WithMap::new(Journal::default()).machine_since(2);
         for command in [put("key"), own_command(b"a")] {

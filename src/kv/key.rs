@@ -125,7 +125,7 @@ mod tests {
     use crate::wire::codec;
 
     #[test]
-    fn a_key_of_any_length_has_the_bytes_the_order_and_the_format_that_it_was_made_from() {
+    fn key_of_any_length_preserves_its_bytes_order_and_encoding() {
         assert_eq!(size_of::<Key>(), size_of::<Bytes>());
         let all = [0, 1, SHORT_MAX - 1, SHORT_MAX, SHORT_MAX + 1, 300].map(|length| vec![7; length]);
         let all: Vec<Bytes> =

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_concerns_the_ranges_that_have_its_key() {
+    fn change_affects_the_ranges_that_contain_its_key() {
         let mut last = LastChanges::begin(index(10));
         last.note(&key("config/limit"), index(20));
         last.note(&key("a key that is longer than its group"), index(30));
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_elsewhere_take_little_memory_and_hide_nothing() {
+    fn many_unrelated_keys_use_bounded_memory_and_hide_no_change() {
         let mut last = LastChanges::begin(index(0));
         last.note(&key("config/limit"), index(1));
         for at in 2..50_000_u64 {

@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_has_the_keys_that_it_says() {
+    fn range_contains_exactly_the_keys_within_its_bounds() {
         let keys: [&[u8]; 8] = [b"", b"a", b"b", b"b\0", b"b\xff", b"b\xff\xff", b"c", b"\xff\xff"];
         let count = |range: &Range| keys.iter().filter(|key| range.contains(key)).count();
         for (range, expected, prefix) in [

@@ -113,7 +113,7 @@ fn compare_and_set_changes_only_the_expected_value() {
 }
 
 #[test]
-fn answers_that_are_encoded_in_a_shorter_way_have_the_encoding_of_the_codec() {
+fn fast_path_encodings_of_answers_match_the_codec() {
     assert_eq!(Answer::Stored.encode(), codec::encode(&Answer::Stored));
     for value in [None, Some(Bytes::new()), Some(vec![7; 300].into())] {
         assert_eq!(encode_value(value.as_ref()), codec::encode(&Answer::Value(value)));
@@ -121,7 +121,7 @@ fn answers_that_are_encoded_in_a_shorter_way_have_the_encoding_of_the_codec() {
 }
 
 #[test]
-fn garbage_in_the_log_is_answered() {
+fn undecodable_command_returns_malformed() {
     let answer = KeyValue::default().apply(LogIndex::new(2), &[0xff; 3]);
     assert_eq!(Answer::decode(&answer), Ok(Answer::Malformed));
 }
@@ -159,7 +159,7 @@ fn a_condition_compares_the_value_or_the_indexes_of_its_key() {
 }
 
 #[test]
-fn operations_take_effect_together_and_in_order() {
+fn operations_are_applied_atomically_and_in_order() {
     let mut log = Log::default();
     log.transact(&put("from", "100")).unwrap();
     let transfer = Transaction::new()
@@ -184,7 +184,7 @@ fn operations_take_effect_together_and_in_order() {
 }
 
 #[test]
-fn a_key_that_is_deleted_and_set_again_is_a_new_one() {
+fn recreated_key_counts_as_a_new_key() {
     let mut log = Log::default();
     log.transact(&put("k", "1")).unwrap();
     let replace = Transaction::new()
@@ -196,7 +196,7 @@ fn a_key_that_is_deleted_and_set_again_is_a_new_one() {
 }
 
 #[test]
-fn a_refused_transaction_changes_nothing() {
+fn rejected_transaction_changes_nothing() {
     let mut log = Log::default();
     let effect = || put("effect", "x");
     let read_at =
@@ -246,7 +246,7 @@ fn the_length_of_each_part_of_a_transaction_is_limited() {
 }
 
 #[test]
-fn a_transaction_is_refused_below_its_feature_level_or_if_it_is_damaged() {
+fn transaction_is_rejected_below_its_feature_level_or_if_corrupt() {
     let (transaction, mut map) = (put("k", "x").encode(), KeyValue::default());
     let context = Context::new(LogIndex::new(1), TRANSACTIONS - 1);
     let refused = decode_answer::<Transacted>(&map.apply_in(&context, &transaction)).unwrap();
@@ -261,7 +261,7 @@ fn a_transaction_is_refused_below_its_feature_level_or_if_it_is_damaged() {
 
 /// The changes of a transaction can push older ones out of the history. A scan in the same transaction may need those.
 #[test]
-fn a_transaction_that_outgrows_the_history_is_executed_completely_or_not_at_all() {
+fn transaction_larger_than_the_history_is_still_atomic() {
     let mut log = Log::default();
     log.transact(&Transaction::new()).unwrap();
     let mebibyte = Bytes::from(vec![0; MEBIBYTE]);
@@ -275,7 +275,7 @@ fn a_transaction_that_outgrows_the_history_is_executed_completely_or_not_at_all(
 }
 
 #[test]
-fn pages_at_one_index_show_the_range_as_it_was_then() {
+fn pages_at_one_index_form_a_consistent_snapshot() {
     let mut log = Log::default();
     let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let fill = keys.iter().fold(Transaction::new(), |fill, key| fill.then(Operation::put(*key, "1")));
@@ -394,7 +394,7 @@ fn a_watch_returns_the_later_changes_of_its_range_and_waits_while_there_are_none
 }
 
 #[test]
-fn a_query_that_has_waited_needs_no_changes_from_before() {
+fn waiting_query_does_not_need_older_history() {
     let mut log = Log::default();
     log.transact(&Transaction::new()).unwrap();
     (0..=CHANGE_BYTES_MAX / MEBIBYTE).for_each(|_| log.put("large", vec![0; MEBIBYTE]));
@@ -406,7 +406,7 @@ fn a_query_that_has_waited_needs_no_changes_from_before() {
 }
 
 #[test]
-fn commands_of_earlier_versions_record_indexes_from_the_first_transaction_on() {
+fn single_key_commands_record_indexes_after_the_first_transaction() {
     let mut log = Log::default();
     log.put("a", "1");
     log.put("k", "1");
@@ -422,7 +422,7 @@ fn commands_of_earlier_versions_record_indexes_from_the_first_transaction_on() {
 }
 
 #[test]
-fn without_transactions_a_snapshot_has_the_format_of_earlier_versions() {
+fn snapshot_without_transactions_uses_the_original_format() {
     let mut log = Log::default();
     assert_eq!(log.map.snapshot(), [0][..]);
     log.put("k", "v");
@@ -461,7 +461,7 @@ fn a_snapshot_has_everything_that_later_commands_and_watches_depend_on() {
 }
 
 #[test]
-fn a_damaged_snapshot_changes_nothing() {
+fn corrupt_snapshot_changes_nothing() {
     let (mut plain, mut with_history) = (Log::default(), Log::default());
     plain.put("k", "v");
     with_history.transact_in(Some(7), &hold(&["lock"])).unwrap();
@@ -477,7 +477,7 @@ fn a_damaged_snapshot_changes_nothing() {
 }
 
 #[test]
-fn what_deletes_all_keys_leaves_locks_alone() {
+fn deleting_all_keys_preserves_locks() {
     let mut log = Log { level: SYSTEM_KEYS, ..Log::default() };
     log.transact_in(Some(7), &hold(&["rivven/lock/1/a/7-0"])).unwrap();
     log.put("a", "1");
@@ -493,7 +493,7 @@ fn what_deletes_all_keys_leaves_locks_alone() {
 
 /// Otherwise a full disk would have no room for the state after keys are deleted.
 #[test]
-fn what_is_deleted_leaves_the_snapshot_soon() {
+fn deleted_values_soon_leave_the_snapshot() {
     let mut log = Log { level: SYSTEM_KEYS, ..Log::default() };
     (0..4).for_each(|number| log.put(format!("large/{number}"), vec![7; MEBIBYTE]));
     log.put("small", "1");
@@ -507,7 +507,7 @@ fn what_is_deleted_leaves_the_snapshot_soon() {
 }
 
 #[test]
-fn a_watch_survives_any_number_of_changes_elsewhere() {
+fn watch_survives_any_number_of_changes_outside_its_range() {
     let mut log = Log { level: SYSTEM_KEYS, ..Log::default() };
     log.transact(&put("config/limit", "1")).unwrap();
     let after = LogIndex::new(log.last);
@@ -531,7 +531,7 @@ fn a_watch_survives_any_number_of_changes_elsewhere() {
 }
 
 #[test]
-fn after_a_recovery_each_watch_has_to_read_again() {
+fn recovery_invalidates_all_watches() {
     let mut log = Log { level: SYSTEM_KEYS, ..Log::default() };
     log.transact(&put("k", "1")).unwrap();
     let after = LogIndex::new(log.last);
@@ -545,7 +545,7 @@ fn after_a_recovery_each_watch_has_to_read_again() {
 }
 
 #[test]
-fn only_commands_that_add_something_make_the_map_grow() {
+fn only_commands_that_add_data_count_as_growing() {
     let map = KeyValue::default();
     let get = Command::Get { key: "k".into() }.encode();
     let delete = Transaction::new().then(Operation::delete("k")).encode();
@@ -774,7 +774,7 @@ fn up_to(now: LogIndex, mut transaction: Transaction) -> Transaction {
 
 proptest! {
     #[test]
-    fn it_does_what_a_simple_model_does(
+    fn store_matches_a_reference_model(
         steps in prop::collection::vec(step(), 1..60),
         ranges in prop::collection::vec(range(), 1..5),
         is_recent in any::<bool>(),
@@ -827,7 +827,7 @@ proptest! {
 }
 
 #[test]
-fn the_first_transaction_notices_a_write_since_the_read_and_nothing_else() {
+fn first_transaction_conflicts_only_with_a_write_since_the_read() {
     for is_changed in [false, true] {
         let tests: [fn(&Page) -> Test; 2] =
             [|page| Test::ModifiedAt(page.entries[0].1.modified), |page| Test::UnchangedAfter(page.at)];
@@ -853,7 +853,7 @@ fn a_scan_of_one_key_has_index_0_until_the_first_transaction() {
 }
 
 #[test]
-fn only_a_key_of_the_system_stays_in_its_session_when_it_is_overwritten() {
+fn only_system_keys_keep_their_session_when_overwritten() {
     let mut log = Log { level: INDEXES, ..Log::default() };
     for (key, sessions) in [("rivven/lock", [Some(7); 3]), ("lock", [None, Some(8), None])] {
         log.transact_in(Some(7), &Transaction::new().then(Operation::hold(key, "first"))).unwrap();

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_in_the_batch_of_the_electing_vote_gets_the_time_of_the_new_leader() {
+    fn command_batched_with_winning_vote_gets_new_leaders_cluster_time() {
         let mut node = candidate(20, 0);
         hear(&mut node, 3, Body::VoteResponse(granted()));
         propose(&mut node, 1, 10);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_the_leader_gives_no_time_back() {
+    fn leader_change_does_not_rewind_cluster_time() {
         assert_eq!(time_after(0, 0).as_secs(), 100);
         assert_eq!(time_after(20, 0).as_secs(), 120);
         assert_eq!(time_after(20, 60).as_secs(), 120, "time without a leader does not count");

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_of_a_later_version_is_not_taken_for_a_query() {
+    fn unknown_node_request_is_not_mistaken_for_a_query() {
         assert_eq!(NodeRequest::of(&NodeRequest::Snapshot.into()), Some(Some(NodeRequest::Snapshot)));
         assert_eq!(NodeRequest::of(&Request::QueryStale { query: encode(&200_u32) }), Some(None));
         assert_eq!(NodeRequest::of(&Request::QueryStale { query: "key".into() }), None);
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_rejection_travels_as_a_released_one() {
+    fn new_rejection_is_encoded_as_a_released_variant() {
         let reply = Reply::Rejected(Rejection::QueryPanicked("out of bounds".to_owned()));
         let bytes = codec::encode(&reply);
         let (_, released): (u32, Rejection) = codec::decode(&bytes).unwrap();

@@ -81,7 +81,7 @@ mod tests {
     use crate::session::Proposal;
 
     #[test]
-    fn a_leader_that_leaves_hands_over_before_any_election_timeout() {
+    fn graceful_shutdown_transfers_leadership_before_election_timeout() {
         let mut cluster = Cluster::form(vec![KeyValue::default(), KeyValue::default(), KeyValue::default()]);
         let leader = cluster.leader();
         assert!(!cluster.nodes[&leader].has_left());
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_names_no_leader_that_has_stopped() {
+    fn follower_does_not_redirect_to_a_stopped_leader() {
         let mut cluster = Cluster::form(vec![KeyValue::default(), KeyValue::default(), KeyValue::default()]);
         let (leader, command) = (cluster.leader(), Request::Propose(Proposal::Command("command".into())));
         let follower = leader % 3 + 1;
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_member_that_is_left_does_not_wait_for_a_successor() {
+    fn last_live_member_does_not_wait_for_a_successor() {
         let mut cluster = Cluster::form(vec![KeyValue::default(), KeyValue::default()]);
         let leader = cluster.leader();
         cluster.stop(3 - leader);

@@ -71,7 +71,7 @@ mod tests {
     use crate::wire::codec;
 
     #[test]
-    fn earlier_versions_can_decode_what_is_sent() {
+    fn earlier_releases_can_decode_stats() {
         let sent = |refused| codec::encode(&Stats { refused, reads_by_lease: 7, ..Stats::default() });
         let known = BTreeMap::from([(Refusal::Stranger, 2)]);
         let all = BTreeMap::from([(Refusal::Stranger, 2), (Refusal::VotePromised, 1)]);

@@ -146,7 +146,7 @@ fn appends(outputs: &[Output]) -> usize {
 }
 
 #[test]
-fn requests_that_come_before_one_drain_are_one_proposal() {
+fn requests_before_one_drain_become_one_append() {
     let mut node = leader();
     let accepted = Body::AppendAccepted { index: LogIndex::new(2), commit: LogIndex::new(1) };
     hear(&mut node, 2, accepted);
@@ -169,7 +169,7 @@ fn a_command_is_answered_when_it_is_applied_and_not_before() {
 }
 
 #[test]
-fn who_steps_down_does_not_know_what_becomes_of_its_commands() {
+fn pending_commands_become_unknown_when_leader_steps_down() {
     let mut node = leader();
     propose(&mut node, 7, 10);
     settle(&mut node);
@@ -189,7 +189,7 @@ fn commands_beyond_the_limit_are_rejected_as_busy() {
 }
 
 #[test]
-fn large_commands_are_proposed_apart_so_that_one_too_many_does_not_decline_all() {
+fn large_commands_are_proposed_separately_so_overflow_does_not_reject_all() {
     let mut node = leader();
     (1..=3).for_each(|request| propose(&mut node, request, 600 * 1024));
     assert_eq!(replies(settle(&mut node)), []);
@@ -198,7 +198,7 @@ fn large_commands_are_proposed_apart_so_that_one_too_many_does_not_decline_all()
 }
 
 #[test]
-fn the_leader_hint_carries_an_address_once_the_link_has_told_who_answers_there() {
+fn leader_hint_includes_address_once_link_identifies_leader() {
     let mut node = start(formed(), Instant::ORIGIN);
     settle(&mut node);
     let name: PeerName = "node2:9093".parse().unwrap();
@@ -248,7 +248,7 @@ fn follower() -> Node<KeyValue> {
 }
 
 #[test]
-fn a_follower_passes_on_what_comes_in_a_session_and_relays_the_answer() {
+fn follower_forwards_session_commands_and_relays_reply() {
     let mut node = follower();
     ask(&mut node, 7, Request::Propose(once(2, 1)));
     let outputs = settle(&mut node);
@@ -268,7 +268,7 @@ fn a_follower_passes_on_what_comes_in_a_session_and_relays_the_answer() {
 }
 
 #[test]
-fn what_was_passed_on_is_unknown_when_the_leader_changes_or_does_not_answer() {
+fn forwarded_command_becomes_unknown_on_leader_change_or_timeout() {
     let mut node = follower();
     ask(&mut node, 7, Request::Propose(once(2, 1)));
     settle(&mut node);
@@ -281,7 +281,7 @@ fn what_was_passed_on_is_unknown_when_the_leader_changes_or_does_not_answer() {
 }
 
 #[test]
-fn a_leader_takes_each_question_once_and_none_of_another_term() {
+fn leader_deduplicates_forwards_and_accepts_none_from_another_term() {
     let mut node = leader();
     let call = CallId { node: id(2), boot: BootId::new(1), number: 1 };
     let question = |term| Message::Forward { call, term: Term::new(term), proposal: once(2, 1) };
@@ -296,7 +296,7 @@ fn a_leader_takes_each_question_once_and_none_of_another_term() {
 }
 
 #[test]
-fn a_follower_asks_for_an_index_once_for_all_queued_reads_and_answers_when_it_has_applied_it() {
+fn follower_shares_one_read_index_and_replies_once_it_is_applied() {
     let mut node = follower();
     let query = || Request::Query { query: Bytes::from_static(b"k") };
     ask(&mut node, 1, query());
@@ -313,7 +313,7 @@ fn a_follower_asks_for_an_index_once_for_all_queued_reads_and_answers_when_it_ha
 }
 
 #[test]
-fn a_node_that_halts_answers_the_reads_that_it_will_not_serve_any_more() {
+fn halting_node_rejects_pending_reads() {
     let mut node = follower();
     ask(&mut node, 1, Request::Query { query: Bytes::from_static(b"k") });
     let outputs = settle(&mut node);
@@ -324,7 +324,7 @@ fn a_node_that_halts_answers_the_reads_that_it_will_not_serve_any_more() {
 }
 
 #[test]
-fn a_read_that_no_majority_confirms_is_rejected_in_time() {
+fn read_without_quorum_confirmation_times_out() {
     let mut node = follower();
     ask(&mut node, 1, Request::Query { query: Bytes::from_static(b"k") });
     settle(&mut node);
@@ -373,7 +373,7 @@ fn value_of_k(node: &Node<KeyValue>) -> Bytes {
 }
 
 #[test]
-fn a_snapshot_replaces_state_and_log_when_it_is_there_whole_and_its_acknowledgement_waits_for_the_record() {
+fn complete_snapshot_is_installed_and_acknowledged_only_when_durable() {
     let mut node = follower();
     let (parts, snapshot) = parts();
     let before = value_of_k(&node);
@@ -424,7 +424,7 @@ fn a_snapshot_replaces_state_and_log_when_it_is_there_whole_and_its_acknowledgem
 }
 
 #[test]
-fn an_order_to_campaign_right_after_a_snapshot_does_no_harm() {
+fn timeout_now_right_after_snapshot_is_harmless() {
     let mut node = follower();
     let (parts, _) = parts();
     for part in parts {
@@ -524,7 +524,7 @@ fn a_snapshot_without_this_node_or_not_from_the_leader_is_dropped_and_counted() 
 }
 
 #[test]
-fn an_answer_right_after_a_snapshot_says_how_far_the_state_is() {
+fn reply_right_after_snapshot_reports_its_applied_index() {
     let mut node = follower();
     for part in parts().0 {
         node.handle(node.cx.now, Input::Message { from: id(2), message: part });
@@ -544,7 +544,7 @@ fn an_answer_right_after_a_snapshot_says_how_far_the_state_is() {
 }
 
 #[test]
-fn a_vote_that_was_not_requested_yet_is_dropped_though_the_entries_were_not_collected() {
+fn unsolicited_vote_is_dropped_while_entries_await_ready() {
     let mut node = follower();
     let at = raft::Position { index: LogIndex::new(2), term: Term::new(3) };
     let entries = vec![raft::Entry::of_command(at, Bytes::new())];
@@ -557,7 +557,7 @@ fn a_vote_that_was_not_requested_yet_is_dropped_though_the_entries_were_not_coll
 }
 
 #[test]
-fn no_snapshot_is_saved_while_the_record_of_the_one_before_is_not_durable() {
+fn snapshot_is_not_saved_until_previous_one_is_durably_referenced() {
     let mut node = follower();
     let (mut saved, mut write) = (0, None);
     for part in parts_at(20).0.into_iter().chain(parts_at(40).0) {

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_belongs_to_one_of_the_partitions_for_ever() {
+    fn record_key_maps_to_stable_partition() {
         assert_eq!([0, 1].map(|count| partition_of(b"colour", count)), [0, 0]);
         assert_eq!(partition_of(b"colour", 64), 43);
         let used: std::collections::BTreeSet<u32> =
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_names_nor_numbers_run_into_each_other() {
+    fn topic_name_and_partition_number_are_hashed_unambiguously() {
         assert_ne!(key("a", 1), key("a\u{1}", 0));
         assert_ne!(key("n", 0), node("n"));
         assert_ne!(point(node("a"), 0), point(node("a"), 1));

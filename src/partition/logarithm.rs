@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn between_them_it_is_that_of_mathematics() {
+    fn intermediate_values_match_real_logarithm() {
         // -log2(0.75), -log2(0.625), -log2(0.9): computed elsewhere, 48 fractional bits.
         for (hash, expected) in [
             (3 << 62, 116_822_670_443_561),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn it_falls_as_the_hash_rises() {
+    fn result_decreases_as_hash_increases() {
         let mut last = u64::MAX;
         for step in 0..100_000_u64 {
             let next = negative_log2(step * (u64::MAX / 100_000));

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn records_come_out_as_they_went_in() {
+    fn records_round_trip() {
         let bytes = encode(&records());
         assert_eq!(bytes.len(), 8 + records().iter().map(length).sum::<usize>());
         assert_eq!(decode(&bytes, 3), Ok(records()));
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_not_what_was_packed_is_refused() {
+    fn corrupt_bytes_are_rejected() {
         let bytes = encode(&records());
         for count in [0, 2, 4, u32::MAX] {
             assert_eq!(holds(&bytes, count), Err(RecordsError::Count));
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_lie_are_refused_although_the_checksum_is_right() {
+    fn invalid_lengths_are_rejected_despite_valid_checksum() {
         let mut body = vec![0; 8];
         body.extend_from_slice(&u32::MAX.to_le_bytes());
         body.extend_from_slice(&[1; 20]);

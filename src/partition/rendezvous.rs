@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn who_comes_and_goes_moves_its_own_keys_only() {
+    fn joining_or_leaving_node_moves_only_its_own_keys() {
         let before = of(&[("a", 1, None), ("b", 2, None), ("c", 1, None)]);
         let mut after = before.clone();
         after.add_node("d").unwrap();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_in_different_racks_as_long_as_there_are_any() {
+    fn replicas_use_distinct_racks_while_available() {
         let all = of(&[("a", 1, Some("r1")), ("b", 1, Some("r1")), ("c", 1, Some("r2")), ("d", 1, None)]);
         for partition in 0..200 {
             let key = hash::key("t", partition);

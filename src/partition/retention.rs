@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn at_least_as_many_bytes_are_kept_as_are_wanted() {
+    fn size_retention_keeps_at_least_configured_bytes() {
         let chunks = chunks(10);
         let kept = |bytes| begin(&chunks, Retention { bytes: Some(bytes), seconds: None }, 5000);
         assert_eq!(kept(1000), None);
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_in_the_seconds_that_are_wanted_is_kept() {
+    fn records_within_retention_time_are_kept() {
         let chunks = chunks(10);
         let kept = |wall| begin(&chunks, Retention { bytes: None, seconds: Some(60) }, wall);
         assert_eq!(kept(1060), None);
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_dropped_that_may_be_sent_again() {
+    fn batches_within_retry_window_are_kept() {
         let mut chunks = chunks(10);
         let nothing = keep(Retention { bytes: Some(0), seconds: None }, 5000);
         chunks.push(Offset::new(100), Offset::new(110), 100, WallSeconds(1010));
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_committed_takes_no_place() {
+    fn uncommitted_records_do_not_count_toward_retention_size() {
         let chunks = chunks(10);
         let keep = keep(Retention { bytes: Some(300), seconds: None }, 5000);
         let committed = |committed| chunks.begin(&Keep { committed: Offset::new(committed), ..keep });
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_ahead_keeps_nothing_for_ever() {
+    fn fast_clock_does_not_retain_records_forever() {
         let day = Duration::from_secs(86_400);
         let keep = keep(Retention { bytes: None, seconds: Some(7 * 86_400) }, 2000 + 8 * 86_400);
         let mut chunks = Chunks::default();
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_timestamp_in_the_future_spoils_no_later_one_and_expires_with_the_next() {
+    fn future_timestamp_does_not_affect_later_batches_and_expires_with_next() {
         let hour = Retention { bytes: None, seconds: Some(3600) };
         assert_eq!(stamped(&[1000, 90_000_000]).stamp(Some(WallSeconds(2000))), WallSeconds(2000));
         let chunks = stamped(&[1000, 90_000_000, 2000, 3000]);
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_stamp_is_as_old_as_what_comes_behind_it() {
+    fn batch_without_timestamp_inherits_age_of_next_batch() {
         let hour = keep(Retention { bytes: None, seconds: Some(3600) }, 900_000);
         let mut chunks = Chunks::default();
         assert_eq!(chunks.stamp(None), WallSeconds::UNKNOWN);
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_just_now_is_young_whatever_its_stamp_says() {
+    fn new_batch_does_not_expire_by_its_timestamp() {
         let hour = keep(Retention { bytes: None, seconds: Some(3600) }, 900_000);
         let (mut old, mut new) = (Chunks::default(), Chunks::default());
         old.push(Offset::new(0), Offset::new(1), 10, WallSeconds(1000));
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_and_trimmed_is_not_counted() {
+    fn truncated_and_trimmed_bytes_are_not_counted() {
         let mut chunks = chunks(10);
         chunks.truncate(Offset::new(75));
         assert_eq!((chunks.all.len(), chunks.bytes), (8, 700), "the length of a part of a batch is unknown");
@@ -480,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trickle_after_a_flood_is_dropped_in_time() {
+    fn slow_writes_after_burst_expire_on_time() {
         let mut chunks = chunks(1000);
         for day in 1..=700_u32 {
             let first = Offset::new(u64::from(10_000 + day - 1));

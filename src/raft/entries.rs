@@ -239,7 +239,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_row_in_chunks_is_a_row_and_copies_stay_what_they_were(acts in acts()) {
+        fn chunked_entries_match_a_vec_and_clones_are_independent(acts in acts()) {
             let (mut entries, mut model, mut next) = (Entries::default(), Vec::new(), 0);
             let mut copies = Vec::new();
             for act in acts {

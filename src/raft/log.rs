@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_keeps_what_is_wanted_and_knows_the_term_before_it() {
+    fn compaction_keeps_retained_entries_and_preceding_term() {
         let entries = vec![entry(2, 1), entry(3, 2), entry(4, 2)];
         let mut log = Log::recover(birth(), hard_state(2, 4), entries).unwrap();
         log.note_snapshot(entry(4, 2).at, &birth().membership);
@@ -399,20 +399,20 @@ mod tests {
     }
 
     #[test]
-    fn recovery_refuses_a_gap_in_the_log() {
+    fn recovery_rejects_gap_in_log() {
         let error = Log::recover(birth(), hard_state(1, 1), vec![entry(3, 1)]).unwrap_err();
         assert_eq!(error, RecoveryError::Gap { after: BIRTH, found: entry(3, 1).at });
     }
 
     #[test]
-    fn recovery_refuses_a_log_that_ends_below_its_commit() {
+    fn recovery_rejects_log_ending_below_commit_index() {
         let error = Log::recover(birth(), hard_state(1, 3), vec![entry(2, 1)]).unwrap_err();
         let expected = RecoveryError::EndsBelowCommit { last: LogIndex::new(2), commit: LogIndex::new(3) };
         assert_eq!(error, expected);
     }
 
     #[test]
-    fn recovery_refuses_a_term_below_that_of_the_log() {
+    fn recovery_rejects_term_below_last_entry() {
         let error = Log::recover(birth(), hard_state(1, 1), vec![entry(2, 5)]).unwrap_err();
         assert_eq!(error, RecoveryError::TermBelowLog { term: Term::new(1), last: Term::new(5) });
     }

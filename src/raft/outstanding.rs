@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_go_on_where_raft_counts_from_one_again() {
+    fn ready_numbers_continue_after_raft_rs_restarts_at_one() {
         let mut outstanding = Outstanding::default();
         let numbers = [end(5), None, end(7)].map(|end| outstanding.hand_out(outstanding.last_there + 1, end));
         assert_eq!(numbers, [ReadyNumber(1), ReadyNumber(2), ReadyNumber(3)]);
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_older_than_all_that_raft_knows_settles_nothing() {
+    fn ready_number_from_before_restore_settles_nothing() {
         let mut outstanding = Outstanding::default();
         for number in 1..=9 {
             outstanding.hand_out(number, end(number));

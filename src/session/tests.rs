@@ -42,7 +42,7 @@ fn once(session: LogIndex, number: u64, oldest: u64) -> Proposal {
 }
 
 #[test]
-fn a_command_that_comes_twice_is_executed_once_and_answered_alike() {
+fn duplicate_command_is_applied_once_and_gets_the_same_response() {
     let mut counter = Counter::default();
     let session = counter.open(0, 60);
     let first = counter.apply(1, &once(session, 7, 0));
@@ -54,7 +54,7 @@ fn a_command_that_comes_twice_is_executed_once_and_answered_alike() {
 }
 
 #[test]
-fn what_the_client_has_answers_to_is_forgotten_and_never_executed_again() {
+fn acknowledged_responses_are_discarded_and_their_commands_never_reapplied() {
     let mut counter = Counter::default();
     let session = counter.open(0, 60);
     counter.apply(1, &once(session, 1, 0));
@@ -64,7 +64,7 @@ fn what_the_client_has_answers_to_is_forgotten_and_never_executed_again() {
 }
 
 #[test]
-fn a_session_ends_when_its_lifetime_has_passed_in_cluster_time() {
+fn session_expires_after_its_lifetime_in_cluster_time() {
     let mut counter = Counter::default();
     let session = counter.open(0, 10);
     counter.apply(9_000, &once(session, 1, 0));
@@ -76,7 +76,7 @@ fn a_session_ends_when_its_lifetime_has_passed_in_cluster_time() {
 }
 
 #[test]
-fn the_time_in_the_log_never_goes_back() {
+fn cluster_time_is_monotonic() {
     let mut counter = Counter::default();
     counter.open(5_000, 10);
     counter.apply(1_000, &Proposal::Command(Bytes::new()));
@@ -84,7 +84,7 @@ fn the_time_in_the_log_never_goes_back() {
 }
 
 #[test]
-fn one_session_too_many_ends_the_one_whose_end_is_nearest() {
+fn full_table_evicts_the_session_that_expires_first() {
     let mut counter = Counter::default();
     let long = counter.open(0, 100);
     let short = counter.open(0, 10);
@@ -98,7 +98,7 @@ fn one_session_too_many_ends_the_one_whose_end_is_nearest() {
 }
 
 #[test]
-fn a_session_remembers_a_bounded_number_of_answers() {
+fn session_caches_a_bounded_number_of_responses() {
     let mut counter = Counter::default();
     let session = counter.open(0, 60);
     let many = u64::try_from(ANSWERS_MAX).unwrap() + 1;
@@ -110,7 +110,7 @@ fn a_session_remembers_a_bounded_number_of_answers() {
 }
 
 #[test]
-fn a_snapshot_carries_sessions_with_their_answers() {
+fn snapshot_contains_sessions_and_their_cached_responses() {
     let mut counter = Counter::default();
     let session = counter.open(0, 60);
     let first = counter.apply(1, &once(session, 1, 0));
@@ -128,7 +128,7 @@ fn a_snapshot_carries_sessions_with_their_answers() {
 }
 
 #[test]
-fn garbage_is_answered_and_changes_nothing() {
+fn undecodable_entry_is_malformed_and_changes_nothing() {
     let mut sessions = Sessions::default();
     let at = Position { index: LogIndex::new(2), term: Term::new(1) };
     let applied = sessions.apply(
@@ -143,7 +143,7 @@ fn garbage_is_answered_and_changes_nothing() {
 /// All nodes have to make the same of the same entries, those of earlier versions too: that is why the client sends
 /// such a command under a new number, and the session does not execute it under its own.
 #[test]
-fn a_command_that_4_mib_of_answers_have_overtaken_is_executed_under_a_new_number_only() {
+fn command_overtaken_by_4_mib_of_responses_needs_a_new_sequence_number() {
     let mut sessions = Sessions::default();
     let mut apply = |index: u64, proposal: &Proposal| {
         let at = Position { index: LogIndex::new(index), term: Term::new(1) };
@@ -253,7 +253,7 @@ fn an_empty_command_renews_a_lease_and_does_nothing_else() {
 }
 
 #[test]
-fn one_entry_ends_a_limited_number_of_leases_and_later_ones_the_others() {
+fn one_entry_expires_a_bounded_number_of_leases_and_later_entries_the_rest() {
     let mut leases = Leases::at_level(LEASES);
     let sessions = leases.open(0, 2 * ENDED_AT_ONCE + 1);
     assert_eq!(leases.sessions.next_end(), Some(ClusterTime(10_000)));
@@ -264,7 +264,7 @@ fn one_entry_ends_a_limited_number_of_leases_and_later_ones_the_others() {
 }
 
 #[test]
-fn a_lease_that_waits_for_its_end_is_not_renewed() {
+fn expired_lease_awaiting_removal_is_not_renewed() {
     let mut leases = Leases::at_level(LEASES);
     let sessions = leases.open(0, 2 * ENDED_AT_ONCE + 2);
     let [.., first, last] = sessions[..] else { unreachable!("there are more") };
@@ -278,7 +278,7 @@ fn a_lease_that_waits_for_its_end_is_not_renewed() {
 }
 
 #[test]
-fn the_state_machine_learns_of_the_end_of_a_lease_before_it_executes_the_command() {
+fn state_machine_is_notified_of_lease_expiry_before_the_command_is_applied() {
     let mut leases = Leases::at_level(LEASES);
     let ended = leases.open(0, 1)[0];
     let lasting = leases.open(5_000, 1)[0];
@@ -294,7 +294,7 @@ fn the_state_machine_learns_of_the_end_of_a_lease_before_it_executes_the_command
 }
 
 #[test]
-fn below_the_level_of_leases_sessions_end_together_and_in_silence() {
+fn below_level_3_sessions_expire_all_at_once_without_notification() {
     let mut sessions = Leases::at_level(LEASES - 1);
     let first = sessions.open(0, 2 * ENDED_AT_ONCE)[0];
     let executed = sessions.apply(1_000, &empty(first, 1, 1));
@@ -315,7 +315,7 @@ fn below_the_level_of_leases_sessions_end_together_and_in_silence() {
 
 /// The level can be raised while sessions are open.
 #[test]
-fn sessions_that_were_opened_before_the_level_was_raised_are_leases_from_then_on() {
+fn existing_sessions_become_leases_when_the_feature_level_is_raised() {
     let mut leases = Leases::at_level(LEASES - 1);
     let session = leases.open(0, 1)[0];
     leases.level = LEASES;
@@ -337,7 +337,7 @@ fn full(level: u16) -> Leases {
 }
 
 #[test]
-fn one_lease_too_many_ends_the_one_that_would_end_first() {
+fn at_level_3_a_full_table_evicts_the_lease_that_expires_first() {
     let mut leases = full(LEASES);
     leases.open(0, 1);
     assert_eq!(leases.sessions.count(), LEASES_MAX);
@@ -345,7 +345,7 @@ fn one_lease_too_many_ends_the_one_that_would_end_first() {
 }
 
 #[test]
-fn with_too_many_sessions_none_that_is_in_use_has_to_end() {
+fn from_level_4_a_full_table_rejects_new_sessions() {
     let mut leases = full(SESSIONS_END);
     let open = Proposal::Open { lifetime: Duration::from_secs(10) };
     assert_eq!(leases.apply(0, &open), Applied::Expired);
@@ -356,7 +356,7 @@ fn with_too_many_sessions_none_that_is_in_use_has_to_end() {
 }
 
 #[test]
-fn a_client_ends_its_session_from_the_level_on_that_knows_it() {
+fn client_can_end_its_session_from_level_4() {
     for level in [LEASES, SESSIONS_END] {
         let mut leases = Leases::at_level(level);
         let session = leases.open(0, 1)[0];
@@ -369,7 +369,7 @@ fn a_client_ends_its_session_from_the_level_on_that_knows_it() {
 }
 
 #[test]
-fn a_renewal_also_confirms_answers() {
+fn renewal_also_acknowledges_responses() {
     for level in [LEASES, SESSIONS_END] {
         let mut leases = Leases::at_level(level);
         let session = leases.open(0, 1)[0];

@@ -331,7 +331,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timeout_as_long_as_the_period_is_refused() {
+    fn probe_timeout_equal_to_period_is_rejected() {
         let timing = Timing { probe_timeout: Timing::LAN.period, ..Timing::LAN };
         assert!(matches!(timing.validate(), Err(ConfigError::ProbeTimeout { .. })));
         let timing = Timing { gossip_interval: Duration::ZERO, ..Timing::LAN };
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_grow_with_the_logarithm() {
+    fn limits_grow_logarithmically_with_cluster_size() {
         let seconds = [10, 100, 1000, 10_000].map(|n| Timing::LAN.suspicion_shortest(n).as_secs());
         assert_eq!(seconds, [4, 8, 12, 16]);
         assert_eq!([9, 10, 100, 10_000].map(|n| Timing::LAN.retransmissions(n)), [4, 8, 12, 20]);

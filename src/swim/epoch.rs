@@ -111,19 +111,19 @@ mod tests {
     }
 
     #[test]
-    fn an_incarnation_that_is_full_carries_into_the_generation() {
+    fn incarnation_overflow_carries_into_generation() {
         assert_eq!(epoch(7, u32::MAX).next(), epoch(8, 0));
         assert_eq!(Epoch(u64::MAX).next(), Epoch(u64::MAX));
     }
 
     #[test]
-    fn a_start_is_above_the_clock_and_above_what_is_remembered() {
+    fn start_epoch_follows_clock_and_exceeds_persisted_epoch() {
         assert_eq!(Epoch::at_start(NOW, None), epoch(NOW.0, 0));
         assert_eq!(Epoch::at_start(NOW, Some(epoch(NOW.0 + 9, 3))), epoch(NOW.0 + 9, 4));
     }
 
     #[test]
-    fn no_member_may_claim_an_epoch_that_cannot_be_outbid() {
+    fn irrefutable_epoch_is_implausible() {
         for hostile in
             [Epoch(u64::MAX), epoch(u32::MAX, 0), epoch(NOW.0 + AHEAD_MAX + REFUTATION_ROOM + 1, 0)]
         {
@@ -136,14 +136,14 @@ mod tests {
     }
 
     #[test]
-    fn whatever_accusation_passes_can_be_refuted() {
+    fn every_plausible_accusation_can_be_refuted() {
         let highest = epoch(NOW.0 + AHEAD_MAX, INCARNATION_LEAP_MAX);
         assert!(highest.is_plausible(true, None, NOW));
         assert!(highest.next().is_plausible(false, None, NOW));
     }
 
     #[test]
-    fn who_is_at_the_ceiling_can_still_be_suspected() {
+    fn member_at_epoch_limit_can_still_be_suspected() {
         let ceiling = epoch(NOW.0 + AHEAD_MAX + REFUTATION_ROOM, 0);
         assert!(ceiling.is_plausible(true, Some(ceiling), NOW));
     }

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_goes_first_and_what_was_passed_on_goes_last() {
+    fn newest_and_least_transmitted_updates_go_first() {
         let (table, mut news, places) = world(3);
         for place in &places {
             news.put(&table, *place);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_news_goes_before_good() {
+    fn failure_updates_go_before_alive_updates() {
         let (mut table, mut news, places) = world(2);
         news.put(&table, places[0]);
         let mut draws = Seed::new(1).stream("order", 0);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn news_is_passed_on_as_often_as_the_limit_says_and_then_forgotten() {
+    fn update_is_dropped_after_retransmit_limit() {
         let (table, mut news, places) = world(1);
         news.put(&table, places[0]);
         for left in (0..4).rev() {

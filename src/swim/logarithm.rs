@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn logarithms_are_those_of_the_tables() {
+    fn logarithms_match_reference_values() {
         for (n, expected) in [(1, 0), (2, ONE), (8, 3 * ONE), (10, 217_705), (1000, 653_117)] {
             assert!(log2(n).abs_diff(expected) <= 2, "log2({n}) = {}, not {expected}", log2(n));
         }

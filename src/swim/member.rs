@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_both_families_survive() {
+    fn ipv4_and_ipv6_addresses_round_trip() {
         for text in ["10.1.2.3:7946", "[2001:db8::1]:1"] {
             let address: SocketAddr = text.parse().unwrap();
             assert_eq!(Compact::of(address).socket(), address);

@@ -49,7 +49,7 @@ mod tests {
     use crate::swim::Event;
 
     #[test]
-    fn outputs_come_out_as_they_went_in_and_give_back_their_room() {
+    fn outputs_are_fifo_and_release_memory() {
         let mut outbox = Outbox::default();
         let output = |number| Output::Event(Event::HealthChanged(number));
         outbox.push(output(0));

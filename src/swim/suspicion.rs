@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn the_times_are_those_of_the_table() {
+    fn suspicion_timeouts_match_reference_values() {
         let tenths = |n: usize| [0, 1, 2].map(|c| (timeout_range(n).time(c).as_millis() + 50) / 100);
         assert_eq!(tenths(10), [240, 114, 40]);
         assert_eq!(tenths(100), [480, 228, 80]);
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspicion_that_is_held_is_not_shortened() {
+    fn held_suspicion_is_not_shortened() {
         let place = Place::OWN;
         let mut suspicions = accused(Cause::Silence);
         suspicions.hold(at(50));
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_of_its_death_leaves_a_suspect_a_period_but_not_more_time_than_it_had() {
+    fn death_report_leaves_suspect_one_period_without_extending_timeout() {
         let place = Place::OWN;
         for (confirmations, grace, expected) in [(0, 3, 8), (0, 21, 21), (2, 3, 8), (2, 9, 8)] {
             let mut suspicions = accused(Cause::Silence);
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn suspicions_end_in_any_order_and_give_back_their_room() {
+    fn suspicions_end_in_any_order_and_release_memory() {
         let place = |number: u32| Place::OWN.plus(number);
         let mut suspicions = Suspicions::new(NOTICE);
         for number in 0..100 {
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn who_said_goodbye_is_not_held() {
+    fn mass_suspicion_does_not_hold_leaving_member() {
         let mut suspicions = accused(Cause::ReportedLeft);
         suspicions.hold(at(50));
         assert_eq!(suspicions.next_due(at(47)), Some(Due::Notify(Place::OWN)));

@@ -149,7 +149,7 @@ fn state(swim: &Swim, id: u64) -> Option<State> {
 }
 
 #[test]
-fn an_accused_member_refutes_to_the_accuser_and_to_the_messenger() {
+fn refutation_goes_to_accuser_and_forwarder() {
     for accusation in [
         Update::Suspect { id: node(1), epoch: epoch(0), by: node(3) },
         Update::Dead { id: node(1), epoch: epoch(0) },
@@ -188,7 +188,7 @@ fn a_leaving_member_ignores_accusations() {
 }
 
 #[test]
-fn a_restart_without_a_memory_begins_above_its_obituary() {
+fn restart_without_persisted_epoch_exceeds_dead_epoch() {
     let mut swim = member(3);
     let old = Record { boot: 99, ..record(1, 40) };
     hears(&mut swim, 10, 2, &[Update::Alive { record: old, metadata: None }]);
@@ -197,7 +197,7 @@ fn a_restart_without_a_memory_begins_above_its_obituary() {
 }
 
 #[test]
-fn a_seed_tells_a_joiner_what_is_known_of_it() {
+fn seed_reports_last_known_epoch_to_joining_member() {
     let mut swim = member(3);
     let card = Card { record: Record { boot: 2, ..record(2, 0) }, metadata: Vec::new() };
     swim.handle(at(1), Input::Asked { call: CallId(0), from: node(2), question: Question::Join(card) });
@@ -224,7 +224,7 @@ fn the_same_member_at_another_address_needs_a_higher_epoch() {
 }
 
 #[test]
-fn of_two_processes_under_one_id_the_newest_stays() {
+fn id_conflict_keeps_newest_process() {
     for (policy, boot, gives_way) in [
         (IdConflictPolicy::KeepNewest, 9, true),
         (IdConflictPolicy::KeepNewest, 0, false),
@@ -259,7 +259,7 @@ fn of_two_processes_under_one_id_the_newest_stays() {
 }
 
 #[test]
-fn a_fight_for_an_id_slows_down() {
+fn refutations_back_off_during_id_conflict() {
     let mut swim = started(Config { id_conflict: IdConflictPolicy::Report, ..config() }, 3);
     let mut fights = 0;
     for second in 0..60_u64 {
@@ -305,7 +305,7 @@ fn a_forwarded_leave_can_be_refuted() {
 }
 
 #[test]
-fn epochs_that_cannot_be_outbid_are_dropped() {
+fn irrefutable_epochs_are_dropped() {
     let mut swim = member(3);
     let highest = Epoch::new(u64::MAX);
     for update in [
@@ -324,7 +324,7 @@ fn epochs_that_cannot_be_outbid_are_dropped() {
 }
 
 #[test]
-fn a_death_is_believed_of_a_suspect_and_doubted_of_the_living() {
+fn dead_claim_is_accepted_for_suspect_and_doubted_for_alive_member() {
     let mut swim = member(3);
     let dead = Update::Dead { id: node(2), epoch: epoch(0) };
     hears(&mut swim, 10, 3, &[dead]);
@@ -338,7 +338,7 @@ fn a_death_is_believed_of_a_suspect_and_doubted_of_the_living() {
 }
 
 #[test]
-fn a_doubted_member_that_does_not_answer_becomes_a_suspect_with_our_own_timer() {
+fn unresponsive_doubted_member_becomes_suspect_with_local_timeout() {
     let mut swim = member(3);
     hears(&mut swim, 10, 3, &[Update::Dead { id: node(2), epoch: epoch(0) }]);
     pass(&mut swim, 4_500);
@@ -346,7 +346,7 @@ fn a_doubted_member_that_does_not_answer_becomes_a_suspect_with_our_own_timer() 
 }
 
 #[test]
-fn another_member_at_an_address_makes_its_owner_a_suspect_for_the_shortest_time() {
+fn reused_address_makes_old_owner_suspect_with_minimum_timeout() {
     let mut swim = member(2);
     let outputs = pass(&mut swim, 1_000);
     let ping = outputs.iter().find_map(|output| match output {
@@ -375,7 +375,7 @@ fn a_datagram_for_another_member_is_answered_with_our_own_id() {
 }
 
 #[test]
-fn a_stall_voids_the_probe_and_gives_the_time_back_once() {
+fn stall_discards_probe_and_extends_suspicions_once() {
     let mut swim = member(3);
     hears(&mut swim, 10, 3, &[Update::Suspect { id: node(2), epoch: epoch(0), by: node(3) }]);
     pass(&mut swim, 1_500);
@@ -391,7 +391,7 @@ fn a_stall_voids_the_probe_and_gives_the_time_back_once() {
 }
 
 #[test]
-fn a_suspicion_of_a_stranger_makes_us_compare_tables() {
+fn suspicion_of_unknown_member_triggers_anti_entropy() {
     let mut swim = member(3);
     let outputs = hears(&mut swim, 10, 2, &[Update::Suspect { id: node(9), epoch: epoch(0), by: node(3) }]);
     let asks =
@@ -401,7 +401,7 @@ fn a_suspicion_of_a_stranger_makes_us_compare_tables() {
 
 /// Seed 4649 of the pure world: a founder without seeds started again, and never learned who spoke to it.
 #[test]
-fn who_has_no_seeds_asks_the_stranger_that_speaks_to_it() {
+fn member_without_seeds_queries_unknown_sender() {
     let mut swim = member(1);
     assert_eq!(swim.lifecycle(), Lifecycle::Idle);
     let outputs = hears_bytes(&mut swim, 10, 2, packed(&header(2, Kind::Ping), &[]));
@@ -410,7 +410,7 @@ fn who_has_no_seeds_asks_the_stranger_that_speaks_to_it() {
 }
 
 #[test]
-fn an_obituary_of_a_stranger_is_kept_so_that_old_words_do_not_revive_it() {
+fn dead_claim_for_unknown_member_blocks_stale_alive_claims() {
     let mut swim = member(3);
     let outputs = hears(&mut swim, 10, 2, &[Update::Dead { id: node(9), epoch: epoch(4) }]);
     assert_eq!(events(&outputs), []);
@@ -421,7 +421,7 @@ fn an_obituary_of_a_stranger_is_kept_so_that_old_words_do_not_revive_it() {
 }
 
 #[test]
-fn strangers_forgers_and_other_clusters_are_counted_and_dropped() {
+fn malformed_forged_and_foreign_datagrams_are_counted_and_dropped() {
     let mut swim = member(3);
     let dead = Update::Dead { id: node(3), epoch: epoch(0) };
     let foreign = Header { cluster: [0; 4], ..header(2, Kind::Ping) };
@@ -447,7 +447,7 @@ fn another_version_is_answered_once_a_period() {
 }
 
 #[test]
-fn a_flood_is_cut_off_until_the_period_ends() {
+fn flood_is_rate_limited_until_period_ends() {
     let mut swim = member(3);
     let ping = packed(&header(2, Kind::Ping), &[]);
     for _ in 0..10_000 {
@@ -460,7 +460,7 @@ fn a_flood_is_cut_off_until_the_period_ends() {
 }
 
 #[test]
-fn a_helper_forwards_the_answer_and_says_when_there_is_none() {
+fn helper_forwards_ack_or_sends_nack() {
     let mut swim = member(3);
     let asked = header(2, Kind::PingReq);
     let body = Body::PingReq { target: node(3), nack_after_ms: 400 };
@@ -480,7 +480,7 @@ fn a_helper_forwards_the_answer_and_says_when_there_is_none() {
 }
 
 #[test]
-fn a_member_without_company_tries_its_seeds_for_ever() {
+fn lone_member_retries_seeds_forever() {
     let seeds: Vec<PeerName> = vec!["seed:7946".parse().unwrap()];
     let mut swim = started(Config { seeds: seeds.clone(), ..config() }, 2);
     drain(&mut swim);
@@ -497,7 +497,7 @@ fn a_member_without_company_tries_its_seeds_for_ever() {
 }
 
 #[test]
-fn a_goodbye_ends_when_enough_have_acknowledged_it_or_its_time_is_up() {
+fn leave_completes_after_enough_acks_or_timeout() {
     let mut swim = member(5);
     swim.handle(at(5), Input::Leave);
     let outputs = drain(&mut swim);
@@ -510,7 +510,7 @@ fn a_goodbye_ends_when_enough_have_acknowledged_it_or_its_time_is_up() {
 }
 
 #[test]
-fn the_dead_are_forgotten_in_time() {
+fn dead_members_expire_after_retention() {
     let timing = Timing { retention: Duration::from_secs(60), ..Timing::LAN };
     let mut swim = started(Config { timing, ..config() }, 3);
     hears(&mut swim, 10, 2, &[Update::Left { id: node(2), epoch: epoch(1) }]);
@@ -521,7 +521,7 @@ fn the_dead_are_forgotten_in_time() {
 }
 
 #[test]
-fn a_full_table_turns_newcomers_away() {
+fn full_table_ignores_new_members() {
     let mut swim = started(Config { members_max: 3, ..config() }, 3);
     hears(&mut swim, 10, 2, &[Update::Alive { record: record(9, 0), metadata: None }]);
     assert_eq!((state(&swim, 9), swim.stats().table_full), (None, 1));

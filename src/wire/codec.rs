@@ -182,13 +182,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_length_beyond_the_input_is_refused_without_allocating_it() {
+    fn oversized_length_prefix_is_rejected_without_allocation() {
         let claims_an_exabyte = [0xfd, 0, 0, 0, 0, 0, 0, 0, 0x10];
         assert!(matches!(decode::<Vec<u64>>(&claims_an_exabyte), Err(CodecError::Malformed(_))));
     }
 
     #[test]
-    fn bytes_after_the_value_are_refused() {
+    fn trailing_bytes_are_rejected() {
         assert_eq!(decode::<u8>(&[1, 2, 3]), Err(CodecError::Trailing(2)));
     }
 }

@@ -133,7 +133,7 @@ fn propose(command: Bytes) -> Request {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_is_answered_and_a_shutdown_is_orderly() {
+async fn command_is_answered_and_shutdown_is_graceful() {
     let (handle, task) = start().await;
     let command = Command::Put { key: "k".into(), value: "v".into() }.encode();
     let reply = handle.request(Caller::Client, propose(command)).await;
@@ -165,7 +165,7 @@ async fn a_failed_sync_halts_the_node_with_a_reason_and_answers_unknown() {
 
 /// Thousands of callers in one process must not delay the heartbeats of other nodes.
 #[tokio::test]
-async fn a_message_of_another_node_waits_for_a_bounded_number_of_requests() {
+async fn peer_message_waits_behind_a_bounded_number_of_requests() {
     const CALLERS: usize = 5000;
     let (handle, mut inbox) = inbox();
     let mut callers = JoinSet::new();
@@ -187,7 +187,7 @@ async fn a_message_of_another_node_waits_for_a_bounded_number_of_requests() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_in_a_queue_of_its_own_waits_for_no_request() {
+async fn peer_message_in_a_separate_queue_does_not_wait_behind_requests() {
     let (mut handle, inbox) = inbox();
     let mut inputs = handle.separate_inputs();
     while inbox.capacity() > 0 {

@@ -61,7 +61,7 @@ impl Alone {
 /// Goal: no crash can give the same token to two leaders. Method: a single voter elects itself while its disk is
 /// busy, then the write completes.
 #[test]
-fn a_lone_voter_shows_a_token_only_when_its_term_is_durable() {
+fn single_voter_exposes_a_fencing_token_only_after_its_term_is_durable() {
     let mut alone = Alone::start();
     while alone.finish_write() {}
     while alone.role() != Role::Leader {

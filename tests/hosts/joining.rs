@@ -28,7 +28,7 @@ fn joined(mut host: Host, join: &str, id: u64) -> Host {
 }
 
 #[test]
-fn three_machines_form_a_cluster_a_fourth_joins_one_loses_its_disk_and_one_leaves() {
+fn cluster_survives_bootstrap_join_disk_loss_and_removal_across_hosts() {
     let Some(lab) = Lab::open() else { return };
     let began = Instant::now();
     let (first, join) = founder(&lab, 1);
@@ -61,7 +61,7 @@ fn three_machines_form_a_cluster_a_fourth_joins_one_loses_its_disk_and_one_leave
 }
 
 #[test]
-fn a_bad_token_is_refused_with_its_reason_and_counted() {
+fn invalid_token_is_rejected_with_a_reason_and_counted() {
     let Some(lab) = Lab::open() else { return };
     let ((first, _), (_stranger, of_stranger)) = (founder(&lab, 1), founder(&lab, 2));
     let create =

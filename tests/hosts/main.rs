@@ -43,7 +43,7 @@ fn get(host: &Host) -> String {
 
 /// Each lookup takes five seconds then, longer than any attempt to connect.
 #[test]
-fn a_cluster_forms_and_goes_on_while_the_first_name_server_is_down() {
+fn cluster_bootstraps_and_runs_while_the_first_dns_server_is_down() {
     let Some(lab) = Lab::open() else { return };
     lab.name_servers[0].silence(true);
     let mut hosts = three(&lab);
@@ -59,7 +59,7 @@ fn a_cluster_forms_and_goes_on_while_the_first_name_server_is_down() {
 
 /// The first node has no peers, and its name still leads to the address that it had before.
 #[test]
-fn a_founder_without_its_disk_founds_no_second_cluster_while_its_name_is_out_of_date() {
+fn founding_node_with_stale_dns_bootstraps_no_second_cluster_after_disk_loss() {
     let Some(lab) = Lab::open() else { return };
     let mut hosts = three(&lab);
     hosts[0].configure(&[]);
@@ -83,7 +83,7 @@ fn a_founder_without_its_disk_founds_no_second_cluster_while_its_name_is_out_of_
 
 /// As with a headless service of Kubernetes, whose name has the addresses of all nodes.
 #[test]
-fn a_node_joins_through_a_name_that_includes_itself() {
+fn node_joins_through_a_dns_name_that_also_resolves_to_itself() {
     let Some(lab) = Lab::open() else { return };
     let mut hosts = three(&lab);
     lab.names.set("rivven", &[12, 11, 13]);
@@ -97,7 +97,7 @@ fn a_node_joins_through_a_name_that_includes_itself() {
 }
 
 #[test]
-fn a_node_that_comes_back_at_another_address_is_found_by_its_name() {
+fn node_that_restarts_at_a_new_address_is_found_through_dns() {
     let Some(lab) = Lab::open() else { return };
     let mut hosts = three(&lab);
     hosts.iter_mut().for_each(|host| host.start(true));
@@ -116,7 +116,7 @@ fn a_node_that_comes_back_at_another_address_is_found_by_its_name() {
 
 /// The steps of the guide, and then an interruption of all connections.
 #[test]
-fn the_authority_is_replaced_while_the_nodes_run() {
+fn ca_is_rotated_while_the_nodes_run() {
     let Some(lab) = Lab::open() else { return };
     let mut hosts = three(&lab);
     hosts.iter_mut().for_each(|host| host.start(true));
@@ -152,7 +152,7 @@ fn the_authority_is_replaced_while_the_nodes_run() {
 /// Nothing reads the output of the nodes, their certificates are on a file system that does not answer, and their network
 /// drops packets.
 #[test]
-fn nodes_go_on_although_everything_around_them_hangs() {
+fn nodes_keep_running_while_external_dependencies_hang() {
     let Some(lab) = Lab::open() else { return };
     let mut hosts = three(&lab);
     hosts.iter_mut().for_each(|host| host.start(false));

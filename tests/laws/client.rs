@@ -90,7 +90,7 @@ impl Subject for ClientMachine {
 
 proptest! {
     #[test]
-    fn a_command_is_sent_again_only_if_it_was_certainly_not_executed(
+    fn command_is_retried_only_if_it_was_certainly_not_applied(
         seed: u64,
         outcomes in prop::collection::vec(any_outcome(), 1..12),
     ) {

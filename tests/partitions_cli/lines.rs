@@ -37,7 +37,7 @@ fn contents(lines: &str) -> BTreeMap<u64, Vec<(Value, Value)>> {
 }
 
 #[test]
-fn a_topic_is_copied_byte_for_byte_and_a_position_is_gone_on_from() {
+fn topic_is_copied_byte_for_byte_and_consumer_resumes_from_its_position() {
     let nodes = Nodes::start(PARTITIONING);
     nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
     let config = nodes.config(1);
@@ -69,7 +69,7 @@ fn a_topic_is_copied_byte_for_byte_and_a_position_is_gone_on_from() {
 
 /// The error names each line that cannot be written. The other lines are written.
 #[test]
-fn each_line_that_is_not_written_is_reported_and_a_closed_pipe_is_no_error() {
+fn each_unwritten_line_is_reported_and_a_closed_pipe_is_not_an_error() {
     let nodes = Nodes::start(PARTITIONING);
     nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
     nodes.shown(&["topic", "create", "orders", "--partitions", "1"], 1);

@@ -115,7 +115,7 @@ fn a_node_that_is_away_is_explained(nodes: &Nodes) {
 }
 
 #[test]
-fn partitions_have_leaders_whoever_is_killed_and_move_to_who_comes_and_from_who_drains() {
+fn partitions_fail_over_after_kills_and_rebalance_on_join_and_drain() {
     let mut nodes = Nodes::start(PARTITIONING);
     nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
 

@@ -55,7 +55,7 @@ fn damage_is_named(nodes: &Nodes) {
 }
 
 #[test]
-fn a_stopped_node_is_looked_at_and_comes_back_from_a_backup_when_all_are_lost() {
+fn stopped_node_can_be_inspected_and_restored_from_a_backup_after_total_loss() {
     let mut nodes = Nodes::start(PARTITIONING);
     nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
     // In the end, one replica alone must be enough.

@@ -54,7 +54,7 @@ fn leaderless(topic: &Value) -> Option<usize> {
 
 /// By default, two of three replicas have to be in sync, but only one is left.
 #[test]
-fn a_survivor_serves_what_it_holds_begins_the_rest_anew_and_has_it_copied_to_new_nodes() {
+fn survivor_serves_its_partitions_resets_the_rest_and_replicates_to_new_nodes() {
     let mut nodes = Nodes::start(PARTITIONING);
     nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
     nodes.create("orders", "3");
@@ -93,7 +93,7 @@ fn a_survivor_serves_what_it_holds_begins_the_rest_anew_and_has_it_copied_to_new
 
 /// A node that shut down in order has left all in-sync sets before. Its data is served all the same.
 #[test]
-fn a_backup_of_a_follower_that_was_stopped_in_order_and_started_often_is_restored_with_its_topics() {
+fn backup_of_a_repeatedly_restarted_follower_is_restored_with_its_topics() {
     let mut nodes = Nodes::start(PARTITIONING);
     nodes.until(&["node", "list"], 1, |listed| active(listed) == [1, 2, 3]);
     for _ in 0..2 {

@@ -41,7 +41,7 @@ async fn a_client_with_an_expired_certificate_fails_at_once() {
 }
 
 #[tokio::test]
-async fn a_running_client_takes_a_new_certificate() {
+async fn running_client_reloads_its_certificate() {
     let (nodes, authority, earlier) = (Nodes::new(1), authority(), authority());
     let _running = nodes.launch(1, issue(&authority, "test", Caller::Node(node(1)))).expect("a node");
     let client = client(&nodes, &issue(&earlier, "test", Caller::Client));
@@ -56,7 +56,7 @@ async fn a_running_client_takes_a_new_certificate() {
 }
 
 #[tokio::test]
-async fn a_client_that_a_full_node_rejects_knows_that_its_command_was_not_executed() {
+async fn client_rejected_by_a_full_node_knows_its_command_was_not_applied() {
     let (mut nodes, authority) = (Nodes::new(1), authority());
     // One address gets at most half of the connections, so that others are left for other addresses.
     nodes.limits = ConnectionLimits { client_connections_max: 2, ..Default::default() };
@@ -68,7 +68,7 @@ async fn a_client_that_a_full_node_rejects_knows_that_its_command_was_not_execut
 }
 
 #[tokio::test]
-async fn an_authority_is_replaced_while_both_are_trusted() {
+async fn ca_is_rotated_while_both_are_trusted() {
     let (nodes, old, new) = (Nodes::new(1), authority(), authority());
     let folder = tempfile::tempdir().expect("a folder");
     let identity = |caller| issue(&old, "test", caller).identity().clone();

@@ -119,7 +119,7 @@ async fn its_turn(waiting: Waiting) -> LockGuard {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_has_all_features_at_once_also_while_a_node_is_down() {
+async fn new_cluster_has_all_features_immediately_even_with_a_node_down() {
     let mut cluster = Cluster::with_all_features().await;
     let client = cluster.client();
     client.put("earlier", "1").await.expect("a majority is up");
@@ -146,7 +146,7 @@ async fn a_new_cluster_has_all_features_at_once_also_while_a_node_is_down() {
 
 /// Two keys always change together, and the keys between them are so long that the range has several pages.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_pages_of_a_range_show_the_same_moment() {
+async fn all_pages_of_a_range_form_a_consistent_snapshot() {
     let cluster = Cluster::start();
     let client = cluster.client();
     for key in ["range/b", "range/c", "range/d", "range/e"] {
@@ -225,7 +225,7 @@ async fn a_watch_returns_each_change_once_and_in_order_while_leaders_stop_and_st
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_program_that_is_cut_off_learns_of_its_loss_before_the_next_one_gets_the_lock() {
+async fn partitioned_holder_learns_of_its_loss_before_the_next_one_gets_the_lock() {
     let cluster = Cluster::start();
     let (client, cut_off) = (cluster.client(), cluster.client());
     let lifetime = Duration::from_secs(3);
@@ -245,7 +245,7 @@ async fn a_program_that_is_cut_off_learns_of_its_loss_before_the_next_one_gets_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_passes_on_in_the_order_in_which_programs_came() {
+async fn lock_is_granted_in_fifo_order() {
     let cluster = Cluster::start();
     let client = cluster.client();
     let mut held = lease(&client).await.lock("lock").await.expect("no other program wants it");
@@ -263,7 +263,7 @@ async fn a_lock_passes_on_in_the_order_in_which_programs_came() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_program_that_stops_waiting_for_a_lock_leaves_the_queue() {
+async fn canceled_waiter_leaves_the_lock_queue() {
     let cluster = Cluster::start();
     let client = cluster.client();
     let first = lease(&client).await.lock("lock").await.expect("no other program wants it");
@@ -278,7 +278,7 @@ async fn a_program_that_stops_waiting_for_a_lock_leaves_the_queue() {
 
 /// The program gives up after its request was sent, and before the answer has come. It keeps its lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lock_is_free_if_its_caller_gives_up_while_the_request_is_under_way() {
+async fn lock_is_freed_if_its_caller_cancels_while_the_request_is_in_flight() {
     let cluster = Cluster::start();
     let client = cluster.client();
     let (impatient, other) = (lease(&client).await, lease(&client).await);
@@ -307,7 +307,7 @@ async fn a_lock_is_released_when_it_is_dropped_outside_of_the_runtime() {
 
 /// The cluster needs more than a second to form, and the lease is opened before that.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_that_is_opened_in_an_outage_lasts() {
+async fn lease_opened_during_an_outage_stays_valid() {
     let mut cluster = Cluster { nodes: Nodes::new(3), authority: authority(), running: BTreeMap::new() };
     let client = cluster.client();
     let opening = tokio::spawn(async move { client.lease(Duration::from_secs(1)).await });
@@ -317,7 +317,7 @@ async fn a_lease_that_is_opened_in_an_outage_lasts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shared_lock_has_several_holders_but_later_ones_wait_behind_a_program_that_wants_it_alone() {
+async fn shared_lock_has_several_holders_but_queues_behind_an_exclusive_waiter() {
     let cluster = Cluster::start();
     let client = cluster.client();
     let first = lease(&client).await.lock_shared("lock").await.expect("no program wants it alone");
@@ -369,7 +369,7 @@ async fn a_semaphore_has_as_many_holders_as_permits() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_barrier_opens_when_all_programs_have_come() {
+async fn barrier_opens_when_all_participants_have_arrived() {
     let cluster = Cluster::start();
     let client = cluster.client();
     let first = enqueue(&client, 1, |lease| async move { lease.barrier("start", 3).await }).await;
@@ -384,7 +384,7 @@ async fn a_barrier_opens_when_all_programs_have_come() {
 
 /// The first programs to pass leave so early that the others no longer find all of them at the barrier.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_programs_pass_a_barrier_although_some_leave_it_at_once() {
+async fn all_participants_pass_a_barrier_even_if_some_leave_immediately() {
     const PROGRAMS: usize = 30;
     let cluster = Cluster::start();
     let client = cluster.client();
@@ -448,7 +448,7 @@ async fn names_and_keys_may_have_any_characters() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_program_that_does_not_want_to_wait_is_told_who_has_the_lock() {
+async fn lock_timeout_reports_the_current_holder() {
     let cluster = Cluster::start();
     let client = cluster.client();
     let (first, second) = (lease(&client).await, lease(&client).await);
@@ -495,7 +495,7 @@ async fn a_lease_that_is_ended_or_dropped_frees_everything_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_holder_whose_key_is_deleted_learns_of_it() {
+async fn holder_is_notified_when_its_key_is_deleted() {
     let cluster = Cluster::with_all_features().await;
     let client = cluster.client();
     let lease = lease(&client).await;
@@ -517,7 +517,7 @@ async fn a_holder_whose_key_is_deleted_learns_of_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_changes_its_value_and_applications_have_elections_of_their_own() {
+async fn leader_can_update_its_value_and_elections_are_namespaced() {
     let cluster = Cluster::start();
     let client = cluster.client();
     let (shop, blog) = (client.with_prefix("shop/"), client.with_prefix("blog/"));
@@ -545,7 +545,7 @@ async fn a_leader_changes_its_value_and_applications_have_elections_of_their_own
 
 /// Without waiting for the others, a fast program would pass the next round while they are still there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_rounds_of_a_loop_are_the_same_for_all_programs_at_a_barrier() {
+async fn barrier_keeps_all_participants_of_a_loop_in_the_same_round() {
     const PROGRAMS: usize = 5;
     let cluster = Cluster::start();
     let client = cluster.client();

@@ -181,7 +181,7 @@ async fn produce(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_on_full_disks_serves_again_when_a_topic_is_deleted() {
+async fn cluster_with_full_disks_recovers_when_a_topic_is_deleted() {
     let (nodes, authority) = (Arc::new(Nodes::new(3)), Arc::new(authority()));
     let mut supervisors = JoinSet::new();
     for id in 1..=3 {
@@ -286,7 +286,7 @@ async fn alone(folder: &SmallFolder) -> (JoinSet<()>, Arc<PartitionManager>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_are_accepted_again_when_another_program_frees_the_disk() {
+async fn records_are_accepted_again_when_another_process_frees_disk_space() {
     let folder = SmallFolder::new(SHORT);
     let (_supervisor, partitions) = alone(&folder).await;
     let other = vec![0; SEGMENTS * SHORT / 2];
@@ -297,7 +297,7 @@ async fn records_are_accepted_again_when_another_program_frees_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_with_the_only_copy_serves_the_records_around_a_lost_sector() {
+async fn only_replica_serves_the_records_around_a_lost_sector() {
     let folder = SmallFolder::new(SHORT);
     let (_supervisor, partitions) = alone(&folder).await;
     folder.files()["log-0000000000000002"].lock().unwrap()[100_000..100_512].fill(0);

@@ -42,7 +42,7 @@ fn tick_off(due: &mut BTreeSet<Bytes>, got: &GroupRecords) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_record_comes_once_while_members_and_partitions_are_added_and_a_member_leaves() {
+async fn each_record_is_delivered_once_across_rebalances() {
     let (_nodes, partitions) = cluster(18_310).await;
     partitions.create_topic(NewTopic::new("orders", 4)).await.expect("it is created");
     let (mut due, mut first) = (produce(&partitions, 0..40).await, join(&partitions).await);

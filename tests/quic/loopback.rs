@@ -34,14 +34,14 @@ async fn assert_refuses(ours: Credentials, theirs: Credentials, parts: &[&str]) 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_of_another_authority_is_refused() {
+async fn peer_with_a_different_ca_is_rejected() {
     let ours = issue(&authority(), "test", Caller::Node(node(1)));
     let theirs = issue(&authority(), "test", Caller::Node(node(2)));
     assert_refuses(ours, theirs, &["another authority"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_of_another_cluster_is_refused() {
+async fn peer_of_another_cluster_is_rejected() {
     let authority = authority();
     let ours = issue(&authority, "test", Caller::Node(node(1)));
     let theirs = issue(&authority, "other", Caller::Node(node(2)));
@@ -49,7 +49,7 @@ async fn a_peer_of_another_cluster_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_of_another_node_or_of_no_node_does_not_launch() {
+async fn node_does_not_start_with_a_certificate_of_another_identity() {
     let nodes = Nodes::new(1);
     let authority = authority();
     for caller in [Caller::Node(node(2)), Caller::Client, Caller::Operator] {
@@ -59,7 +59,7 @@ async fn a_certificate_of_another_node_or_of_no_node_does_not_launch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_of_another_cluster_is_refused_on_both_sides() {
+async fn client_of_another_cluster_is_rejected_on_both_sides() {
     let nodes = Nodes::new(1);
     let authority = authority();
     let _node = nodes.launch(1, issue(&authority, "test", Caller::Node(node(1)))).expect("node 1");
@@ -87,7 +87,7 @@ async fn a_client_may_not_read_the_log_and_an_operator_may() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_that_cannot_be_are_refused_with_a_reason_and_cost_nothing() {
+async fn invalid_commands_are_rejected_with_a_reason_and_have_no_effect() {
     let nodes = Nodes::new(1);
     let authority = authority();
     let running = nodes.launch(1, issue(&authority, "test", Caller::Node(node(1)))).expect("node 1");
@@ -123,7 +123,7 @@ async fn values_are_stored_compared_and_read_over_the_wire() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_is_dialled_again_and_a_restarted_node_catches_up() {
+async fn link_reconnects_and_a_restarted_node_catches_up() {
     let nodes = Nodes::new(3);
     let authority = authority();
     let credentials = |id: u64| issue(&authority, "test", Caller::Node(node(id)));
@@ -151,7 +151,7 @@ async fn a_link_is_dialled_again_and_a_restarted_node_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_disk_was_wiped_is_refused_and_told_what_to_do() {
+async fn node_with_a_wiped_disk_is_rejected_with_instructions() {
     let nodes = Nodes::new(3);
     let authority = authority();
     let credentials = |id: u64| issue(&authority, "test", Caller::Node(node(id)));

@@ -122,7 +122,7 @@ fn credentials(authority: &Authority, caller: Caller) -> Credentials {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_knows_one_address_joins_learns_and_votes() {
+async fn node_joins_through_one_address_as_a_learner_and_becomes_a_voter() {
     let mut cluster = Cluster::found();
     cluster.put(1).await;
     cluster.launch(4, [2], true).expect("it starts");
@@ -143,7 +143,7 @@ async fn a_node_that_knows_one_address_joins_learns_and_votes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_operator_adds_promotes_hands_over_and_removes() {
+async fn operator_adds_promotes_transfers_leadership_and_removes() {
     let mut cluster = Cluster::found();
     cluster.put(1).await;
     // Added before it runs, as a standby.
@@ -182,7 +182,7 @@ async fn an_operator_adds_promotes_hands_over_and_removes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn voters_go_at_once_although_one_of_them_leads_and_the_last_one_makes_way_for_a_learner() {
+async fn voters_including_the_leader_are_removed_at_once_and_a_learner_replaces_the_last() {
     let mut cluster = Cluster::found();
     cluster.put(1).await;
     let leader = cluster.operator.members().await.expect("a majority is up").leader.expect("somebody leads");
@@ -210,7 +210,7 @@ async fn voters_go_at_once_although_one_of_them_leads_and_the_last_one_makes_way
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_would_cost_the_majority_or_is_not_allowed_is_refused() {
+async fn forbidden_changes_and_changes_that_would_lose_quorum_are_rejected() {
     let mut cluster = Cluster::found();
     cluster.put(1).await;
     let leader = cluster.operator.members().await.expect("a majority is up").leader.expect("somebody leads");
@@ -240,7 +240,7 @@ async fn what_would_cost_the_majority_or_is_not_allowed_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standby_takes_the_place_of_a_voter_that_is_silent_for_long() {
+async fn standby_replaces_a_voter_that_stays_unreachable() {
     let mut cluster = Cluster::found();
     cluster.put(1).await;
     cluster.launch(5, [3], false).expect("it starts");
@@ -256,7 +256,7 @@ async fn a_standby_takes_the_place_of_a_voter_that_is_silent_for_long() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_disk_under_the_id_of_a_member_that_joined_is_refused_with_what_to_do() {
+async fn joined_member_with_a_wiped_disk_is_rejected_with_instructions() {
     let mut cluster = Cluster::found();
     cluster.put(1).await;
     cluster.launch(4, [1], true).expect("it starts");

@@ -66,7 +66,7 @@ async fn read(partitions: &Arc<PartitionManager>, partition: u32, end: Offset) -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_acknowledged_is_there_once_and_in_order_though_the_leader_stops() {
+async fn acknowledged_records_are_stored_once_and_in_order_across_failover() {
     let (mut nodes, partitions) = cluster(19_700).await;
     partitions.create_topic(NewTopic::new("orders", 2)).await.expect("it is created");
     let producer = Arc::new(Producer::new(partitions.clone(), "orders", ProducerSettings::default()));
@@ -106,7 +106,7 @@ async fn what_is_acknowledged_is_there_once_and_in_order_though_the_leader_stops
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_cannot_be_done_is_said_and_nothing_is_written() {
+async fn invalid_produce_requests_fail_with_a_reason_and_write_nothing() {
     let (nodes, partitions) = cluster(19_720).await;
     let topic = NewTopic { min_in_sync: Some(2), ..NewTopic::new("orders", 1) };
     partitions.create_topic(topic).await.expect("it is created");
@@ -164,7 +164,7 @@ async fn whatever_cannot_be_done_is_said_and_nothing_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaders_say_what_is_wrong_with_what_they_are_asked_and_that_too_few_are_in_sync() {
+async fn leaders_report_invalid_requests_and_too_few_in_sync_replicas() {
     let (nodes, partitions) = cluster(19_740).await;
     let topic = NewTopic { min_in_sync: Some(2), ..NewTopic::new("orders", 1) };
     partitions.create_topic(topic).await.expect("it is created");

@@ -112,7 +112,7 @@ fn names(folder: &Path) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_member_is_taken_in_again_and_has_everything() {
+async fn member_with_a_corrupt_disk_is_readmitted_and_catches_up() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
     for key in 0..50 {
@@ -149,7 +149,7 @@ async fn a_damaged_member_is_taken_in_again_and_has_everything() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_nodes_alone_found_nothing_and_say_what_they_wait_for() {
+async fn corrupt_nodes_do_not_bootstrap_and_report_why_they_wait() {
     let mut cluster = Cluster::found();
     let client = cluster.client();
     client.put("key", "value").await.expect("a majority is up");

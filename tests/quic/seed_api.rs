@@ -64,7 +64,7 @@ async fn a_node_stops_when_it_is_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wrong_configurations_are_refused_with_a_reason() {
+async fn invalid_configurations_are_rejected_with_a_reason() {
     let start = |config: RaftConfig| async { RaftNode::new(config).await.unwrap_err() };
     let zero = start(RaftConfig { node_id: 0, ..RaftConfig::default() }).await;
     assert!(matches!(zero, RaftNodeError::NodeIdZero));

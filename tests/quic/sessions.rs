@@ -59,7 +59,7 @@ fn start(limits: Limits) -> (Nodes, RunningNode, Client) {
 /// The node accepts one proposal at a time and rejects the others, so their retries arrive in any order. Most of them
 /// arrive after later commands, whose answers are longer than what a session remembers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_command_that_long_answers_have_overtaken_is_executed_once_all_the_same() {
+async fn command_overtaken_by_large_responses_is_still_applied_exactly_once() {
     let (_nodes, _running, client) = start(Limits { proposals_max: 1, ..Limits::default() });
     let session = client.open_session(Duration::from_secs(60)).await.expect("a leader of one");
     let mut commands = JoinSet::new();
@@ -76,7 +76,7 @@ async fn a_command_that_long_answers_have_overtaken_is_executed_once_all_the_sam
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_that_was_not_used_for_its_lifetime_has_ended_for_all_its_commands() {
+async fn idle_session_expires_for_all_its_commands() {
     let (_nodes, _running, client) = start(Limits::default());
     let session = client.open_session(Duration::from_secs(1)).await.expect("a leader of one");
     session.propose("a".into()).await.expect("the session lives");
@@ -90,7 +90,7 @@ async fn a_session_that_was_not_used_for_its_lifetime_has_ended_for_all_its_comm
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_answer_that_no_message_has_room_for_is_refused_at_once_with_its_length_and_the_limit() {
+async fn oversized_response_fails_immediately_with_its_length_and_the_limit() {
     let (_nodes, _running, client) = start(Limits::default());
     let ask = async |length: usize| client.query(Bytes::copy_from_slice(&length.to_le_bytes())).await;
     assert_eq!(ask(15 * MIB).await.expect("a leader of one").answer.len(), 15 * MIB);

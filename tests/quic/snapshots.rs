@@ -91,7 +91,7 @@ async fn put(client: &Client, key: u64, bytes: usize) {
 /// A state of 64 MiB reaches a follower whose missing entries were compacted, while clients write. The leader's
 /// heartbeats are not delayed, so there is no election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_large_snapshot_reaches_a_follower_while_writes_go_on_and_heartbeats_do_not_wait() {
+async fn large_snapshot_reaches_a_follower_without_blocking_writes_or_heartbeats() {
     let cluster = Cluster::new();
     let mut nodes: BTreeMap<u64, RunningNode> = (1..=3).map(|id| (id, cluster.launch(id))).collect();
     let client = cluster.client();

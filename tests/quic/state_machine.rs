@@ -81,7 +81,7 @@ async fn typed_commands_and_locks_work_in_one_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_without_the_map_refuses_its_commands_before_they_change_anything() {
+async fn cluster_without_the_key_value_store_rejects_its_commands_without_effect() {
     let node = start(Typed::new(Sum::default())).await;
     let client = node.client();
     client.typed::<Sum>().apply(&Command::Add(5)).await.unwrap();
@@ -157,7 +157,7 @@ async fn a_query_that_panics_fails_alone_and_is_not_retried() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_ordered_snapshot_fails_if_the_state_cannot_be_read_back() {
+async fn requested_snapshot_fails_if_the_state_cannot_be_decoded() {
     let node = start(Typed::new(List::default())).await;
     node.client().typed::<List>().apply(&7).await.unwrap();
     let address = node.status().await.unwrap().address;

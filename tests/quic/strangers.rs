@@ -106,7 +106,7 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn who_cannot_prove_that_it_belongs_here_is_turned_away_and_counted_by_reason() {
+async fn unauthenticated_peers_are_rejected_and_counted_by_reason() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
     let (address, ours) = (cluster.address(), &cluster.authority);
     // This client trusts our authority, but its certificate is from another one.
@@ -136,7 +136,7 @@ fn expired(authority: &Authority) -> Stranger {
 }
 
 #[tokio::test]
-async fn who_has_the_certificate_of_this_node_or_says_what_only_nodes_say_is_turned_away() {
+async fn peer_with_this_nodes_identity_or_client_acting_as_a_node_is_rejected() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
     for (reason, caller) in [("own_identity", Caller::Node(node(1))), ("nonsense", Caller::Client)] {
         let connection = cluster.stranger(caller).connect(cluster.address()).await.expect("a handshake");
@@ -149,7 +149,7 @@ async fn who_has_the_certificate_of_this_node_or_says_what_only_nodes_say_is_tur
 }
 
 #[tokio::test]
-async fn who_opens_ten_thousand_streams_has_four_at_a_time() {
+async fn peer_that_opens_ten_thousand_streams_gets_four_at_a_time() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
     let connection = cluster.stranger(Caller::Client).connect(cluster.address()).await.expect("a handshake");
     let mut open = Vec::new();
@@ -176,7 +176,7 @@ async fn who_opens_ten_thousand_streams_has_four_at_a_time() {
 }
 
 #[tokio::test]
-async fn who_writes_a_frame_byte_by_byte_is_hung_up_on() {
+async fn peer_that_sends_a_frame_byte_by_byte_is_disconnected() {
     let limits = ConnectionLimits { frame_timeout: Duration::from_millis(300), ..Default::default() };
     let cluster = Cluster::start(limits).await;
     for caller in [Caller::Client, Caller::Node(node(9))] {
@@ -204,7 +204,7 @@ async fn who_writes_a_frame_byte_by_byte_is_hung_up_on() {
 }
 
 #[tokio::test]
-async fn who_asks_and_never_reads_holds_few_bytes_and_is_hung_up_on() {
+async fn client_that_never_reads_responses_uses_bounded_memory_and_is_disconnected() {
     let limits = ConnectionLimits {
         frame_timeout: Duration::from_millis(500),
         callers_bytes_max: 33 * 1024 * 1024,
@@ -229,7 +229,7 @@ async fn who_asks_and_never_reads_holds_few_bytes_and_is_hung_up_on() {
 }
 
 #[tokio::test]
-async fn those_who_take_all_the_memory_they_get_leave_some_for_others() {
+async fn greedy_clients_cannot_exhaust_the_memory_budget() {
     let limits = ConnectionLimits { callers_bytes_max: 33 * 1024 * 1024, ..Default::default() };
     let cluster = Cluster::start(limits).await;
     cluster.client.put("large", vec![7; 1_000_000]).await.expect("stored");
@@ -306,7 +306,7 @@ fn begun_frame(length: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn clients_beyond_the_limit_are_turned_away_and_nodes_are_not() {
+async fn connection_limit_rejects_clients_but_not_nodes() {
     // One address gets at most half of the connections, so that others are left for other addresses.
     let limits = ConnectionLimits { client_connections_max: 6, ..Default::default() };
     let cluster = Cluster::start(limits).await;
@@ -332,7 +332,7 @@ async fn clients_beyond_the_limit_are_turned_away_and_nodes_are_not() {
 }
 
 #[tokio::test]
-async fn who_never_ends_its_handshakes_keeps_nobody_out() {
+async fn unfinished_handshakes_do_not_lock_out_other_peers() {
     let limits = ConnectionLimits { handshakes_max: 2, ..Default::default() };
     let cluster = Cluster::start(limits).await;
     cluster.is_crowded_by(10).await;
@@ -349,7 +349,7 @@ async fn who_never_ends_its_handshakes_keeps_nobody_out() {
 }
 
 #[tokio::test]
-async fn operators_have_places_of_their_own_when_clients_have_taken_all_of_theirs() {
+async fn operators_have_reserved_connections_when_the_client_limit_is_reached() {
     let limits = ConnectionLimits { client_connections_max: 6, ..Default::default() };
     let cluster = Cluster::start(limits).await;
     let client = cluster.stranger(Caller::Client);
@@ -371,7 +371,7 @@ async fn operators_have_places_of_their_own_when_clients_have_taken_all_of_their
 /// Goal: an address is blocked if handshakes from it verifiably never complete. Method: all handshakes are in use, so
 /// that clients must prove their addresses. They do so, and then receive no more packets.
 #[tokio::test]
-async fn who_proves_its_address_and_then_stalls_is_not_heard_for_a_while() {
+async fn validated_address_that_stalls_handshakes_is_blocked_temporarily() {
     let limits = ConnectionLimits { handshakes_max: 8, ..Default::default() };
     let cluster = Cluster::start(limits).await;
     cluster.is_crowded_by(6).await;
@@ -416,7 +416,7 @@ async fn proxy(to: SocketAddr, packets_back: usize) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn whose_handshakes_keep_failing_is_refused_without_one_and_heard_again_later() {
+async fn address_with_repeated_handshake_failures_is_blocked_temporarily() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
     let nobody = Stranger::without_certificate(&cluster.authority);
     let refused = async {
@@ -473,7 +473,7 @@ async fn a_flood_of_datagrams_is_bounded_and_counted() {
 }
 
 #[tokio::test]
-async fn what_is_counted_is_in_the_table_and_what_is_in_the_table_of_a_node_is_counted() {
+async fn exported_metrics_match_the_documented_table() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
     let table = include_str!("../../src/guide/metrics.md");
     let in_table: BTreeSet<&str> =
@@ -501,7 +501,7 @@ async fn what_is_counted_is_in_the_table_and_what_is_in_the_table_of_a_node_is_c
 }
 
 #[tokio::test]
-async fn new_certificates_take_the_place_of_old_ones_without_a_restart() {
+async fn certificates_are_reloaded_without_a_restart() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
     let of_old = cluster.stranger(Caller::Client);
     let before = of_old.connect(cluster.address()).await.expect("a handshake");
@@ -519,7 +519,7 @@ async fn new_certificates_take_the_place_of_old_ones_without_a_restart() {
 }
 
 #[tokio::test]
-async fn credentials_that_nobody_would_believe_do_not_take_the_place_of_others() {
+async fn invalid_credentials_do_not_replace_valid_ones() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
     let (new, folder) = (authority(), tempfile::tempdir().expect("a folder"));
     cluster.authority.write(folder.path()).expect("written");
@@ -535,7 +535,7 @@ async fn credentials_that_nobody_would_believe_do_not_take_the_place_of_others()
 }
 
 #[test]
-fn what_is_wrong_with_a_key_is_said_without_the_key() {
+fn key_errors_do_not_leak_the_key() {
     let (authority, folder) = (authority(), tempfile::tempdir().expect("a folder"));
     authority.write(folder.path()).expect("written");
     let identity = Identity { caller: Caller::Client, cluster: "test".parse().expect("a sound name") };
@@ -554,7 +554,7 @@ fn what_is_wrong_with_a_key_is_said_without_the_key() {
 }
 
 #[tokio::test]
-async fn who_sends_longer_requests_than_any_may_be_is_hung_up_on() {
+async fn peer_that_sends_an_oversized_request_is_disconnected() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
     let connection = cluster.stranger(Caller::Client).connect(cluster.address()).await.expect("a handshake");
     let (mut send, _receive) = connection.open_bi().await.expect("a stream");
@@ -569,7 +569,7 @@ async fn who_sends_longer_requests_than_any_may_be_is_hung_up_on() {
 }
 
 #[tokio::test]
-async fn what_the_other_side_says_of_a_handshake_is_not_held_against_its_address() {
+async fn handshake_errors_reported_by_the_peer_do_not_block_its_address() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
     // It does not trust the node, and reports that before it has proved its own address.
     let elsewhere = Stranger::of(&authority(), "test", Caller::Client);

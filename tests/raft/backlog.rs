@@ -42,7 +42,7 @@ fn leader() -> Member {
 }
 
 #[test]
-fn a_follower_that_is_far_behind_is_sent_a_bounded_part_in_each_step_and_all_in_the_end() {
+fn lagging_follower_catches_up_in_bounded_steps() {
     let mut leader = leader();
     let last = leader.raft.indexes().last;
     let hint = BIRTH;
@@ -63,7 +63,7 @@ fn a_follower_that_is_far_behind_is_sent_a_bounded_part_in_each_step_and_all_in_
 }
 
 #[test]
-fn a_node_that_starts_hands_out_what_is_committed_in_parts_and_is_due_at_once() {
+fn starting_node_delivers_committed_entries_in_chunks_and_is_due_immediately() {
     let mut raft: Raft = raft(1, with_log(3, 1, LENGTH + 1, log()), Flow::default());
     let (mut applied, mut steps) = (1, 0);
     while applied < LENGTH + 1 {
@@ -85,7 +85,7 @@ fn a_node_that_starts_hands_out_what_is_committed_in_parts_and_is_due_at_once() 
 }
 
 #[test]
-fn a_follower_that_owes_an_answer_is_sent_its_entries_again_only_if_they_were_lost() {
+fn unacknowledged_entries_are_resent_only_if_they_were_lost() {
     let mut leader = leader();
     let last = leader.raft.indexes().last;
     let accepted = |index| Body::AppendAccepted { index, commit: BIRTH.index };

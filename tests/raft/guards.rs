@@ -92,7 +92,7 @@ fn a_message_for_another_node_is_dropped() {
 }
 
 #[test]
-fn a_stranger_answers_nothing_and_an_impostor_says_nothing() {
+fn responses_from_non_members_and_messages_with_our_own_id_are_dropped() {
     let accepted = Body::AppendAccepted { index: LogIndex::new(1), commit: LogIndex::new(1) };
     assert_refused(follower(), 9, 3, accepted, Refusal::Stranger);
     assert_refused(follower(), 9, 3, Body::TimeoutNow, Refusal::Stranger);
@@ -100,13 +100,13 @@ fn a_stranger_answers_nothing_and_an_impostor_says_nothing() {
 }
 
 #[test]
-fn term_zero_is_dropped_since_raft_rs_takes_it_for_a_message_of_its_own() {
+fn term_zero_is_dropped_because_raft_rs_treats_it_as_a_local_message() {
     assert_refused(candidate(), 2, 0, append(at(1, 1), vec![]), Refusal::TermZero);
     assert_refused(follower(), 2, 0, ballot(at(9, 9)), Refusal::TermZero);
 }
 
 #[test]
-fn a_term_that_no_sequence_of_elections_reaches_is_dropped_but_moves_ours_nearer() {
+fn implausibly_high_term_is_dropped_but_advances_ours_by_a_bounded_step() {
     const LEAP: u64 = 1 << 20;
     for (term, expected) in [(u64::MAX, 3 + LEAP), (3 + LEAP + 1, 3 + LEAP)] {
         let mut member = follower();
@@ -121,7 +121,7 @@ fn a_term_that_no_sequence_of_elections_reaches_is_dropped_but_moves_ours_nearer
 
 /// Otherwise a member whose term was pushed far ahead and the other members would drop each other's messages.
 #[test]
-fn a_member_that_was_pushed_far_ahead_is_caught_up_with() {
+fn members_catch_up_with_a_term_that_was_pushed_far_ahead() {
     let mut group = Group::new(3);
     group.elect(1);
     for push in 1..=3 {
@@ -151,7 +151,7 @@ fn an_append_with_a_gap_is_dropped() {
 }
 
 #[test]
-fn an_append_whose_terms_make_no_sense_is_dropped() {
+fn append_with_inconsistent_terms_is_dropped() {
     let decreasing = vec![entry(6, 3), entry(7, 2)];
     assert_refused(follower(), 2, 3, append(at(5, 3), decreasing), Refusal::MalformedAppend);
     assert_refused(follower(), 2, 3, append(at(5, 3), vec![entry(6, 4)]), Refusal::MalformedAppend);
@@ -159,13 +159,13 @@ fn an_append_whose_terms_make_no_sense_is_dropped() {
 }
 
 #[test]
-fn an_append_after_an_index_without_a_term_is_dropped_since_raft_rs_would_find_that_it_matches() {
+fn append_with_zero_previous_index_or_term_is_dropped_since_raft_rs_would_match_it() {
     assert_refused(follower(), 2, 3, append(at(9, 0), vec![entry(10, 3)]), Refusal::MalformedAppend);
     assert_refused(follower(), 2, 3, append(at(0, 3), vec![entry(1, 3)]), Refusal::MalformedAppend);
 }
 
 #[test]
-fn an_append_at_the_end_of_all_indexes_is_dropped() {
+fn append_that_would_overflow_the_index_is_dropped() {
     let end = at(u64::MAX - 1, 3);
     assert_refused(follower(), 2, 3, append(end, vec![entry(u64::MAX, 3)]), Refusal::MalformedAppend);
     assert_refused(follower(), 2, 3, append(at(u64::MAX, 3), vec![]), Refusal::MalformedAppend);
@@ -173,14 +173,14 @@ fn an_append_at_the_end_of_all_indexes_is_dropped() {
 }
 
 #[test]
-fn an_append_that_contradicts_what_is_committed_is_dropped_with_an_alarm() {
+fn append_that_contradicts_committed_entries_is_dropped_with_an_alarm() {
     let body = append(at(2, 2), vec![entry(3, 3)]);
     assert_refused(follower(), 2, 3, body, Refusal::ContradictsCommitted);
     assert!(Refusal::ContradictsCommitted.is_alarming());
 }
 
 #[test]
-fn what_an_earlier_term_says_is_no_alarm() {
+fn message_from_an_earlier_term_raises_no_alarm() {
     let mut member = follower();
     assert_admitted(&mut member, 2, 2, append(at(1, 1), vec![entry(2, 1)]));
     let mut leader = leader();
@@ -189,7 +189,7 @@ fn what_an_earlier_term_says_is_no_alarm() {
 }
 
 #[test]
-fn an_append_that_replaces_what_is_not_committed_is_heard() {
+fn append_that_replaces_uncommitted_entries_is_accepted() {
     let mut member = follower();
     assert_admitted(&mut member, 2, 4, append(at(3, 2), vec![entry(4, 4)]));
     assert_eq!(member.raft.indexes().last, LogIndex::new(4));
@@ -203,7 +203,7 @@ fn a_heartbeat_whose_commit_lies_beyond_our_log_is_dropped_with_an_alarm() {
 }
 
 #[test]
-fn an_acknowledgement_of_what_was_never_sent_is_dropped() {
+fn acknowledgement_of_unsent_entries_is_dropped() {
     let term = leader().term();
     assert_refused(leader(), 2, term, accepted(3), Refusal::AckBeyondLog);
     assert_refused(leader(), 2, term, accepted(u64::MAX), Refusal::AckBeyondLog);
@@ -211,7 +211,7 @@ fn an_acknowledgement_of_what_was_never_sent_is_dropped() {
 }
 
 #[test]
-fn a_hint_that_makes_no_sense_is_dropped() {
+fn invalid_rejection_hint_is_dropped() {
     let term = leader().term();
     assert_refused(leader(), 2, term, rejected(2, at(3, 1)), Refusal::AckBeyondLog);
     assert_refused(leader(), 2, term, rejected(9, at(9, 1)), Refusal::AckBeyondLog);
@@ -221,7 +221,7 @@ fn a_hint_that_makes_no_sense_is_dropped() {
 }
 
 #[test]
-fn a_vote_that_nobody_can_have_been_asked_for_yet_is_dropped() {
+fn vote_that_arrives_before_its_request_was_sent_is_dropped() {
     let mut member = follower();
     member.receive(2, 3, append(at(5, 3), vec![entry(6, 3)]));
     member.time_out();
@@ -255,7 +255,7 @@ fn a_vote_is_premature_as_long_as_any_append_is_not_confirmed() {
 }
 
 #[test]
-fn a_ballot_with_half_a_position_is_dropped() {
+fn vote_message_with_only_an_index_or_only_a_term_is_dropped() {
     assert_refused(follower(), 2, 4, ballot(at(9, 0)), Refusal::MalformedBallot);
     assert_refused(follower(), 2, 4, ballot(at(0, 9)), Refusal::MalformedBallot);
     let half = Verdict { granted: false, commit: at(9, 0) };
@@ -263,7 +263,7 @@ fn a_ballot_with_half_a_position_is_dropped() {
 }
 
 #[test]
-fn a_heartbeat_that_confirms_a_read_which_nobody_asked_for_is_dropped() {
+fn heartbeat_with_a_malformed_read_context_is_dropped() {
     let body = Body::Heartbeat { commit: LogIndex::new(2), context: Bytes::from(vec![0; 100]) };
     assert_refused(follower(), 2, 3, body, Refusal::MalformedContext);
 }
@@ -271,7 +271,7 @@ fn a_heartbeat_that_confirms_a_read_which_nobody_asked_for_is_dropped() {
 /// No Raft message can contain a snapshot or a local message of raft-rs. A snapshot would replace the log and the
 /// voters, so nodes transfer snapshots with messages of their own.
 #[test]
-fn snapshots_and_local_messages_cannot_be_said() {
+fn snapshots_and_local_messages_cannot_be_sent_as_raft_messages() {
     use rivven_cluster::wire::codec;
     let kinds = codec::encode(&Body::TimeoutNow);
     assert_eq!(kinds.len(), 1, "the last kind is a single byte");
@@ -281,7 +281,7 @@ fn snapshots_and_local_messages_cannot_be_said() {
 }
 
 #[test]
-fn only_the_current_leader_may_hand_over() {
+fn only_the_current_leader_may_transfer_leadership() {
     assert_refused(follower(), 2, 3, Body::TimeoutNow, Refusal::NotFromLeader);
     let mut member = follower();
     assert_admitted(&mut member, 2, 3, heartbeat(3));
@@ -292,7 +292,7 @@ fn only_the_current_leader_may_hand_over() {
 /// raft-rs elects a single voter at once, and requires that its log is durable. So a malicious learner could make it
 /// panic.
 #[test]
-fn an_order_to_campaign_is_dropped_while_the_log_is_not_durable() {
+fn timeout_now_is_dropped_while_the_log_is_not_durable() {
     let mut recovered = newborn(1);
     recovered.snapshot.membership = Membership::of_voters([node(1), node(2)])
         .after(&Change::one(Step::Demote(node(2))), Term::new(1))
@@ -313,7 +313,7 @@ fn an_order_to_campaign_is_dropped_while_the_log_is_not_durable() {
 /// A suspended member may have returned and lead the cluster. A node that is behind must accept its messages, or it
 /// never learns that.
 #[test]
-fn a_suspended_member_is_heard_like_a_stranger_and_a_removed_one_not_at_all() {
+fn suspended_member_is_treated_as_a_non_member_and_a_removed_one_is_ignored() {
     let with = |step| {
         let membership = Membership::of_voters([1, 2, 3].map(node)).after(&Change::one(step), Term::new(1));
         let mut recovered = newborn(3);
@@ -346,14 +346,14 @@ fn proposals_at_a_follower_never_reach_raft_rs_which_would_forward_them() {
 }
 
 #[test]
-fn an_empty_proposal_is_nothing_since_raft_rs_panics_on_it() {
+fn empty_proposal_is_ignored_because_raft_rs_panics_on_it() {
     let mut member = leader();
     member.propose(0);
     assert_eq!(member.raft.indexes().last, leader().raft.indexes().last);
 }
 
 #[test]
-fn a_lone_voter_whose_log_is_not_durable_sits_its_election_out() {
+fn single_voter_does_not_campaign_while_its_log_is_not_durable() {
     let mut member = Member::new(1, newborn(1));
     member.time_out();
     member.persist();

@@ -39,7 +39,7 @@ fn memberships(member: &mut Member) -> Vec<Membership> {
 }
 
 #[test]
-fn a_change_counts_on_all_members_when_it_is_applied() {
+fn membership_change_takes_effect_on_each_member_when_applied() {
     let mut group = Group::new(3);
     group.elect(1);
     change(group.member(1), Change::one(Step::Remove(node(3))));
@@ -79,7 +79,7 @@ fn one_change_at_a_time() {
 }
 
 #[test]
-fn a_follower_changes_nothing() {
+fn follower_does_not_start_a_membership_change() {
     let mut group = Group::new(3);
     group.elect(1);
     change(group.member(2), Change::one(Step::Remove(node(3))));
@@ -101,7 +101,7 @@ fn a_leader_leaves_a_joint_membership_by_itself() {
 }
 
 #[test]
-fn whoever_leads_next_leaves_a_joint_membership() {
+fn next_leader_leaves_the_joint_membership() {
     // The leader that entered the joint membership is gone, and the change is now part of a snapshot.
     let steps = vec![Step::Demote(node(4)), Step::Demote(node(5))];
     let joint = newborn(5).snapshot.membership.after(&Change::Steps(steps), crate::support::at(2, 2).term);
@@ -118,7 +118,7 @@ fn whoever_leads_next_leaves_a_joint_membership() {
 }
 
 #[test]
-fn a_leader_that_is_no_voter_any_more_steps_down_since_raft_rs_would_panic() {
+fn removed_or_demoted_leader_steps_down_because_raft_rs_would_panic() {
     let mut group = Group::new(3);
     group.elect(1);
     change(group.member(1), Change::one(Step::Remove(node(1))));
@@ -133,7 +133,7 @@ fn a_leader_that_is_no_voter_any_more_steps_down_since_raft_rs_would_panic() {
 }
 
 #[test]
-fn those_who_are_left_elect_a_leader_that_is_none_of_those_who_went() {
+fn remaining_voters_elect_a_leader_among_themselves() {
     let mut group = Group::new(3);
     group.elect(1);
     change(group.member(1), Change::one(Step::Remove(node(1))));
@@ -151,7 +151,7 @@ fn those_who_are_left_elect_a_leader_that_is_none_of_those_who_went() {
 }
 
 #[test]
-fn leadership_is_handed_over_to_who_has_the_whole_log() {
+fn leadership_is_transferred_to_an_up_to_date_voter() {
     let mut group = Group::new(3);
     group.elect(1);
     group.member(1).handle(Input::HandOver(node(3)));
@@ -160,7 +160,7 @@ fn leadership_is_handed_over_to_who_has_the_whole_log() {
 }
 
 #[test]
-fn leadership_is_not_handed_to_a_learner_or_a_stranger() {
+fn leadership_is_not_transferred_to_a_learner_or_a_non_member() {
     let mut group = Group::new(3);
     group.elect(1);
     change(group.member(1), Change::one(Step::Demote(node(3))));
@@ -172,7 +172,7 @@ fn leadership_is_not_handed_to_a_learner_or_a_stranger() {
 }
 
 #[test]
-fn a_change_of_nonsense_that_a_liar_has_committed_changes_nothing() {
+fn invalid_change_committed_by_a_faulty_leader_has_no_effect() {
     let mut member = Member::new(1, newborn(3));
     let steps = [Step::Remove(node(9)), Step::Promote(node(2)), Step::AddLearner(node(3))];
     let contents = steps.map(Change::one).into_iter().chain([Change::Leave, Change::Steps(Vec::new())]);
@@ -190,7 +190,7 @@ fn a_change_of_nonsense_that_a_liar_has_committed_changes_nothing() {
 
 /// raft-rs considers a change pending before it checks whether there is space for it.
 #[test]
-fn a_change_for_which_there_is_no_room_does_not_stand_in_the_way_of_the_next() {
+fn change_dropped_for_lack_of_space_does_not_block_the_next() {
     let flow = Flow { append_bytes_max: 8, uncommitted_bytes_max: 8, ..Flow::default() };
     let member = |id| (id, Member::with_flow(id, newborn(3), flow));
     let mut group = Group { members: (1..=3).map(member).collect() };
@@ -205,7 +205,7 @@ fn a_change_for_which_there_is_no_room_does_not_stand_in_the_way_of_the_next() {
 }
 
 #[test]
-fn a_removed_node_that_lingers_starts_again_on_a_snapshot_in_which_it_has_no_part() {
+fn removed_node_restarts_from_a_snapshot_that_excludes_it() {
     let mut recovered = newborn(3);
     let remove = Change::one(Step::Remove(node(1)));
     recovered.snapshot.membership =

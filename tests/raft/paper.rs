@@ -31,7 +31,7 @@ fn append(previous: Position, commit: u64, entries: Vec<rivven_cluster::raft::En
 
 /// Raft §5.2: a node votes for at most one candidate in a term, first come, first served.
 #[test]
-fn a_node_votes_once_a_term() {
+fn node_votes_once_per_term() {
     let mut member = Member::new(1, newborn(3));
     assert_eq!(ask_for_vote(&mut member, 2, 2, at(1, 1)), [Some(true)]);
     assert_eq!(ask_for_vote(&mut member, 3, 2, at(1, 1)), [Some(false)]);
@@ -51,7 +51,7 @@ fn a_restarted_node_remembers_its_vote() {
 
 /// Raft §5.4.1: a voter rejects a candidate whose log is less up to date than its own.
 #[test]
-fn a_candidate_with_a_shorter_or_older_log_is_refused() {
+fn candidate_with_a_shorter_or_older_log_is_rejected() {
     let log = || vec![entry(2, 2), entry(3, 3)];
     let fresh = || Member::new(1, with_log(3, 3, 1, log()));
     assert_eq!(ask_for_vote(&mut fresh(), 2, 4, at(9, 2)), [Some(false)], "longer, but of an older term");
@@ -95,7 +95,7 @@ fn the_acknowledgement_of_a_repeated_append_waits_as_well() {
 
 /// Raft §5.3: entries that do not continue the log are rejected, with a hint where the logs may match.
 #[test]
-fn an_append_that_does_not_fit_is_rejected() {
+fn append_that_does_not_match_the_log_is_rejected() {
     let mut member = Member::new(1, with_log(3, 3, 1, vec![entry(2, 2)]));
     member.receive(2, 3, append(at(5, 3), 1, vec![entry(6, 3)]));
     member.persist();
@@ -162,7 +162,7 @@ fn a_leader_steps_down_for_a_later_term() {
 
 /// Raft thesis §6.2: a leader that receives no messages from a majority for an election timeout steps down.
 #[test]
-fn a_leader_without_a_majority_steps_down() {
+fn leader_without_a_quorum_steps_down() {
     let mut group = Group::new(3);
     group.elect(1);
     let leader = group.member(1);
@@ -241,7 +241,7 @@ fn election_timeouts_are_drawn_from_the_seed_in_the_configured_range() {
 
 /// After a pause, a node catches up with at most one longest election timeout.
 #[test]
-fn a_long_pause_is_not_lived_through_in_one_instant() {
+fn catch_up_after_a_long_pause_is_bounded_to_one_election_timeout() {
     let mut member = raft_alone();
     let woken = Instant::ORIGIN + TICK * 1_000_000;
     member.handle_timeout(woken);
@@ -266,7 +266,7 @@ fn the_deadline_is_the_next_tick_that_does_something() {
 
 /// Messages are sent in the order of their receivers, whatever the order in the hash maps of raft-rs.
 #[test]
-fn messages_are_sorted_by_addressee() {
+fn messages_are_sorted_by_recipient() {
     let mut member = Member::new(1, newborn(7));
     member.time_out();
     member.persist();
@@ -277,7 +277,7 @@ fn messages_are_sorted_by_addressee() {
 /// A follower answers its leader's heartbeats while its disk is busy, since the answer promises only the term.
 /// Acknowledgements of entries still wait for the disk (Raft §5.2, §5.3).
 #[test]
-fn a_heartbeat_is_answered_while_the_disk_is_at_work_but_never_before_its_term_is_durable() {
+fn heartbeat_is_answered_during_a_disk_write_but_not_before_its_term_is_durable() {
     let mut follower = Member::new(1, newborn(3));
     let heartbeat = || Body::Heartbeat { commit: BIRTH.index, context: bytes::Bytes::new() };
     let answers = |follower: &mut Member| {

@@ -32,7 +32,7 @@ fn contexts(messages: &[Message]) -> Vec<Bytes> {
 }
 
 #[test]
-fn a_majority_confirms_a_read_at_the_commit_index() {
+fn quorum_confirms_a_read_at_the_commit_index() {
     let mut group = Group::new(3);
     group.elect(1);
     group.member(1).handle(Input::ReadIndex(1));
@@ -42,7 +42,7 @@ fn a_majority_confirms_a_read_at_the_commit_index() {
 }
 
 #[test]
-fn a_lone_voter_confirms_itself() {
+fn single_voter_confirms_its_own_reads() {
     let mut group = Group::new(1);
     group.elect(1);
     group.member(1).handle(Input::ReadIndex(1));
@@ -79,7 +79,7 @@ fn a_new_leader_answers_only_after_an_entry_of_its_own_term_is_committed() {
 }
 
 #[test]
-fn who_is_deposed_loses_the_round() {
+fn deposed_leader_fails_its_pending_read_round() {
     let mut group = Group::new(3);
     group.elect(1);
     group.member(1).handle(Input::ReadIndex(1));
@@ -88,7 +88,7 @@ fn who_is_deposed_loses_the_round() {
 }
 
 #[test]
-fn an_answer_to_an_earlier_round_confirms_nothing() {
+fn response_to_an_earlier_round_confirms_nothing() {
     let mut group = Group::new(3);
     group.elect(1);
     let term = group.member(1).term();
@@ -102,7 +102,7 @@ fn an_answer_to_an_earlier_round_confirms_nothing() {
 }
 
 #[test]
-fn contexts_differ_between_nodes_starts_and_rounds() {
+fn read_contexts_are_unique_across_nodes_restarts_and_rounds() {
     let mut seen = std::collections::BTreeSet::new();
     for (boot, rounds) in [(1, [1, 2]), (2, [1, 2])] {
         let mut group = Group::new(3);
@@ -154,7 +154,7 @@ fn elects(member: &mut Member, transfer: bool) -> bool {
 
 /// Raft thesis §6.4.1: the leader may rely on that, and answer reads without asking again.
 #[test]
-fn who_has_confirmed_a_read_elects_no_other_leader_for_the_shortest_election_timeout() {
+fn follower_that_confirmed_a_read_does_not_vote_for_the_minimum_election_timeout() {
     let mut member = confirmer();
     assert!(!elects(&mut member, false));
     assert_eq!(member.raft.refusals().get(&Refusal::VotePromised), Some(&1));
@@ -163,13 +163,13 @@ fn who_has_confirmed_a_read_elects_no_other_leader_for_the_shortest_election_tim
 }
 
 #[test]
-fn a_successor_that_the_leader_has_chosen_is_elected_at_once() {
+fn leadership_transfer_target_is_elected_immediately() {
     assert!(elects(&mut confirmer(), true));
 }
 
 /// A process that was paused owes the ticks of the pause. They must not add up to a campaign just after a heartbeat.
 #[test]
-fn who_has_confirmed_a_read_does_not_campaign_either() {
+fn follower_that_confirmed_a_read_does_not_campaign_early() {
     let mut voter = raft(1, newborn(3), Flow::default());
     drain(&mut voter);
     let resumed = Instant::ORIGIN + Duration::from_secs(10);

@@ -87,7 +87,7 @@ fn restore(file: &[u8], folder: &Path) -> Result<Contents, BackupError> {
 }
 
 #[test]
-fn a_restored_node_is_alone_and_has_everything() {
+fn restored_node_is_the_only_member_and_has_all_data() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     fill(from.path());
     let (file, contents) = backed_up(from.path());
@@ -118,7 +118,7 @@ fn a_restored_node_is_alone_and_has_everything() {
 }
 
 #[test]
-fn what_is_cut_short_or_changed_anywhere_is_refused() {
+fn truncated_or_corrupt_backup_is_rejected() {
     let from = tempfile::tempdir().unwrap();
     fill(from.path());
     let (file, _) = backed_up(from.path());
@@ -140,7 +140,7 @@ fn what_is_cut_short_or_changed_anywhere_is_refused() {
 }
 
 #[test]
-fn a_later_format_another_owner_and_who_is_no_member_are_refused() {
+fn backup_with_a_later_format_another_owner_or_a_non_member_is_rejected() {
     let from = tempfile::tempdir().unwrap();
     fill(from.path());
     let (mut file, _) = backed_up(from.path());
@@ -173,7 +173,7 @@ fn has_everything(folder: &Path) {
 }
 
 #[test]
-fn a_backup_is_restored_wherever_a_data_folder_may_be() {
+fn backup_is_restored_to_any_valid_data_directory() {
     let places = tempfile::tempdir().unwrap();
     fill(&places.path().join("lost"));
     let (file, _) = backed_up(&places.path().join("lost"));
@@ -195,7 +195,7 @@ fn a_backup_is_restored_wherever_a_data_folder_may_be() {
 
 /// The process that restored the backup was killed.
 #[test]
-fn no_node_starts_on_half_a_backup_and_it_can_be_restored_again() {
+fn partial_restore_does_not_start_and_can_be_retried() {
     let places = tempfile::tempdir().unwrap();
     let (from, to) = (places.path().join("from"), places.path().join("to"));
     fill(&from);
@@ -210,7 +210,7 @@ fn no_node_starts_on_half_a_backup_and_it_can_be_restored_again() {
 }
 
 #[test]
-fn a_backup_has_its_name_only_when_it_is_whole() {
+fn backup_file_appears_only_when_it_is_complete() {
     let places = tempfile::tempdir().unwrap();
     let (data, out) = (places.path().join("data"), places.path().join("backup"));
     fill(&data);
@@ -232,7 +232,7 @@ fn a_backup_has_its_name_only_when_it_is_whole() {
 
 /// Commands that inspect a folder must not change it, and must not create a log where there is none.
 #[test]
-fn a_folder_that_is_only_read_is_not_changed() {
+fn reading_a_directory_does_not_modify_it() {
     let folder = tempfile::tempdir().unwrap();
     let empty = ReadOnly(SystemFolder::claim(folder.path()).unwrap());
     let refused = SegmentStorage::open(empty, &owner(1), 0).map(|_| ()).unwrap_err();

@@ -49,7 +49,7 @@ fn first_entry(cluster: &Cluster<KeyValue>, prefix: &'static str) -> Entry {
 }
 
 #[test]
-fn a_log_of_level_4_is_replayed_by_the_rules_of_level_4() {
+fn level_4_log_is_replayed_with_level_4_semantics() {
     let cluster = replayed();
     assert_eq!(cluster.nodes[&1].metadata().feature_level(), 4, "only an operator raises the level");
     let limit = first_entry(&cluster, "limit");
@@ -64,7 +64,7 @@ fn a_log_of_level_4_is_replayed_by_the_rules_of_level_4() {
 }
 
 #[test]
-fn the_rules_of_level_5_apply_after_the_level_is_raised() {
+fn level_5_semantics_apply_after_the_level_is_raised() {
     let mut cluster = replayed();
     let overwrite = |cluster: &mut Cluster<KeyValue>| {
         let put = Command::Put { key: "rivven/program/000000000000000d".into(), value: "other".into() };

@@ -80,7 +80,7 @@ fn filled(folder: &Path) {
 
 /// The process is killed, and one bit of its last batch decays. If the node forgot the batch, it could vote twice.
 #[test]
-fn a_redb_store_does_not_return_to_the_batch_before_a_damaged_one() {
+fn redb_store_does_not_roll_back_past_a_corrupt_batch() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("node.redb");
     let mut store = open(folder.path()).unwrap();
@@ -113,7 +113,7 @@ fn a_redb_store_does_not_return_to_the_batch_before_a_damaged_one() {
 }
 
 #[test]
-fn a_new_store_is_empty_and_a_written_one_gives_back_what_was_written() {
+fn new_store_is_empty_and_writes_are_read_back() {
     let folder = tempfile::tempdir().unwrap();
     assert_eq!(reopened(folder.path()), Durable::default());
     filled(folder.path());
@@ -126,7 +126,7 @@ fn a_new_store_is_empty_and_a_written_one_gives_back_what_was_written() {
 }
 
 #[test]
-fn entries_replace_the_log_from_the_first_ones_index_on() {
+fn entries_overwrite_the_log_from_their_first_index() {
     let folder = tempfile::tempdir().unwrap();
     filled(folder.path());
     let entries = vec![entry(3, 3)];
@@ -149,14 +149,14 @@ fn a_snapshot_replaces_the_whole_log() {
 }
 
 #[test]
-fn a_store_that_is_open_is_refused() {
+fn store_cannot_be_opened_twice() {
     let folder = tempfile::tempdir().unwrap();
     let _first = open(folder.path()).unwrap();
     assert!(matches!(open(folder.path()), Err(StorageError::InUse { .. })));
 }
 
 #[test]
-fn another_nodes_store_is_refused_with_both_names() {
+fn store_of_another_node_is_rejected_with_both_names() {
     let folder = tempfile::tempdir().unwrap();
     filled(folder.path());
     let Err(error) = RedbStorage::open(&folder.path().join("node.redb"), &owner(2)) else {
@@ -183,7 +183,7 @@ fn damage_entry(folder: &Path, index: u64) {
 }
 
 #[test]
-fn a_checksum_that_does_not_fit_says_what_and_where() {
+fn checksum_mismatch_reports_the_record_and_its_location() {
     let folder = tempfile::tempdir().unwrap();
     filled(folder.path());
     damage_entry(folder.path(), 3);
@@ -196,7 +196,7 @@ fn a_checksum_that_does_not_fit_says_what_and_where() {
 }
 
 #[test]
-fn a_record_in_the_wrong_place_is_found() {
+fn record_at_the_wrong_index_is_detected() {
     let folder = tempfile::tempdir().unwrap();
     filled(folder.path());
     {
@@ -214,7 +214,7 @@ fn a_record_in_the_wrong_place_is_found() {
 }
 
 #[test]
-fn another_format_is_refused() {
+fn different_format_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     filled(folder.path());
     {
@@ -235,7 +235,7 @@ fn another_format_is_refused() {
 }
 
 #[test]
-fn a_file_that_is_no_store_is_refused() {
+fn file_that_is_not_a_store_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("node.redb"), vec![7; 100_000]).unwrap();
     assert!(matches!(open(folder.path()), Err(StorageError::Open { .. } | StorageError::Damaged { .. })));
@@ -301,7 +301,7 @@ async fn a_failed_sync_is_reported_and_never_retried() {
 
 /// After a disk is closed, its store can be opened again at once.
 #[tokio::test]
-async fn a_closed_disk_has_given_its_store_back() {
+async fn closing_a_disk_releases_its_store() {
     let folder = tempfile::tempdir().unwrap();
     for round in 1..=20 {
         let mut disk = ThreadDisk::start(open(folder.path()).expect("given back")).unwrap();
@@ -345,7 +345,7 @@ impl Storage for Panicking {
 }
 
 #[tokio::test]
-async fn a_storage_thread_that_panics_is_a_failed_write() {
+async fn storage_thread_panic_is_reported_as_a_failed_write() {
     let mut disk = ThreadDisk::start(Panicking).unwrap();
     disk.submit(batches()[0].clone());
     let (id, result) = written(&mut disk).await;
@@ -360,7 +360,7 @@ fn start_on(durable: Durable) -> Result<Node<rivven_cluster::kv::KeyValue>, Star
 }
 
 #[test]
-fn a_log_that_ends_below_its_commit_stops_the_start_and_says_what_to_do() {
+fn log_that_ends_before_its_commit_index_fails_startup_with_instructions() {
     let durable = Durable { hard_state: hard_state(2, 9), entries: vec![entry(2, 2)], ..formed(3) };
     let error = start_on(durable).unwrap_err();
     assert!(matches!(error, StartError::Recovery(RecoveryError::EndsBelowCommit { .. })));
@@ -372,13 +372,13 @@ fn a_log_that_ends_below_its_commit_stops_the_start_and_says_what_to_do() {
 }
 
 #[test]
-fn a_formed_cluster_without_a_snapshot_stops_the_start() {
+fn bootstrapped_cluster_without_a_snapshot_fails_startup() {
     let durable = Durable { snapshot: None, ..formed(3) };
     assert_eq!(start_on(durable).unwrap_err(), StartError::SnapshotMissing);
 }
 
 #[test]
-fn a_restarted_node_applies_what_was_committed() {
+fn restarted_node_applies_committed_entries() {
     let command =
         Proposal::Command(rivven_cluster::kv::Command::Put { key: "k".into(), value: "v".into() }.encode());
     let command = command.seal(ClusterTime::default());
@@ -393,7 +393,7 @@ fn a_restarted_node_applies_what_was_committed() {
 
 /// A crash while the store is created leaves only a temporary file, never a partial store.
 #[test]
-fn a_store_that_was_half_made_is_made_again() {
+fn partially_created_store_is_recreated() {
     let folder = tempfile::tempdir().unwrap();
     let beside = folder.path().join("node.new");
     std::fs::write(&beside, [0; 5000]).unwrap();
@@ -404,7 +404,7 @@ fn a_store_that_was_half_made_is_made_again() {
 
 /// A corrupted file is rejected, or read as one of its earlier states. Panics of redb are contained.
 #[test]
-fn a_rotten_file_is_refused_or_read_as_it_once_was() {
+fn corrupt_file_is_rejected_or_yields_an_earlier_valid_state() {
     let folder = tempfile::tempdir().unwrap();
     let mut once = vec![reopened(folder.path())];
     for batch in batches() {

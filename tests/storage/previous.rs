@@ -46,7 +46,7 @@ fn open(folder: &Path) -> Result<SegmentStorage<SystemFolder>, StorageError> {
 }
 
 #[test]
-fn a_folder_of_an_earlier_build_opens_with_everything_in_it_and_its_node_goes_on() {
+fn directory_of_an_earlier_build_opens_with_all_data_and_its_node_continues() {
     let folder = copied(|_| ());
     let mut storage = open(folder.path()).unwrap();
     let durable = storage.recover().unwrap();
@@ -106,7 +106,7 @@ fn resume(folder: &Path) -> Result<SegmentStorage<SystemFolder>, StorageError> {
 }
 
 #[test]
-fn a_damaged_folder_of_an_earlier_build_is_kept_until_a_verification_is_requested() {
+fn corrupt_directory_of_an_earlier_build_is_kept_until_verification_is_requested() {
     let sound = open(copied_from("tests/previous/three-writes", |_| ()).path()).unwrap().recover().unwrap();
     let folder = with_damaged(b"water");
     let mut storage = resume(folder.path()).unwrap();
@@ -125,7 +125,7 @@ fn a_hard_state_beside_a_damaged_payload_is_not_trusted() {
 
 /// The format follows the eight bytes of the magic. The checksum covers the first forty bytes, and follows them.
 #[test]
-fn a_folder_of_a_later_build_is_refused_with_a_reason() {
+fn directory_of_a_later_build_is_rejected_with_a_reason() {
     let folder = copied(|log| {
         log[8] += 1;
         let checksum = crc32c::crc32c(&log[..40]);

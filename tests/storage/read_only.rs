@@ -31,7 +31,7 @@ fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn to_look_at_a_folder_changes_nothing() {
+fn inspecting_a_directory_does_not_modify_it() {
     let places = tempfile::tempdir().unwrap();
     let data = places.path().join("data");
     fill(&data);
@@ -44,7 +44,7 @@ fn to_look_at_a_folder_changes_nothing() {
 
 /// Passes without a result on machines that do not allow private mounts.
 #[test]
-fn a_folder_on_a_read_only_disk_is_inspected_verified_and_backed_up() {
+fn directory_on_a_read_only_disk_is_inspected_verified_and_backed_up() {
     let places = tempfile::tempdir().unwrap();
     let data = places.path().join("data");
     fill(&data);

@@ -109,7 +109,7 @@ fn leads_alone(storage: &mut impl Storage, durable: Durable, id: u64) {
 }
 
 #[test]
-fn a_released_segment_log_opens_whole_and_its_node_can_go_on_alone() {
+fn released_segment_log_opens_intact_and_its_node_can_recover_alone() {
     let folder = segments();
     let mut storage = open(folder.path());
     let durable = storage.recover().unwrap();
@@ -125,7 +125,7 @@ fn a_released_segment_log_opens_whole_and_its_node_can_go_on_alone() {
 }
 
 #[test]
-fn a_released_redb_store_opens_whole() {
+fn released_redb_store_opens_intact() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("node.redb");
     std::fs::copy(released("node-2.redb"), &path).unwrap();
@@ -136,7 +136,7 @@ fn a_released_redb_store_opens_whole() {
 }
 
 #[test]
-fn a_released_backup_restores_whole_and_its_node_leads_alone() {
+fn released_backup_restores_intact_and_its_node_becomes_leader() {
     let file = std::fs::read(released("node-3.backup")).unwrap();
     let folder = tempfile::tempdir().unwrap();
     Backup::open(&file[..], &owner(3)).unwrap().restore(&mut open(folder.path())).unwrap();

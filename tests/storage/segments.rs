@@ -219,7 +219,7 @@ fn deleted_records_leave_the_disk_and_the_others_are_read() {
 
 /// The number of bytes that a snapshot can release is still known after a restart.
 #[test]
-fn a_process_is_told_how_much_awaits_a_snapshot() {
+fn bytes_awaiting_a_snapshot_are_known_after_a_restart() {
     let folder = tempfile::tempdir().expect("a folder");
     let mut store = filled(folder.path(), 50);
     remove_all_but_the_first(&mut store);

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_command_that_was_executed_is_a_violation_and_an_unknown_one_is_not() {
+    fn applied_command_is_a_violation_if_reported_failed_but_not_if_unknown() {
         let failed = || Outcome::Failed { reason: "busy".to_owned() };
         assert_eq!(judge(failed(), None), Ok(()));
         assert!(judge(failed(), Some(2)).is_err());

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_older_than_a_loss_must_not_go_on_after_it() {
+    fn sessions_and_watches_must_not_survive_a_forced_recovery() {
         let mut checker = AfterLoss::default();
         let judge = |checker: &AfterLoss, known: u64, at: u64| {
             let (known, at) = (LogIndex::new(known), LogIndex::new(at));

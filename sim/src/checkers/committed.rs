@@ -174,7 +174,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_commit_without_a_majority_on_disk_is_a_violation() {
+    fn commit_without_a_durable_quorum_is_a_violation() {
         let (mut logs, mut promises) = (born(&[1, 2, 3]), DurablePromise::default());
         let one = batch(vec![entry(2, 2, "a")]);
         for node in 1..=3 {
@@ -190,7 +190,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn another_log_at_a_committed_index_is_a_violation() {
+    fn different_entry_at_a_committed_index_is_a_violation() {
         let (mut logs, mut promises) = (born(&[1, 2]), DurablePromise::default());
         for node in 1..=2 {
             written(&mut promises, node, &birth());
@@ -204,7 +204,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn replacing_what_one_has_committed_is_a_violation() {
+    fn overwriting_a_committed_entry_is_a_violation() {
         let (mut logs, mut promises) = (born(&[1]), DurablePromise::default());
         for batch in [birth(), batch(vec![entry(2, 2, "a")])] {
             written(&mut promises, 1, &batch);

@@ -284,12 +284,12 @@ mod tests {
     }
 
     #[test]
-    fn to_cancel_a_reassignment_that_holds_a_needed_copy_is_a_violation() {
+    fn canceling_a_reassignment_that_holds_a_needed_replica_is_a_violation() {
         assert!(Log::moving().cancel().is_err(), "what is on 1 and 4 would be on 1 alone");
     }
 
     #[test]
-    fn a_copy_on_a_node_that_is_away_is_not_needed() {
+    fn replica_on_an_unavailable_node_is_not_needed() {
         let mut log = Log::moving();
         let record = log.copies.ledger.metadata().node(id(4)).unwrap().clone();
         let (epoch, seen, reason) = (record.epoch, record.changed, FenceReason::Dead);

@@ -238,7 +238,7 @@ mod tests {
 
     /// The goal: that the checker reads the log as the nodes do. The method: a node applies the same entries.
     #[test]
-    fn the_log_is_read_as_a_node_reads_it() {
+    fn checker_interprets_the_log_like_a_node() {
         let (mut state, mut machine) = (ClusterState::default(), Recorded::new(KeyValue::default(), true));
         let mut checker = Coordination::new(true);
         for (index, (seconds, proposal)) in (2..).map(LogIndex::new).zip(log()) {

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_batch_after_a_restart_is_a_violation() {
+    fn partial_batch_after_a_restart_is_a_violation() {
         let mut checker = DurablePromise::default();
         checker.write(1, &vote_batch()).unwrap();
         let half = Durable { entries: vote_batch().entries, ..Durable::default() };
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn taking_back_a_vote_a_term_or_a_boot_number_is_a_violation() {
+    fn regression_of_vote_term_or_boot_id_is_a_violation() {
         let mut checker = DurablePromise::default();
         let with = |term: u64, vote: u64| {
             let (term, vote) = (Term::new(term), NodeId::new(vote));

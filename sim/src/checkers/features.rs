@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_sent_what_it_never_understood_is_a_violation_and_who_went_back_is_none() {
+    fn unsupported_message_is_a_violation_unless_the_receiver_was_rolled_back() {
         let (news, later) = (Message::Forwards { term: Term::new(1), wanted: Vec::new() }, 2);
         let mut checker = Features::default();
         checker.started(1, FEATURE_LEVEL_FIRST);

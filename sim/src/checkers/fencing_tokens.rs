@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_that_another_process_has_shown_or_that_goes_back_is_a_violation() {
+    fn duplicate_or_decreasing_fencing_token_is_a_violation() {
         let mut checker = FencingTokens::default();
         let token = Term::new;
         for _ in 0..2 {

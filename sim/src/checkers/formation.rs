@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_one_of_its_founders_has_not_pledged_is_a_violation() {
+    fn bootstrap_without_the_pledge_of_every_founding_node_is_a_violation() {
         let formed =
             WriteBatch { standing: Some(FormationState::Formed(founders(&[1, 2]))), ..WriteBatch::default() };
         let mut checker = Formation::default();

@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn gossip_before_the_first_write_and_words_taken_back_are_violations() {
+    fn gossip_before_the_first_write_or_with_a_regressed_epoch_is_a_violation() {
         let mut gossip = Gossip::default();
         assert!(gossip.says(1).is_err());
         gossip.written(1);
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_see_another_is_named() {
+    fn member_that_does_not_see_a_live_peer_is_reported() {
         let mut gossip = Gossip::default();
         gossip.held.insert((1, NodeId::new(2).unwrap()), (1, State::Alive));
         gossip.held.insert((2, NodeId::new(1).unwrap()), (1, State::Dead));

@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_ends_before_its_time_or_unnoticed_is_a_violation() {
+    fn early_or_unnoticed_session_expiry_is_a_violation() {
         assert_eq!(judge(&[5]), Ok(()));
         assert!(judge(&[4]).is_err(), "it was renewed");
         assert!(judge(&[5, 4]).is_err(), "one node was too early");
@@ -230,14 +230,14 @@ mod tests {
     }
 
     #[test]
-    fn a_session_that_ends_too_late_in_a_healthy_cluster_is_a_violation() {
+    fn late_session_expiry_in_a_healthy_cluster_is_a_violation() {
         assert_eq!(log(seconds(5)).judge_delays(0, seconds(1)), Ok(()));
         assert_eq!(log(seconds(6)).judge_delays(8, seconds(1)), Ok(()), "the cluster was not healthy yet");
         assert!(log(seconds(6)).judge_delays(7, seconds(1)).is_err());
     }
 
     #[test]
-    fn a_copy_of_a_command_is_not_executed() {
+    fn duplicate_command_is_not_applied() {
         let mut leases = Leases::default();
         leases.open(SESSION, &Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(0))));
         let index = LogIndex::new(9);

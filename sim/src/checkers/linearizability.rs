@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_has_no_order() {
+    fn stale_read_is_not_linearizable() {
         assert_eq!(judge(&[write(1, 2, "a"), read(3, 4, Some("a"))]), Some(true));
         assert_eq!(judge(&[write(1, 2, "a"), read(3, 4, None)]), Some(false));
         assert_eq!(judge(&[write(1, 5, "a"), read(3, 4, None)]), Some(true), "they overlap");
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_that_contradict_each_other_have_no_order() {
+    fn contradictory_reads_are_not_linearizable() {
         let steps = [write(1, 10, "a"), write(1, 10, "b"), read(11, 12, Some("a")), read(13, 14, Some("b"))];
         assert_eq!(judge(&steps), Some(false));
     }
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn compare_and_set_is_explained_by_what_was_there() {
+    fn compare_and_set_outcome_must_match_the_previous_value() {
         let swap = |called, expected: Option<&str>, value: &str, stored| {
             let (expected, value) = (expected.map(str::to_owned), value.to_owned());
             Step {

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_after_a_heal_is_a_violation_and_silence_before_it_is_not() {
+    fn lack_of_progress_is_a_violation_only_after_faults_heal() {
         let done = || Outcome::Done { index: LogIndex::new(2), answer: Bytes::new() };
         assert_eq!(judge(9000, Outcome::Unknown), Ok(()));
         assert!(judge(20_000, Outcome::Unknown).is_err());

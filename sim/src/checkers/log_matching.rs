@@ -158,21 +158,21 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn different_commands_at_one_place_are_a_violation() {
+    fn different_commands_at_the_same_position_are_a_violation() {
         let mut checker = born(&[1, 2]);
         checker.written(1, &batch(vec![entry(2, 2, "a")])).unwrap();
         assert!(checker.written(2, &batch(vec![entry(2, 2, "b")])).is_err());
     }
 
     #[test]
-    fn a_different_past_of_the_same_entry_is_a_violation() {
+    fn different_prefix_before_the_same_entry_is_a_violation() {
         let mut checker = born(&[1, 2]);
         checker.written(1, &batch(vec![entry(2, 2, "a"), entry(3, 4, "c")])).unwrap();
         assert!(checker.written(2, &batch(vec![entry(2, 3, "b"), entry(3, 4, "c")])).is_err());
     }
 
     #[test]
-    fn a_replaced_tail_is_none() {
+    fn replaced_log_suffix_is_not_a_violation() {
         let mut checker = born(&[1, 2]);
         checker.written(1, &batch(vec![entry(2, 2, "a"), entry(3, 2, "b")])).unwrap();
         checker.written(2, &batch(vec![entry(2, 3, "c"), entry(3, 3, "d")])).unwrap();

@@ -280,7 +280,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn each_rule_of_a_partition_is_judged() {
+    fn every_partition_invariant_is_checked() {
         let (_, metadata) = metadata();
         let sound = metadata.partition(place(&metadata)).unwrap().clone();
         assert_eq!(judge_partition(&sound, 2, &metadata), Ok(()));
@@ -305,7 +305,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn in_the_end_all_are_active_and_nothing_moves() {
+    fn metadata_converges_with_all_nodes_active_and_no_reassignments() {
         let (at, state) = metadata();
         let mut rules = MetadataRules::default();
         assert!(rules.unsettled(&BTreeSet::from([1]), []).is_some(), "nothing was ever seen");

@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn going_back_without_a_restart_is_a_violation() {
+    fn regression_without_a_restart_is_a_violation() {
         let mut checker = Monotone::default();
         assert_eq!(checker.settled(1, Term::new(2), indexes(5, 5)), Ok(()));
         assert!(checker.settled(1, Term::new(2), indexes(4, 4)).is_err());

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_comes_back_after_its_client_has_left_is_a_violation() {
+    fn queue_entry_that_reappears_after_its_client_left_is_a_violation() {
         let returns_at = |at| {
             let Change { key, before, .. } = deletion(4, 8);
             let mut checker = MutualExclusion::default();
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn two_holders_at_once_or_a_token_that_does_not_grow_are_a_violation() {
+    fn overlapping_holders_or_a_non_increasing_fencing_token_are_a_violation() {
         assert_eq!(judge(6, 8, 20, true), Ok(()));
         assert!(judge(6, 7, 20, true).is_err(), "the first one still had the lock");
         assert!(judge(3, 8, 20, true).is_err(), "its token is lower");

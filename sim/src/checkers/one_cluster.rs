@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn founders_that_form_one_after_the_other_found_one_cluster() {
+    fn founding_nodes_that_bootstrap_in_sequence_form_one_cluster() {
         let mut checker = OneCluster::default();
         for node in [1, 2, 2] {
             checker.write(node, &founds(&[1, 2]));

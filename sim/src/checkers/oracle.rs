@@ -153,19 +153,19 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_the_log_does_not_give_is_a_violation() {
+    fn result_that_does_not_follow_from_the_log_is_a_violation() {
         assert_eq!(judge(2, (1, 9), 3, (1, 9)), Ok(()));
         assert!(judge(3, (1, 9), 2, (1, 9)).is_err(), "it read what was written later");
     }
 
     #[test]
-    fn an_order_against_real_time_is_a_violation() {
+    fn log_order_that_contradicts_real_time_is_a_violation() {
         assert_eq!(judge(2, (1, 2), 3, (3, 4)), Ok(()));
         assert!(judge(2, (3, 4), 3, (1, 2)).is_err());
     }
 
     #[test]
-    fn a_query_sees_what_was_acknowledged_before_it_was_asked() {
+    fn query_sees_all_previously_acknowledged_commands() {
         let read_at = |index: u64, called: u64| {
             let (mut commands, mut history) = (StateMachineSafety::default(), History::default());
             let mut map = KeyValue::default();

@@ -651,7 +651,7 @@ mod tests {
     }
 
     #[test]
-    fn two_batches_of_one_leader_in_one_place_are_noticed() {
+    fn two_batches_from_one_leader_at_the_same_offset_are_a_violation() {
         let mut records = Records::default();
         assert_eq!(records.write(1, &append(0, 1, b"a")), Ok(()));
         assert_eq!(records.write(2, &append(0, 1, b"a")), Ok(()));
@@ -661,7 +661,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_is_committed_twice_is_noticed() {
+    fn batch_committed_twice_is_a_violation() {
         let stamp = Some(Stamp { producer: ProducerId::new(7), sequence: 0 });
         let place = Place { epoch: LeaderEpoch::new(1), count: 1, stamp };
         let mut committed = Committed::default();
@@ -670,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledgement_of_what_is_not_committed_is_noticed() {
+    fn acknowledging_an_uncommitted_batch_is_a_violation() {
         let mut records = Records::default();
         let stamp = Stamp { producer: ProducerId::new(7), sequence: 0 };
         let told = Told::Acknowledged { partition: PARTITION, first: Offset::new(0), stamp };

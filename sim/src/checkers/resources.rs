@@ -58,7 +58,7 @@ mod tests {
     use rivven_cluster::raft::Content;
 
     #[test]
-    fn what_is_beyond_its_bound_is_a_violation() {
+    fn resource_usage_above_its_bound_is_a_violation() {
         assert_eq!(Resources.settled(1, 10), Ok(()));
         assert!(Resources.settled(1, OUTPUTS_MAX + 1).is_err());
         assert_eq!(Resources.works(1, EFFORT_MAX), Ok(()));

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_is_held_against_what_the_topic_wants_kept() {
+    fn remaining_records_must_satisfy_the_retention_policy() {
         let retained = said(&[(1, Some(500))]);
         assert!(retained.allows((1, TOPIC), 1, 500, None));
         assert!(!retained.allows((1, TOPIC), 1, 499, None));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dropped_by_its_age_is_old_enough() {
+    fn records_deleted_by_age_must_be_old_enough() {
         let kept = Retention { bytes: None, seconds: Some(60) };
         let said = BTreeMap::from([(TOPIC, BTreeMap::from([(1, kept)]))]);
         let retained = Retained { said, ..Retained::default() };
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drop_that_was_decided_before_more_was_to_be_kept_is_no_violation_but_a_later_one_is() {
+    fn deletion_is_a_violation_only_if_decided_after_retention_was_extended() {
         let mut retained = said(&[(1, Some(300)), (2, None)]);
         let settle = |retained: &mut Retained, writes: bool, version| {
             if writes {

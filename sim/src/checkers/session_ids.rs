@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_that_is_told_twice_or_goes_back_after_a_recovery_is_a_violation() {
+    fn reused_or_decreasing_session_id_after_recovery_is_a_violation() {
         let mut checker = SessionIds::default();
         let id = LogIndex::new;
         assert_eq!(checker.opened(1, id(9)), Ok(()));

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn different_commands_or_answers_at_one_index_are_a_violation() {
+    fn different_commands_or_results_at_one_index_are_a_violation() {
         let mut checker = StateMachineSafety::default();
         assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
         assert_eq!(apply(&mut checker, 2, 2, "a"), Ok(()));
@@ -189,14 +189,14 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_is_executed_twice_is_a_violation() {
+    fn command_applied_twice_is_a_violation() {
         let mut checker = StateMachineSafety::default();
         assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
         assert!(apply(&mut checker, 1, 3, "a").is_err());
     }
 
     #[test]
-    fn going_back_without_a_restart_is_a_violation() {
+    fn regression_without_a_restart_is_a_violation() {
         let mut checker = StateMachineSafety::default();
         assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
         checker.started(1, None);
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_is_left_out_is_a_violation() {
+    fn skipped_command_is_a_violation() {
         let mut checker = StateMachineSafety::default();
         assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
         assert_eq!(apply(&mut checker, 1, 3, "b"), Ok(()));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_the_first_leaves_out_is_a_violation_too() {
+    fn command_skipped_by_the_first_node_is_also_a_violation() {
         let mut checker = StateMachineSafety::default();
         assert_eq!(apply(&mut checker, 1, 3, "b"), Ok(()));
         assert!(apply(&mut checker, 2, 2, "a").is_err(), "node 1 went past it");

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_lost_its_last_batch_is_believed_and_an_invented_one_is_a_violation() {
+    fn losing_the_last_batch_is_allowed_but_altered_entries_are_a_violation() {
         let older = durable(vec![entry(2, 2, "a")]);
         assert_eq!(written().started(1, &older, false), Ok(()));
         let changed_inside = durable(vec![entry(2, 2, "x"), entry(3, 2, "b")]);
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn each_damage_explains_the_loss_of_one_batch() {
+    fn each_corruption_excuses_the_loss_of_one_batch() {
         let much_older = durable(Vec::new());
         for (damages, is_explained) in [(1, false), (2, true)] {
             let mut checker = written();
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_old_copy_is_older_than_one_batch() {
+    fn only_a_replaced_disk_may_be_more_than_one_batch_behind() {
         let much_older = durable(Vec::new());
         assert!(written().started(1, &much_older, false).is_err());
         let mut checker = written();

@@ -66,7 +66,7 @@ mod tests {
     use rivven_cluster::partition::metadata::{Command, Election, FenceReason, Outcome};
 
     #[test]
-    fn a_partition_that_is_held_and_led_by_force_is_a_violation_and_a_missing_one_is_none() {
+    fn unclean_election_after_recovery_is_allowed_only_for_a_missing_partition() {
         let (mut at, mut metadata) = metadata();
         let mut run = |metadata: &mut Metadata, command: Command| {
             at = at.next();

@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_map_answers_what_the_log_says_and_anything_else_is_a_violation() {
+    fn key_value_result_that_does_not_follow_from_the_log_is_a_violation() {
         let checker = played(|_| {});
         assert_eq!(checker.judge(index(6), index(6)), Ok(()));
         assert_eq!(checker.unmet(), 1);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_is_answered_something_else_is_a_violation() {
+    fn wrong_response_to_a_client_is_a_violation() {
         let times = Times { called: 1, returned: 2 };
         let mut checker = played(|_| {});
         let done = checker.answers[&index(4)].clone().unwrap();
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_of_another_state_or_against_real_time_is_a_violation() {
+    fn read_that_contradicts_the_state_or_real_time_is_a_violation() {
         let mut checker = played(|_| {});
         checker.session_ended(index(7), SESSION);
         let read = |at: u64, keys: &[&'static str], called: u64| {

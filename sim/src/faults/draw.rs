@@ -332,7 +332,7 @@ mod tests {
     use crate::scenario::Scenario;
 
     #[test]
-    fn a_plan_follows_from_its_seed_and_leaves_a_quorum() {
+    fn fault_plan_is_deterministic_and_preserves_a_quorum() {
         for seed in 0..200 {
             let scenario = Scenario::draw(seed, WorldKind::Pure);
             assert_eq!(scenario, Scenario::draw(seed, WorldKind::Pure));
@@ -346,14 +346,14 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_is_drawn() {
+    fn every_fault_kind_is_generated() {
         let plans = (0..400).flat_map(|seed| Scenario::draw(seed, WorldKind::Pure).faults);
         let kinds: BTreeSet<FaultKind> = plans.map(|window| window.fault.kind()).collect();
         assert_eq!(kinds.len(), FaultKind::ALL.len(), "{kinds:?}");
     }
 
     #[test]
-    fn a_kind_that_is_switched_off_leaves_the_rest_as_it_was() {
+    fn disabling_one_fault_kind_leaves_the_others_unchanged() {
         let whole = Scenario::draw(5, WorldKind::Pure);
         let off = whole.faults[0].fault.kind();
         let rest = Scenario::draw_without(5, WorldKind::Pure, &BTreeSet::from([off]));

@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn each_cut_cuts_just_its_paths() {
+    fn each_partition_blocks_only_its_own_links() {
         assert_eq!(dropped(Fault::OneWay { from: 2, to: 3 }), [(2, 3)]);
         assert_eq!(dropped(Fault::Isolation { node: 1 }).len(), 10, "both ways, clients too");
         assert_eq!(dropped(Fault::Unreachable { node: 1 }), [(0, 1), (1, 0)]);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn one_fault_less_leaves_what_the_others_do() {
+    fn removing_one_fault_does_not_change_the_effects_of_the_others() {
         let loss = window(1, Fault::Loss { permille: 300 });
         let copies = window(2, Fault::Duplication { permille: 500 });
         let both = [loss.clone(), copies.clone()];
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_changes_or_shortens() {
+    fn corruption_alters_or_truncates_a_message() {
         let original = vec![7; 20];
         for salt in 0..500 {
             let mut bytes = original.clone();

@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_rule_is_broken_and_a_seed_gives_the_same_run_again() {
+    fn invariants_hold_and_runs_are_deterministic() {
         for seed in 1..=30 {
             let outcome = play(seed, false);
             assert_eq!(outcome.violation, None, "seed {seed}");

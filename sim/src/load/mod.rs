@@ -197,7 +197,7 @@ fn lost_sender(world: &mut World) {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn no_disturbance_breaks_a_rule() {
+    fn invariants_hold_under_every_disturbance() {
         (1..=14).for_each(|seed| assert_eq!(super::play(seed).1, None, "seed {seed}"));
     }
 }

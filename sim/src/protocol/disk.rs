@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_killed_process_leaves_its_records_and_a_later_loss_of_power_takes_them() {
+    fn unsynced_records_survive_a_kill_but_not_a_later_power_loss() {
         let (mut disk, mut choices) = (disk(), Seed::new(1).stream("cut", 0));
         disk.cut(Cut::Killed, &mut choices);
         assert_eq!(disk.records(), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_of_power_never_takes_what_is_durable() {
+    fn power_loss_preserves_durable_records() {
         let (mut has_gap, mut has_tail) = (false, false);
         for seed in 0..100 {
             let mut choices = Seed::new(seed).stream("cut", 0);

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn hundreds_of_writes_without_an_answer_do_not_hide_a_lost_write() {
+    fn hundreds_of_unanswered_writes_do_not_hide_a_lost_write() {
         let mut calls: Vec<Call> = (1..300).map(|value| write(value..u64::MAX, value)).collect();
         calls.extend([write(400..410, 1000), read(420..430, 1000), read(440..450, 7)]);
         assert_eq!(judge(calls.clone()), Ok(Ok(())), "the unanswered write of 7 took effect late");

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_arrives_where_its_number_says_whatever_its_text() {
+    fn arrivals_are_matched_by_message_id_not_by_text() {
         let mut picture = Picture::new(100);
         let message = |number| MessageId { number, from: Lane::Clients, to: Lane::Node(1) };
         (1..=3).for_each(|number| picture.sends(number * 1000, message(number), "the same".to_owned()));

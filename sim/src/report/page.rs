@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_is_whole_and_needs_nothing_outside_of_it() {
+    fn page_is_complete_and_self_contained() {
         let page = html(&drawn(10), &Caption::default());
         for part in ["/*SCRIPT", "/*STYLE*/", RUN, "src=", "@import", "url(", "http://", "https://"] {
             assert!(!page.contains(part), "the page contains {part}");
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_are_the_lanes_the_events_the_messages_and_the_states() {
+    fn page_data_contains_lanes_events_messages_and_states() {
         let verdict = Verdict { rule: "committed".to_owned(), text: "it </script> is not".to_owned() };
         let caption = Caption { title: "a run".to_owned(), verdict: Some(verdict), ..Caption::default() };
         let data = data_of(&html(&drawn(10), &caption));
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_in_words_has_no_numbers() {
+    fn textual_state_has_no_numeric_fields() {
         let mut picture = Picture::new(10);
         picture.event(1000, Lane::Node(1), Kind::Start, "it starts".to_owned());
         picture.runs(1000, 1, "has 3 votes".to_owned());
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_kept_is_not_pointed_at() {
+    fn page_has_no_references_to_dropped_events() {
         let data = data_of(&html(&drawn(2), &Caption::default()));
         assert_eq!(data["messages"]["from"], serde_json::json!([0]));
         assert_eq!(data["messages"]["to"], serde_json::json!([-1]), "the first of the three arrived");

@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn an_arrival_belongs_to_the_earliest_sending_and_one_more_is_a_copy() {
+    fn arrival_matches_the_earliest_send_and_an_extra_one_is_a_duplicate() {
         let mut picture = Picture::new(100);
         sends(&mut picture, 1, 1, 2);
         sends(&mut picture, 2, 1, 2);
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_last_events_are_kept_and_their_numbers_stay() {
+    fn only_recent_events_are_kept_and_their_numbers_are_stable() {
         let mut picture = Picture::new(2);
         for at in 0..5 {
             sends(&mut picture, at, 1, 2);
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_is_told_when_it_changes() {
+    fn state_is_recorded_when_it_changes() {
         let mut picture = Picture::new(2);
         picture.settled(1000, 1, NodeView::down());
         picture.settled(2000, 1, NodeView::down());

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_text_is_cut_between_characters() {
+    fn long_text_is_truncated_at_a_character_boundary() {
         assert_eq!(cut("äöü".to_owned(), 3), "ä…");
         assert_eq!(cut("abc".to_owned(), 3), "abc");
     }

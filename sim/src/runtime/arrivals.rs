@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_arrives_after_the_earlier_ones_on_its_path_unless_it_overtakes() {
+    fn messages_on_a_link_are_fifo_unless_reordered() {
         let (mut arrivals, there, back) = (Arrivals::default(), (Host(1), Host(2)), (Host(2), Host(1)));
         let sent = [(there, 50, false), (there, 30, false), (there, 10, true), (back, 20, false)];
         let arrive = sent.map(|(path, at, overtakes)| arrivals.schedule(path, at, overtakes));

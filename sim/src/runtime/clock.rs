@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ways_agree_and_the_clock_never_goes_back() {
+    fn clock_conversions_round_trip_and_are_monotonic() {
         let mut skew = Skew::start(1000);
         let mut last = skew.local(1000);
         for step in 1..200_u64 {

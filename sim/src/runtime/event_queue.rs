@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_in_the_order_of_time_and_then_of_their_making() {
+    fn events_are_ordered_by_time_then_by_insertion() {
         let mut queue = Queue::default();
         for (at, event) in [(5, 1), (3, 2), (5, 3), (3, 4)] {
             queue.push(at, event);

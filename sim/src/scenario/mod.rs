@@ -290,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scenario_survives_being_written_down() {
+    fn scenario_round_trips_through_serialization() {
         for seed in 0..20 {
             let scenario = Scenario::draw(seed, WorldKind::Pure);
             assert_eq!(Scenario::parse(&scenario.to_text()).unwrap(), scenario);
@@ -298,14 +298,14 @@ mod tests {
     }
 
     #[test]
-    fn a_part_of_the_seeds_has_the_coordination_workload() {
+    fn some_seeds_use_the_coordination_workload() {
         let texts = (0..100).map(|seed| Scenario::draw(seed, WorldKind::Pure).to_line());
         let count = texts.filter(|text| text.contains("coordinators")).count();
         assert!((10..30).contains(&count), "{count} of 100");
     }
 
     #[test]
-    fn a_part_of_the_seeds_has_leases_for_reads_and_steady_clocks() {
+    fn some_seeds_use_lease_reads_and_steady_clocks() {
         let scenarios: Vec<Scenario> = (0..100).map(|seed| Scenario::draw(seed, WorldKind::Pure)).collect();
         let (with, without): (Vec<Scenario>, Vec<Scenario>) =
             scenarios.into_iter().partition(|scenario| scenario.shape.lease_reads);
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_a_reason() {
+    fn invalid_scenario_is_rejected_with_a_reason() {
         let text = Scenario::draw(1, WorldKind::Pure).to_text();
         let refused = |from: &str, to: &str| {
             assert!(text.contains(from), "{from}");

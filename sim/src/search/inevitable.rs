@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rise_that_chance_could_bring_is_no_step() {
+    fn statistically_insignificant_rise_is_not_a_step() {
         assert_eq!(highest_step(&[share(0, 14), share(1, 17), share(2, 20)], 20), None);
         assert_eq!(highest_step(&[share(0, 60), share(1, 60)], 60), None);
         assert_eq!(highest_step(&[share(0, 0), share(1, 60)], 60), Some((share(0, 0), share(1, 60))));

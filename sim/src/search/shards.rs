@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_is_the_sum_of_its_parts_in_any_order_of_the_files() {
+    fn merging_shards_in_any_order_equals_the_full_sweep() {
         let written = [3, 1, 2].map(|number| Shard::parse(&shard(number).to_text()).unwrap());
         let (order, sum, took) = merge(written.to_vec()).unwrap();
         assert_eq!((order.shard, sum.seeds, took), ((1, 1), 6, Duration::from_secs(3)));
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_one_whole_is_refused() {
+    fn missing_duplicate_or_mismatched_shards_are_rejected() {
         let refuses = |shards: Vec<Shard>| merge(shards).map(|_| ()).unwrap_err();
         assert_eq!(refuses(vec![]), ShardError::Nothing);
         assert_eq!(refuses(vec![shard(1), shard(1)]), ShardError::Twice(1));
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_such_file_is_refused_and_so_is_another_format() {
+    fn malformed_shard_file_or_different_format_is_rejected() {
         assert!(matches!(Shard::parse("{}"), Err(ShardError::Malformed(_))));
         let text =
             shard(1).to_text().replace(&format!("\"trace_format\": {TRACE_FORMAT}"), "\"trace_format\": 1");

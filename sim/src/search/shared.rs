@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_reaches_no_copy_and_is_hashed() {
+    fn write_is_hashed_and_does_not_affect_clones() {
         let mut first = Shared::new(vec![1]);
         let (copy, before) = (first.clone(), first.fingerprint());
         first.push(2);

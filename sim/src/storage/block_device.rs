@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_settled_survives_a_power_loss_and_what_is_not_may_be_lost() {
+    fn power_loss_preserves_durable_writes_and_may_drop_others() {
         let (mut lost, mut kept) = (0, 0);
         for seed in 0..100 {
             let device = Device::default();
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_the_device_has_reached_protects_what_came_before_it() {
+    fn sync_that_reached_the_device_protects_earlier_writes() {
         for seed in 0..100 {
             let device = Device::default();
             write(&device, 0, 1);
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_drops_what_it_should_have_kept_and_says_so_once() {
+    fn failed_sync_drops_pending_writes_and_is_reported_once() {
         let device = Device::default();
         write(&device, 0, 1);
         device.sync_data().unwrap();
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn trouble_shows_itself_as_errors_or_in_the_bytes() {
+    fn disk_faults_appear_as_errors_or_corrupt_data() {
         let device = Device::default();
         for block in 0..4 {
             write(&device, block, 1);

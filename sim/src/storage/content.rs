@@ -128,7 +128,7 @@ mod tests {
     use crate::storage::busy_disk::below;
 
     #[test]
-    fn it_holds_the_same_as_plain_bytes_and_copies_do_not_change() {
+    fn content_behaves_like_plain_bytes_and_clones_are_isolated() {
         let mut choices = Seed::new(1).stream("content", 0);
         let (mut content, mut plain) = (Content::default(), Vec::<u8>::new());
         let mut copies = Vec::new();

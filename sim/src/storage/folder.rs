@@ -427,7 +427,7 @@ mod tests {
     use rivven_cluster::rng::Seed;
 
     #[test]
-    fn what_was_synced_stays_and_what_was_not_may_go() {
+    fn synced_data_survives_and_unsynced_data_may_be_lost() {
         let mut outcomes = std::collections::BTreeSet::new();
         for number in 0..40 {
             let folder = SimFolder::default().attach();
@@ -453,7 +453,7 @@ mod tests {
 
     /// The cluster has everything that a bad sector held. If the node refused to start, nothing could bring it back.
     #[test]
-    fn a_log_with_a_sector_that_cannot_be_read_is_set_aside() {
+    fn log_with_an_unreadable_sector_is_quarantined() {
         use rivven_cluster::driver::{Owner, SegmentStorage, Storage as _, open_or_quarantine};
         use rivven_cluster::formation::FormationState;
         use rivven_cluster::id::NodeId;

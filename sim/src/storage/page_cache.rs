@@ -198,7 +198,7 @@ mod tests {
 
     /// On every file system the next sync succeeds without writing, and a power loss drops the write.
     #[test]
-    fn what_a_failed_sync_should_have_kept_is_on_no_disk() {
+    fn data_of_a_failed_sync_never_reaches_the_disk() {
         for drops_pages in [false, true] {
             let mut file = CachedFile::of(vec![1; PAGE_BYTES].into());
             file.write(0, &Bytes::from_static(&[2]));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_that_is_written_to_again_is_synced_as_a_whole() {
+    fn rewritten_page_is_synced_completely() {
         let mut file = CachedFile::of(vec![1; 2 * PAGE_BYTES].into());
         file.write(0, &vec![2; 2 * PAGE_BYTES].into());
         file.fail_sync(false);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_that_are_taken_for_clean_are_gone_when_memory_is_needed() {
+    fn pages_marked_clean_by_a_failed_sync_are_lost_on_eviction() {
         let mut file = CachedFile::of(vec![1; 2 * PAGE_BYTES].into());
         file.write(0, &Bytes::from_static(&[2]));
         file.fail_sync(false);

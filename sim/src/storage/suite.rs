@@ -560,34 +560,34 @@ macro_rules! storage_suite {
             use $crate::storage::suite;
 
             #[test]
-            fn what_was_written_is_read_back() {
+            fn written_data_is_read_back() {
                 (1..=4).for_each(|seed| suite::reads_back::<$rig>(seed, 120));
             }
 
             #[test]
-            fn a_batch_is_there_or_not_wherever_the_power_goes() {
+            fn batch_is_atomic_at_every_power_loss_point() {
                 (1..=3).for_each(|seed| suite::survives_every_cut::<$rig>(seed, 40));
             }
 
             #[test]
-            fn what_is_found_after_a_kill_survives_a_power_loss() {
+            fn data_recovered_after_a_kill_survives_a_power_loss() {
                 (1..=3).for_each(|seed| suite::keeps_what_a_process_finds::<$rig>(seed, 40));
             }
 
             #[test]
-            fn each_process_finds_what_the_last_one_has_acknowledged() {
+            fn acknowledged_writes_survive_every_restart() {
                 (1..=10).for_each(suite::survives_its_ends::<$rig>);
             }
 
             #[test]
-            fn a_failed_sync_is_reported_and_what_is_found_after_it_stays() {
+            fn failed_sync_is_reported_and_data_recovered_afterwards_is_durable() {
                 for drops_pages in [false, true] {
                     (1..=5).for_each(|seed| suite::reports_a_failed_sync::<$rig>(seed, drops_pages));
                 }
             }
 
             #[test]
-            fn a_damaged_disk_is_refused_or_read_as_it_once_was() {
+            fn corrupt_disk_is_rejected_or_yields_an_earlier_valid_state() {
                 (1..=3).for_each(|seed| suite::makes_nothing_up::<$rig>(seed, 40, 60));
             }
         }

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_happens_and_no_rule_is_broken() {
+    fn all_coverage_marks_are_hit_and_invariants_hold() {
         let mut marks = Coverage::default();
         for seed in 1..=150 {
             let outcome = play(seed, false);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_gives_the_same_run_again() {
+    fn runs_are_deterministic() {
         for seed in 1..=10 {
             assert_eq!(play(seed, false), play(seed, false));
         }

@@ -789,7 +789,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clients_reach_every_rare_branch_and_break_no_rule() {
+    fn clients_reach_every_rare_branch_and_invariants_hold() {
         let checker = play(60, |_| {});
         assert_eq!(checker.judge(&Shape::light(60)), vec![Ok(()); 5]);
         let marks = checker.marks();

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_read_as_what_it_was_made_of_and_old_ones_lead_nowhere_after_a_move() {
+    fn names_round_trip_and_old_names_stop_resolving_after_a_move() {
         let (two, moved) =
             (Names { are_two: true, ..Names::default() }, Names { have_moved: true, ..Names::default() });
         let addresses = [two.own(3), two.listed(2, 3), moved.own(3)];

@@ -35,7 +35,7 @@ fn a_turmoil_run_replayed_input_by_input_gives_the_same_outputs() {
 
 /// The test above would prove nothing if it could not fail.
 #[test]
-fn a_recording_with_one_input_less_does_not_replay() {
+fn recording_with_a_missing_input_does_not_replay() {
     let recordings = record(3);
     let longest = recordings.iter().max_by_key(|recording| recording.steps.len()).expect("a process");
     let mut shorter = longest.clone();

@@ -114,24 +114,24 @@ impl Write for Text {
 }
 
 #[test]
-fn two_traces_of_a_seed_have_no_first_difference() {
+fn two_traces_of_a_seed_are_identical() {
     assert_eq!(first_difference(1, WorldKind::Pure), "both traces are equal this time");
 }
 
 #[test]
-fn a_seed_of_the_pure_world_gives_the_same_trace_twice_and_in_another_process() {
+fn pure_world_is_deterministic_within_and_across_processes() {
     assert_that_seeds_repeat(WorldKind::Pure, 8);
 }
 
 #[test]
-fn a_seed_of_the_turmoil_world_gives_the_same_trace_twice_and_in_another_process() {
+fn turmoil_world_is_deterministic_within_and_across_processes() {
     assert_that_seeds_repeat(WorldKind::Turmoil, 2);
 }
 
 /// Whoever goes on from an image goes on as if nothing had happened (the second law of flights). Tries it at random
 /// moments of a run, with all nodes: while they write, elect, copy snapshots, and after each crash and restart.
 #[test]
-fn nodes_that_are_written_down_and_read_again_go_on_as_if_nothing_had_happened() {
+fn nodes_behave_identically_after_a_serialization_round_trip() {
     for seed in 1..=IMAGES_OF_SEEDS {
         let scenario = Scenario::draw(seed, WorldKind::Pure);
         let world = || World::new(scenario.clone(), KeyValueApp::new(&scenario.shape), Options::default());
@@ -154,7 +154,7 @@ fn nodes_that_are_written_down_and_read_again_go_on_as_if_nothing_had_happened()
 /// A recorded node, told the same again, says the same (the first law of flights): whatever happens to it, whether its
 /// payloads are hashed or whole, and wherever the recording begins: the rings are so small that their halves turn.
 #[test]
-fn flights_of_nodes_replay_to_the_same_outputs() {
+fn flight_recordings_replay_to_the_same_outputs() {
     let (mut flights, mut outputs) = (0, 0);
     for seed in 1..=FLIGHTS_OF_SEEDS {
         let scenario = Scenario::draw(seed, WorldKind::Pure);

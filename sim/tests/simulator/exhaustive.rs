@@ -26,11 +26,11 @@ fn try_all<B: Copy + Debug, W: SmallWorld>(budgets: &[B], world: impl Fn(B) -> W
 }
 
 #[test]
-fn three_replicas_keep_what_is_committed_in_every_order_of_events() {
+fn three_replicas_preserve_committed_records_in_every_interleaving() {
     assert!(try_all(&replicas::small::BUDGETS, replicas::small::Small::new) >= STATES_MIN);
 }
 
 #[test]
-fn three_members_hold_of_each_other_what_the_table_says_in_every_order_of_events() {
+fn three_swim_members_follow_the_state_table_in_every_interleaving() {
     assert!(try_all(&swim::small::BUDGETS, swim::small::Small::new) >= STATES_MIN);
 }

@@ -231,7 +231,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_order_of_events_makes_a_node_break_its_promises(
+    fn no_interleaving_violates_the_durability_gate(
         seed: u64,
         acts in prop::collection::vec(any_act(), 0..600),
     ) {

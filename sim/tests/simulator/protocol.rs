@@ -39,7 +39,7 @@ fn assert_clean<P: Protocol + Sync>(protocol: &P, seeds: u64) {
 }
 
 #[test]
-fn a_decision_that_is_announced_too_early_is_found_and_shrunk() {
+fn premature_commit_decision_is_found_and_shrunk() {
     let protocol = TwoPhaseCommit { has_bug: true };
     let Shrunk { scenario, violation, .. } = find(&protocol);
     assert_eq!(violation.rule, "atomicity");
@@ -57,7 +57,7 @@ fn a_lease_has_one_holder_only_if_the_granter_waits_long_enough() {
 }
 
 #[test]
-fn an_answer_before_the_sync_is_no_promise() {
+fn responding_before_sync_violates_linearizability() {
     let shrunk = find(&Register { is_fixed: false });
     assert_eq!((shrunk.violation.rule.as_str(), shrunk.scenario.faults.len()), ("linearizability", 1));
     assert!(as_test(&shrunk).contains("_keeps_linearizability() {\n    passes(r#\"{\"format\":1"));
@@ -157,7 +157,7 @@ fn fates(data: &serde_json::Value) -> [usize; 4] {
 }
 
 #[test]
-fn a_report_has_exact_arrows_and_states_in_words() {
+fn report_has_exact_arrows_and_textual_states() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("report.html");
     let draw = |example: &str| {
@@ -286,7 +286,7 @@ impl Protocol for Poisoned {
 }
 
 #[test]
-fn a_violation_is_inevitable_from_its_cause_on_and_not_from_its_discovery() {
+fn violation_becomes_inevitable_at_its_cause_not_at_its_detection() {
     let summary = sweep(&Poisoned, 1..=100, |_, _| true);
     let is_in_the_middle = |violation: &Violation| {
         let at: u64 = violation.what.parse().unwrap_or_default();
@@ -307,7 +307,7 @@ fn a_violation_is_inevitable_from_its_cause_on_and_not_from_its_discovery() {
 }
 
 #[test]
-fn every_order_of_events_finds_the_planted_bugs_and_nothing_else() {
+fn exhaustive_search_finds_exactly_the_planted_bugs() {
     let found = explore(&TwoPhaseCommit { has_bug: true }, 3, Limits::default(), 1_000_000);
     let (path, text) = found.violation.expect("the bug is in reach");
     assert!(text.starts_with("atomicity: "), "{text}");
@@ -427,7 +427,7 @@ impl Protocol for Fragile {
 
 /// The goal: that each kind of event happens if its limit allows it, and only then.
 #[test]
-fn each_limit_lets_its_own_event_happen() {
+fn each_event_kind_occurs_only_if_its_limit_allows_it() {
     let none = Limits { requests: 1, timers: 0, losses: 0, copies: 0, kills: 0, power_losses: 0 };
     let broken = |fragile: &Fragile, limits: Limits| {
         let explored = explore(fragile, 2, limits, 100_000);
@@ -568,7 +568,7 @@ fn the_engine_keeps_its_guarantees() {
 }
 
 #[test]
-fn a_scenario_that_makes_no_sense_is_refused_with_a_reason() {
+fn invalid_scenario_is_rejected_with_a_reason() {
     let protocol = Counting::default();
     let scenario = (1..).map(|seed| Scenario::draw(&protocol, seed)).find(|it| !it.faults.is_empty());
     let text = scenario.expect("one of so many").to_text();

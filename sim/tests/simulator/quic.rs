@@ -45,7 +45,7 @@ fn simulation_with_server(network: &Network) -> Sim<'static> {
 }
 
 #[test]
-fn the_echo_example_repeats_a_seed_and_another_seed_differs() {
+fn echo_example_is_deterministic_and_depends_on_the_seed() {
     let outcomes = [1, 2].map(|seed| {
         let outcome = quic_echo::run(seed).expect("all echoes come back");
         assert!(outcome.lost > 0);
@@ -92,7 +92,7 @@ fn run_peers(network: Network) -> Network {
 }
 
 #[test]
-fn random_faults_repeat_with_their_seed() {
+fn random_faults_are_deterministic() {
     let run = |seed| {
         let network = Network::new(seed, PEERS).with_random_faults(14_000);
         run_peers(network).trace_hash()
@@ -103,7 +103,7 @@ fn random_faults_repeat_with_their_seed() {
 }
 
 #[test]
-fn each_kind_of_network_fault_strikes_quic() {
+fn every_network_fault_kind_affects_quic() {
     let faults = [
         Fault::Loss { permille: 200 },
         Fault::Duplication { permille: 200 },
@@ -136,7 +136,7 @@ fn each_kind_of_network_fault_strikes_quic() {
 }
 
 #[test]
-fn a_partition_of_turmoil_stops_quic_until_it_is_repaired() {
+fn turmoil_partition_blocks_quic_until_it_is_repaired() {
     let network = Network::new(1, ["server", "client"]);
     let mut simulation = simulation_with_server(&network);
     simulation.client("client", async move {
@@ -202,7 +202,7 @@ fn trace_of_own_configuration(seed: u64) -> String {
 }
 
 #[test]
-fn own_tls_configurations_are_reproducible_too() {
+fn custom_tls_configurations_are_deterministic() {
     let trace = trace_of_own_configuration(5);
     assert!(trace.lines().count() > 20, "{trace}");
     assert_eq!(trace_of_own_configuration(5), trace);
@@ -210,6 +210,6 @@ fn own_tls_configurations_are_reproducible_too() {
 
 #[test]
 #[should_panic(expected = "power-loss is not a datagram fault")]
-fn a_fault_that_cannot_strike_datagrams_is_rejected() {
+fn fault_that_does_not_apply_to_datagrams_is_rejected() {
     let _ = Network::new(1, ["server"]).with_fault(0..1, Fault::PowerLoss { node: 1 });
 }

@@ -4,7 +4,7 @@ use rivven_sim::scenario::Scenario;
 use rivven_sim::world::{Options, run};
 
 #[test]
-fn a_released_scenario_is_read_whole_and_played() {
+fn released_scenario_parses_completely_and_runs() {
     let scenario =
         Scenario::parse(include_str!("../../../tests/released/scenario.json")).expect("a scenario");
     assert_eq!((scenario.seed, scenario.shape.nodes, scenario.faults.len()), (12, 8, 74));

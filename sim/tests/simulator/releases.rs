@@ -14,7 +14,7 @@ fn program() -> PathBuf {
 }
 
 #[test]
-fn nodes_of_another_program_are_upgraded_one_after_the_other() {
+fn nodes_of_another_binary_complete_a_rolling_upgrade() {
     // From the next level on, state machines have a name. That of the program has none, as in earlier releases.
     let release = Release { program: program(), feature_level: LEASES };
     let play = |seed: u64| {

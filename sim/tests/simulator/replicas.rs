@@ -6,7 +6,7 @@ use rivven_sim::replicas::scenarios::{SCENARIOS, Scenario};
 use rivven_sim::replicas::{Counts, play};
 
 #[test]
-fn everything_at_once_breaks_nothing_and_happens_again_the_same_way() {
+fn invariants_hold_under_all_faults_and_runs_are_deterministic() {
     let mut marks = Counts::default();
     for seed in 1..=2000 {
         let outcome = play(seed, 600, false);
@@ -22,7 +22,7 @@ fn everything_at_once_breaks_nothing_and_happens_again_the_same_way() {
 }
 
 #[test]
-fn each_history_ends_as_it_must() {
+fn every_scripted_scenario_has_its_expected_outcome() {
     let fails = |scenario: &&Scenario| catch_unwind(|| scenario.play(false)).is_err();
     let failed: Vec<&str> = SCENARIOS.iter().filter(fails).map(|scenario| scenario.name).collect();
     assert!(failed.is_empty(), "see `rivven-sim replicas --narrate --scenario`: {failed:?}");

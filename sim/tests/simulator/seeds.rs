@@ -179,7 +179,7 @@ fn store_seed_16_keeps_the_first_snapshot() {
 
 /// The table in the guide says what the simulator has found. After a change of this file, run this once with `UPDATE=1`.
 #[test]
-fn the_guide_has_all_bugs_of_this_file() {
+fn guide_lists_every_regression_seed() {
     let mut table = "| Bug | Detected by | Regression test |\n|---|---|---|\n".to_owned();
     let tests = include_str!("seeds.rs").split("\n#[test]\nfn ").collect::<Vec<_>>();
     for pair in tests.windows(2) {

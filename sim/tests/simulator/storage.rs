@@ -18,12 +18,12 @@ rivven_sim::storage_suite!(segments, SegmentRig);
 rivven_sim::storage_suite!(redb, RedbRig);
 
 #[test]
-fn the_segment_log_and_redb_hold_the_same() {
+fn segment_log_and_redb_store_the_same_data() {
     (1..=3).for_each(|seed| agree::<SegmentRig, RedbRig>(seed, 80));
 }
 
 #[test]
-fn each_knows_its_owner() {
+fn both_stores_check_their_owner() {
     let folder = SimFolder::default();
     knows_its_owner(|owner| SegmentStorage::open(folder.attach(), owner, 1).map(drop));
     let device = Device::default();
@@ -35,7 +35,7 @@ fn each_knows_its_owner() {
 
 /// A torn end is cut off; what is damaged before it was acknowledged, and is not forgotten without a word.
 #[test]
-fn damage_before_the_end_of_the_segment_log_is_refused() {
+fn corruption_before_the_end_of_the_segment_log_is_rejected() {
     let (folder, mut life) = (SimFolder::default(), Life::new(7));
     let mut store = SegmentStorage::open(folder.attach(), &owner(), 1).expect("an empty folder");
     for _ in 0..20 {
@@ -64,7 +64,7 @@ fn stands_for_nothing(batch: &WriteBatch) -> bool {
 
 /// Without the segments before, what is left is no log, and an emptied folder is not a new one.
 #[test]
-fn a_missing_segment_is_refused() {
+fn missing_segment_is_rejected() {
     let (folder, mut life) = (SimFolder::default(), Life::new(3));
     let mut store = SegmentStorage::open_sized(folder.attach(), &owner(), 1, 12 * 1024).expect("empty");
     while folder.attach().open("log-0000000000000003").is_err() {
@@ -84,7 +84,7 @@ fn a_missing_segment_is_refused() {
 
 /// A log that is written to seldom does not keep all segments that are younger than its batches.
 #[test]
-fn a_quiet_log_keeps_no_old_segments() {
+fn idle_log_retains_no_old_segments() {
     let folder = SimFolder::default();
     let mut store = SegmentStorage::open_sized(folder.attach(), &owner(), 1, 12 * 1024).expect("empty");
     let mut life = Life::new(3);

@@ -29,7 +29,7 @@ fn hold(gates: impl IntoIterator<Item = Gate>) {
 }
 
 #[test]
-fn members_that_know_three_of_them_find_each_other() {
+fn members_discover_each_other_from_three_seed_nodes() {
     for members in [2, 3, 10, 60] {
         let mut world = checked(Setting { is_warm: false, ..Setting::new(members, 1) });
         let took = world.run_until_done(STEP, seconds(10), is_whole);
@@ -38,7 +38,7 @@ fn members_that_know_three_of_them_find_each_other() {
 }
 
 #[test]
-fn a_crash_is_known_to_all() {
+fn all_members_detect_a_crash() {
     let mut world = checked(Setting::new(20, 2));
     world.run_for(seconds(3));
     world.crash(7);
@@ -47,7 +47,7 @@ fn a_crash_is_known_to_all() {
 }
 
 #[test]
-fn what_theory_promises_holds_in_the_small() {
+fn small_clusters_meet_the_theoretical_bounds() {
     hold([quiet_load(2, 1), quiet_load(10, 1), quiet_load(100, 1)]);
     hold(detection(10, 1500, 1));
     hold(detection(100, 300, 1));
@@ -56,14 +56,14 @@ fn what_theory_promises_holds_in_the_small() {
 }
 
 #[test]
-fn halves_become_whole_without_a_death_after_a_moment_or_when_they_held_each_other_dead() {
+fn split_cluster_merges_after_short_and_long_partitions() {
     for members in [4, 10, 100, 300] {
         hold([3, 90].into_iter().flat_map(|cut| merge(members, cut, 3)));
     }
 }
 
 #[test]
-fn many_that_are_cut_off_together_are_dead_together_or_not_at_all() {
+fn members_isolated_together_are_all_declared_dead_or_none_is() {
     // In a hundred, the longest suspicion lasts 48 s.
     for cut in [10, 15, 20, 30, 40, 47, 52, 60] {
         hold((1..4).flat_map(|seed| merge(100, cut, seed)));
@@ -71,7 +71,7 @@ fn many_that_are_cut_off_together_are_dead_together_or_not_at_all() {
 }
 
 #[test]
-fn a_member_that_was_stopped_crashed_and_came_back_hears() {
+fn member_that_crashed_while_paused_rejoins_after_a_restart() {
     let mut world = checked(Setting { is_warm: false, ..Setting::new(4, 1) });
     world.run_for(seconds(5));
     world.pause(3, seconds(60));
@@ -85,7 +85,7 @@ fn a_member_that_was_stopped_crashed_and_came_back_hears() {
 }
 
 #[test]
-fn two_members_that_swap_addresses_are_themselves() {
+fn members_that_swap_addresses_keep_their_identities() {
     for seed in 0..20 {
         let mut world = checked(Setting::new(10, seed));
         world.run_for(seconds(3));
@@ -104,18 +104,18 @@ fn two_members_that_swap_addresses_are_themselves() {
 }
 
 #[test]
-fn loss_makes_probes_fail_as_often_as_arithmetic_says_and_kills_nobody() {
+fn packet_loss_fails_probes_at_the_predicted_rate_without_false_deaths() {
     hold([20, 30].map(|loss| false_suspicions(loss, 2000, 1)));
     hold([false_deaths(100, 10, 5, 1)]);
 }
 
 #[test]
-fn a_member_that_was_stopped_takes_nobody_for_dead() {
+fn paused_member_declares_no_peer_dead() {
     hold([pause(30, 5, 1)]);
 }
 
 #[test]
-fn members_that_lose_most_of_what_they_hear_do_not_bring_the_others_down() {
+fn members_with_heavy_inbound_loss_cause_no_false_deaths_of_others() {
     let mut world = checked(Setting::new(20, 5));
     for member in 0..2 {
         world.ingress_loss_ppm.insert(member, 800_000);
@@ -127,7 +127,7 @@ fn members_that_lose_most_of_what_they_hear_do_not_bring_the_others_down() {
 }
 
 #[test]
-fn everything_at_once_breaks_nothing_and_happens_again_the_same_way() {
+fn invariants_hold_under_all_faults_and_runs_are_deterministic() {
     for seed in 1..=150 {
         let outcome = chaos::play(seed);
         assert_eq!(outcome.violation, None, "seed {seed}");
@@ -136,7 +136,7 @@ fn everything_at_once_breaks_nothing_and_happens_again_the_same_way() {
 }
 
 #[test]
-fn the_dead_are_told_apart_from_those_who_left() {
+fn dead_members_are_distinguished_from_members_that_left() {
     let mut world = checked(Setting::new(10, 4));
     world.run_for(seconds(2));
     world.tell(3, Input::Leave);
@@ -152,7 +152,7 @@ fn deaths(world: &World) -> usize {
 }
 
 #[test]
-fn a_path_that_works_one_way_kills_nobody() {
+fn one_way_link_causes_no_false_deaths() {
     let mut world = checked(Setting::new(10, 6));
     for other in 1..4 {
         world.cut(0, other);
@@ -163,7 +163,7 @@ fn a_path_that_works_one_way_kills_nobody() {
 }
 
 #[test]
-fn a_failure_domain_that_is_cut_off_for_a_moment_is_not_buried() {
+fn briefly_isolated_failure_domain_is_not_declared_dead() {
     for (cut, seed) in [(6, 7), (12, 7), (15, 7), (20, 8), (30, 9), (34, 10)] {
         let mut world = checked(Setting { zones: 3, ..Setting::new(30, seed) });
         world.run_for(seconds(3));
@@ -179,7 +179,7 @@ fn a_failure_domain_that_is_cut_off_for_a_moment_is_not_buried() {
 }
 
 #[test]
-fn all_members_are_restarted_one_after_the_other_and_nobody_else_is_suspected_for_long() {
+fn rolling_restart_causes_no_lasting_suspicion_of_other_members() {
     let mut world = checked(Setting { is_warm: false, ..Setting::new(40, 8) });
     assert!(world.run_until_done(STEP, seconds(20), is_whole).is_some());
     world.told.clear();
@@ -194,7 +194,7 @@ fn all_members_are_restarted_one_after_the_other_and_nobody_else_is_suspected_fo
 }
 
 #[test]
-fn members_whose_clocks_began_anew_come_back_above_their_obituaries() {
+fn restarted_member_supersedes_its_dead_record_despite_a_clock_reset() {
     let mut world = checked(Setting::new(10, 9));
     world.run_for(seconds(3));
     for _ in 0..3 {
@@ -206,7 +206,7 @@ fn members_whose_clocks_began_anew_come_back_above_their_obituaries() {
 }
 
 #[test]
-fn a_member_that_is_deaf_every_other_moment_brings_nobody_down() {
+fn intermittent_inbound_loss_causes_no_false_deaths_of_others() {
     let mut world = checked(Setting::new(30, 10));
     world.run_for(seconds(3));
     for _ in 0..6 {
@@ -222,7 +222,7 @@ fn a_member_that_is_deaf_every_other_moment_brings_nobody_down() {
 }
 
 #[test]
-fn paths_that_lose_long_datagrams_keep_nobody_out_and_kill_nobody() {
+fn loss_of_large_datagrams_neither_blocks_joins_nor_causes_false_deaths() {
     let mut world = checked(Setting { longest: 600, is_warm: false, ..Setting::new(60, 11) });
     assert!(world.run_until_done(STEP, seconds(60), is_whole).is_some(), "tables are compared on streams");
     world.told.clear();

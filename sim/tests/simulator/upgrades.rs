@@ -102,13 +102,13 @@ fn violations(is_careful: bool, seeds: core::ops::Range<u64>) -> impl Iterator<I
 }
 
 #[test]
-fn a_corrected_bug_without_a_new_version_is_found_and_explained() {
+fn bug_fix_without_a_new_version_is_detected_and_explained() {
     let (_, violation) = violations(false, 1..100).next().expect("a violation within 100 seeds");
     assert_eq!(violation.rule, Rule::StateMachineSafety, "{violation}");
     assert!(violation.what.contains("to add ") && violation.what.contains("not ["), "{violation}");
 }
 
 #[test]
-fn with_a_new_version_all_nodes_execute_each_command_alike() {
+fn new_version_makes_all_nodes_apply_commands_identically() {
     assert_eq!(violations(true, 1..60).collect::<Vec<_>>(), []);
 }

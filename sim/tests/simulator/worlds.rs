@@ -96,7 +96,7 @@ fn a_seed_fails_in_the_same_way_twice_and_its_shrunk_plan_still_fails() {
 /// The goal: that what is drawn anew is what comes after, and nothing before. The method: at the end nothing is left to
 /// be drawn, so every run fails as the first one did; on the way there some do not.
 #[test]
-fn luck_that_is_drawn_anew_too_late_changes_nothing() {
+fn rerandomizing_after_the_last_decision_changes_nothing() {
     let scenario = failing();
     let end = miscount(&scenario).simulated;
     let question = Question { intervals: 4, cuts: 0, draws: 6, jobs: 2, ignored: BTreeSet::new() };
@@ -137,7 +137,7 @@ mod printed {
 
 /// After a change of how scenarios are drawn, run it once with `UPDATE=1`.
 #[test]
-fn what_shrink_prints_is_a_test_that_compiles() {
+fn shrink_prints_a_test_that_compiles() {
     let text = as_test(&shrink(&failing(), 500, &miscount).expect("it fails"));
     let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/simulator/printed/test.txt");
     if std::env::var_os("UPDATE").is_some() {
@@ -162,7 +162,7 @@ fn on_the_way(events: u64) -> World<KeyValueApp> {
 }
 
 #[test]
-fn a_fork_goes_on_as_the_original_does() {
+fn fork_continues_like_the_original() {
     for events in [0, 100, 5000, 20_000] {
         let world = on_the_way(events);
         let fork = world.fork().expect("its disks keep batches");
@@ -185,7 +185,7 @@ fn a_world_with_real_stores_cannot_be_forked() {
 }
 
 #[test]
-fn a_world_that_nobody_watches_plays_the_same() {
+fn unobserved_world_runs_identically() {
     let scenario = Scenario::draw(7, WorldKind::Pure);
     let world = || World::new(scenario.clone(), KeyValueApp::new(&scenario.shape), Options::default());
     let (watched, unwatched) = (world().run(), world().unwatched().run());

@@ -432,7 +432,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lifetime_has_a_unit_and_a_limit() {
+    fn ttl_accepts_units_and_is_bounded() {
         let seconds = |text| lifetime(text).ok().map(|lifetime| lifetime.as_secs());
         assert_eq!(["1s", "90", "5m", "24h"].map(seconds), [Some(1), Some(90), Some(300), Some(86_400)]);
         assert_eq!(seconds("1d"), Some(86_400));

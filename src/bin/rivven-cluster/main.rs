@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_also_have_the_names_that_other_systems_use() {
+    fn transfer_and_record_have_aliases() {
         let arguments = Arguments::command();
         let named = |alias| arguments.find_subcommand(alias).map(clap::Command::get_name);
         assert_eq!(named("transfer-leader"), Some("transfer"));

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_and_sizes_may_have_units() {
+    fn durations_and_sizes_accept_units() {
         assert_eq!(["90", "5m", "7d"].map(seconds::<u32, 1, 604_800>), [Ok(90), Ok(300), Ok(604_800)]);
         assert!(
             ["0", "8d", "5ms", "1.5h", "-1", ""].map(seconds::<u32, 1, 604_800>).iter().all(Result::is_err)

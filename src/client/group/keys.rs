@@ -131,14 +131,14 @@ mod tests {
     use crate::id::{LeaderEpoch, Offset, PartitionId, TopicId};
 
     #[test]
-    fn any_text_is_a_name_and_no_group_contains_another() {
+    fn group_names_are_escaped_so_key_ranges_do_not_overlap() {
         let key = GroupKeys::new("a/b%2F", "c").position(3);
         assert_eq!(GroupKeys::parse(&key), Some(("a/b%2F".to_owned(), "c".to_owned(), 3)));
         assert!(!GroupKeys::new("a", "b%2F").positions().contains(&key));
     }
 
     #[test]
-    fn values_keep_their_format() {
+    fn stored_value_format_is_stable() {
         let (keys, partition) = (GroupKeys::new("g", "t"), PartitionId { topic: TopicId::new(9), number: 3 });
         let mut position = RecordPosition::begin(partition, Offset::new(10), LeaderEpoch::new(4));
         position.advance(LeaderEpoch::new(6), Offset::new(60));

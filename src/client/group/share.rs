@@ -43,13 +43,13 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_waits_until_the_others_have_given_up_their_surplus() {
+    fn new_member_waits_until_surplus_partitions_are_revoked() {
         let expected = [(vec![2], vec![]), (vec![], vec![]), (vec![], vec![])];
         assert_eq!(changes(5, &[&[0, 1, 2], &[3, 4], &[]]), expected);
     }
 
     #[test]
-    fn free_partitions_are_dealt_out_and_those_that_no_longer_exist_are_given_up() {
+    fn free_partitions_are_assigned_and_nonexistent_ones_are_revoked() {
         assert_eq!(changes(5, &[&[1, 7], &[4]]), [(vec![7], vec![0, 2]), (vec![], vec![3])]);
     }
 }

@@ -74,7 +74,7 @@ fn map() -> Map {
 }
 
 #[test]
-fn names_that_contain_each_other_have_queues_of_their_own() {
+fn queues_with_nested_names_do_not_overlap() {
     for (one, other) in [("a", "a/b"), ("a", "a/1/"), ("", "/"), ("1/a", "a")] {
         let (one, other) = (Queue::Lock.prefix(one), Queue::Lock.prefix(other));
         assert!(!one.starts_with(&other) && !other.starts_with(&one), "{one} {other}");
@@ -82,7 +82,7 @@ fn names_that_contain_each_other_have_queues_of_their_own() {
 }
 
 #[test]
-fn a_lock_is_passed_on_in_the_order_of_arrival() {
+fn lock_is_granted_in_fifo_order() {
     let mut map = map();
     let [mut first, mut second, mut third] = [0, 1, 2].map(|number| map.enter(Rule::First, number));
     assert!(map.goes_on(&mut first) && !map.goes_on(&mut second) && !map.goes_on(&mut third));
@@ -106,7 +106,7 @@ fn readers_share_a_lock_and_the_writer_waits_for_all_of_them() {
 }
 
 #[test]
-fn a_barrier_opens_for_those_who_learn_of_it_late() {
+fn barrier_opens_for_a_participant_that_reads_the_queue_late() {
     let mut map = map();
     let [mut first, mut last] = [0, 1].map(|number| map.enter(Rule::Participants(2), number));
     assert!(map.goes_on(&mut last));
@@ -146,7 +146,7 @@ fn a_participant_that_was_paused_passes_a_barrier_that_the_others_have_left() {
 }
 
 #[test]
-fn a_permit_is_free_when_another_one_is_given_back() {
+fn released_permit_passes_to_the_next_waiter() {
     let mut map = map();
     let mut places = [0, 1, 2].map(|number| map.enter(Rule::Permits(2), number));
     assert_eq!(places.each_mut().map(|place| map.goes_on(place)), [true, true, false]);
@@ -155,7 +155,7 @@ fn a_permit_is_free_when_another_one_is_given_back() {
 }
 
 #[test]
-fn a_participant_whose_key_is_gone_is_told() {
+fn participant_with_a_deleted_key_gets_lease_lost() {
     let mut map = map();
     let mut place = map.enter(Rule::First, 0);
     map.remove(&mut place);
@@ -165,7 +165,7 @@ fn a_participant_whose_key_is_gone_is_told() {
 }
 
 #[test]
-fn a_removal_says_whether_the_place_was_there() {
+fn removing_a_deleted_entry_reports_lease_lost() {
     let (mut map, numbers) = (map(), numbers());
     let mut place = map.enter(Rule::First, 0);
     map.execute(&Transaction::new().then(Operation::Delete(kv::Range::prefix(RECIPE_PREFIX))));
@@ -184,7 +184,7 @@ fn a_key_without_a_session_blocks_no_participant() {
 }
 
 #[test]
-fn a_place_whose_entry_was_cancelled_is_removed_after_the_commands_before_it() {
+fn cancelled_entry_is_removed_only_after_earlier_commands_complete() {
     let mut numbers = numbers();
     let mut place = Place::new(Queue::Lock, "a", Rule::First, LogIndex::new(1), 0);
     let (earlier, entry) = (numbers.begin(false).unwrap().unwrap(), numbers.begin(false).unwrap().unwrap());
@@ -223,7 +223,7 @@ fn a_reader_that_changes_its_value_still_shares_the_lock() {
 }
 
 #[test]
-fn the_place_of_an_earlier_version_is_exclusive_unless_its_value_says_shared() {
+fn legacy_lock_entry_is_exclusive_unless_its_value_is_shared() {
     for (value, is_shared) in [(SHARED, true), (ALONE, false), ("half done", false)] {
         let mut map = map();
         let key = format!("{}0000000000000001-0", Queue::Lock.prefix("a"));
@@ -234,7 +234,7 @@ fn the_place_of_an_earlier_version_is_exclusive_unless_its_value_says_shared() {
 }
 
 #[test]
-fn a_plain_write_to_the_key_of_a_holder_admits_no_waiter_or_else_the_holder_loses_its_place() {
+fn overwriting_a_holders_key_never_creates_two_holders() {
     for (level, is_kept) in [(INDEXES, true), (SYSTEM_KEYS, false)] {
         let (mut map, numbers) = (Map { level, ..map() }, numbers());
         let (mut holder, mut waiter) = (map.enter(Rule::First, 0), map.enter(Rule::First, 1));

@@ -106,7 +106,7 @@ mod tests {
     use crate::time::WallSeconds;
 
     #[test]
-    fn the_batches_of_a_few_segments_are_kept_within_the_limit() {
+    fn cache_stays_within_its_memory_limit() {
         // The positions of a segment take 762 bytes.
         let mut heads_cache = HeadsCache::new(2000);
         for segment in 1..=5 {

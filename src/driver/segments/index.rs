@@ -308,12 +308,12 @@ mod tests {
     }
 
     #[test]
-    fn however_many_batches_there_are_a_log_takes_one_stretch_a_segment() {
+    fn index_keeps_one_range_per_log_and_segment() {
         assert_eq!(stretches(&index()), [(0, 500, 1), (500, 1000, 2)]);
     }
 
     #[test]
-    fn what_was_moved_or_deleted_does_not_keep_a_segment() {
+    fn moved_or_deleted_batches_do_not_pin_a_segment() {
         let mut index = index();
         index.change(LOG, &What::Trim(Offset::new(485)));
         index.place(LOG, &batch(480, 3));

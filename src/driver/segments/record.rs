@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn the_offset_of_a_record_is_found_wherever_it_lies() {
+    fn misplaced_record_reveals_its_original_offset() {
         let offsets = Offsets::of(&SEGMENT);
         for offset in [4096, 4104, 70_000, 16 * 1024 * 1024 - 64, u64::from(u32::MAX) - 7] {
             let header = Header::decode(&record(offset, 3, 5, b"body")).unwrap();
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_bit_of_a_record_is_found() {
+    fn any_bit_flip_in_a_record_is_detected() {
         let sound = record(4096, 3, 5, b"some body");
         for bit in 0..(RECORD_HEADER_BYTES + 9) * 8 {
             let mut record = sound.clone();
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_header_reads_back_and_damage_is_found() {
+    fn segment_header_round_trips_and_detects_corruption() {
         let bytes = SEGMENT.encode();
         assert_eq!(Segment::decode(&bytes), Ok(SEGMENT));
         for byte in 0..bytes.len() {

@@ -11,7 +11,7 @@ use crate::rng::Seed;
 use crate::session::Proposal;
 
 #[test]
-fn steps_in_many_blocks_are_read_in_order_and_their_memory_is_used_again() {
+fn steps_span_blocks_in_order_and_blocks_are_reused() {
     let step = |place: usize| Input::SnapshotBuilt(vec![7; place * 20_011 % (3 * BLOCK_BYTES)].into());
     let written = |mut blocks: Blocks| {
         for place in 0..40 {

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_of_a_later_version_arrives_as_text() {
+    fn unknown_not_ready_reason_is_decoded_as_text() {
         let health = Health { ready: Err(NotReady::Behind(3)), unreadable_state: Some(LogIndex::new(7)) };
         assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
         let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));

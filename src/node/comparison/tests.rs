@@ -66,7 +66,7 @@ fn after_a_correction(is_silent: bool) -> Vec<(u64, Difference)> {
 }
 
 #[test]
-fn a_node_that_replays_the_log_differently_reports_it_at_once() {
+fn divergence_during_replay_is_reported_immediately() {
     let found = after_a_correction(false);
     assert_eq!(found.iter().map(|(node, _)| *node).collect::<Vec<_>>(), [3]);
     let text = found[0].1.to_string();
@@ -74,7 +74,7 @@ fn a_node_that_replays_the_log_differently_reports_it_at_once() {
 }
 
 #[test]
-fn a_different_state_is_found_although_all_answers_are_equal() {
+fn divergent_state_is_detected_despite_equal_answers() {
     let found = after_a_correction(true);
     assert!(matches!(&found[..], [(3, Difference { after: None, .. })]), "{found:?}");
 }
@@ -148,7 +148,7 @@ fn a_small_state_is_compared_however_long_the_log_is() {
 }
 
 #[test]
-fn a_large_state_is_encoded_in_a_step_only_once_and_compared_again_after_a_small_snapshot() {
+fn large_state_is_encoded_inline_once_and_compared_after_small_snapshot() {
     let mut cluster = padded();
     cluster.execute("8000000");
     (0..60).for_each(|_| drop(cluster.execute("short")));

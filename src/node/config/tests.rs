@@ -20,7 +20,7 @@ fn assert_refused(config: Config, name: &str) {
 }
 
 #[test]
-fn a_flow_or_a_limit_that_makes_no_sense_is_refused_and_no_panic() {
+fn invalid_flow_or_limit_is_rejected_without_panic() {
     let (flow, limits) = (Flow::default(), config().limits);
     for (flow, name) in [
         (Flow { uncommitted_bytes_max: 100_000, ..flow }, "100000 bytes uncommitted"),
@@ -40,7 +40,7 @@ fn a_flow_or_a_limit_that_makes_no_sense_is_refused_and_no_panic() {
 }
 
 #[test]
-fn a_part_in_partitioning_that_makes_no_sense_is_refused_and_no_panic() {
+fn invalid_partitioning_setting_is_rejected_without_panic() {
     let (settings, replicas) = (controller::Settings::default(), replicas::Settings::default());
     let (longest, zero) = (Duration::MAX, Duration::ZERO);
     let beats = |beat_interval| controller::Settings {
@@ -72,7 +72,7 @@ fn a_part_in_partitioning_that_makes_no_sense_is_refused_and_no_panic() {
 }
 
 #[test]
-fn what_no_message_has_room_for_is_too_large_whatever_the_limits_say() {
+fn payload_exceeding_message_size_is_too_large_regardless_of_limits() {
     const { assert!(2 * MESSAGE_BYTES_MAX <= FRAME_BYTES_MAX) };
     let limits = Limits { command_bytes_max: usize::MAX, snapshot_part_bytes: u64::MAX, ..config().limits };
     let flow = Flow { append_bytes_max: u64::MAX, uncommitted_bytes_max: u64::MAX, ..Flow::default() };

@@ -98,19 +98,19 @@ fn together(messages: &[Message]) -> Vec<usize> {
 }
 
 #[test]
-fn what_is_passed_on_travels_apart_until_the_level_is_raised_and_then_together() {
+fn forwarded_proposals_are_batched_only_after_level_is_raised() {
     assert_eq!(together(&passed_on(&registered(), 3, 10)), [0, 0, 0], "each in a message that all can read");
     assert_eq!(together(&passed_on(&raised(), 3, 10)), [3]);
     assert_eq!(together(&passed_on(&raised(), 1, 10)), [1], "one alone as well");
 }
 
 #[test]
-fn what_travels_together_is_bounded_in_bytes() {
+fn forwarded_batch_is_bounded_in_bytes() {
     assert_eq!(together(&passed_on(&raised(), 5, 400_000)), [2, 2, 1]);
 }
 
 #[test]
-fn a_leader_takes_what_travels_together_one_by_one() {
+fn leader_handles_each_proposal_of_a_forwarded_batch_separately() {
     let mut node = elected(start(FEATURE_LEVEL, &raised()).unwrap());
     let message = passed_on(&raised(), 3, 10).pop().unwrap();
     let Message::Forwards { term, mut wanted } = message else { panic!("{message:?}") };
@@ -129,7 +129,7 @@ fn a_leader_takes_what_travels_together_one_by_one() {
 }
 
 #[test]
-fn an_earlier_version_does_not_start_on_the_folder_of_a_later_one_and_says_why() {
+fn earlier_release_rejects_data_directory_of_higher_feature_level() {
     assert!(start(FEATURE_LEVEL_FIRST, &registered()).is_ok());
     let refused = start(FEATURE_LEVEL_FIRST, &raised()).unwrap_err();
     let outdated = Outdated { level: FEATURE_LEVEL, understood: FEATURE_LEVEL_FIRST };
@@ -139,7 +139,7 @@ fn an_earlier_version_does_not_start_on_the_folder_of_a_later_one_and_says_why()
 }
 
 #[test]
-fn an_earlier_version_halts_when_the_level_is_raised_and_executes_nothing_after_that() {
+fn earlier_release_halts_when_level_is_raised_and_applies_nothing_more() {
     let mut node = start(FEATURE_LEVEL_FIRST, &registered()).unwrap();
     settle(&mut node);
     let time = ClusterTime::default();
@@ -159,7 +159,7 @@ fn an_earlier_version_halts_when_the_level_is_raised_and_executes_nothing_after_
 }
 
 #[test]
-fn the_level_is_not_raised_over_the_head_of_a_member_that_has_not_registered() {
+fn level_is_not_raised_while_a_member_is_unregistered() {
     let raise = |node: &mut Node<KeyValue>| {
         let request = Request::Propose(Proposal::Metadata(Box::new(RAISE)));
         let id = RequestId::new(7);
@@ -317,7 +317,7 @@ fn a_member_that_never_registers_is_named_and_delays_the_level_until_it_is_upgra
 }
 
 #[test]
-fn the_first_leader_of_a_new_cluster_raises_the_level_if_all_founders_understand_it() {
+fn first_leader_raises_level_if_all_founding_nodes_support_it() {
     for reports_features in [false, true] {
         let mut pair = Pair::start(reports_features);
         let leader = pair.leader();
@@ -333,7 +333,7 @@ fn the_first_leader_of_a_new_cluster_raises_the_level_if_all_founders_understand
 }
 
 #[test]
-fn a_leader_that_may_have_leases_raises_the_level_when_all_members_understand_it() {
+fn leader_with_lease_reads_raises_level_when_all_members_support_it() {
     let mut pair = Pair::start(false);
     let leader = pair.leader();
     pair.nodes[leader].cx.config.limits.lease_reads = true;
@@ -380,7 +380,7 @@ fn level_of_the_first_command(levels: [u16; 3], partitioning: Option<&Partitioni
 }
 
 #[test]
-fn the_first_command_of_a_new_cluster_is_executed_at_the_highest_common_level() {
+fn first_command_of_new_cluster_is_applied_at_highest_common_level() {
     for partitioning in [None, Some(&Partitioning::default())] {
         assert_eq!(level_of_the_first_command([FEATURE_LEVEL; 3], partitioning), FEATURE_LEVEL);
         assert_eq!(level_of_the_first_command([FEATURE_LEVEL, 4, FEATURE_LEVEL], partitioning), 4);

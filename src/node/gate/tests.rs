@@ -39,7 +39,7 @@ fn open_gate() -> Gate {
 }
 
 #[test]
-fn nothing_leaves_before_the_boot_number_is_durable() {
+fn no_message_is_sent_before_boot_number_is_durable() {
     let mut gate = Gate::start(BootId::new(1));
     assert_eq!(gate.send_when_durable(outbound(2), None), None);
     assert_eq!(gate.send_when_commit_is_durable(outbound(4)), None);
@@ -63,7 +63,7 @@ fn a_message_waits_for_its_own_batch_and_not_for_the_one_before() {
 }
 
 #[test]
-fn a_message_that_depends_on_the_commit_index_has_it_written() {
+fn message_depending_on_commit_index_forces_a_write() {
     let mut gate = open_gate();
     assert_eq!(gate.send_when_commit_is_durable(outbound(2)), Some(outbound(2)));
     assert_eq!(gate.persist(lazy(1, 5)), Some(number(1)));
@@ -88,7 +88,7 @@ fn a_ready_that_writes_nothing_waits_for_those_before_it() {
 }
 
 #[test]
-fn a_commit_index_alone_is_not_worth_a_write_but_rides_with_the_next() {
+fn commit_index_alone_is_deferred_to_next_write() {
     let mut gate = open_gate();
     assert_eq!(gate.persist(lazy(1, 5)), Some(number(1)));
     assert_eq!(gate.flush(), None);
@@ -98,7 +98,7 @@ fn a_commit_index_alone_is_not_worth_a_write_but_rides_with_the_next() {
 }
 
 #[test]
-fn writes_that_come_while_the_disk_works_become_one_batch() {
+fn writes_arriving_during_a_write_are_coalesced_into_one_batch() {
     let mut gate = open_gate();
     gate.persist(persist(1, 2));
     let first = gate.flush().unwrap();
@@ -111,7 +111,7 @@ fn writes_that_come_while_the_disk_works_become_one_batch() {
 }
 
 #[test]
-fn an_open_batch_is_rewritten_like_the_log_itself() {
+fn conflicting_entries_truncate_the_open_batch() {
     let mut gate = open_gate();
     gate.persist(persist(1, 2));
     gate.persist(persist(2, 3));
@@ -121,7 +121,7 @@ fn an_open_batch_is_rewritten_like_the_log_itself() {
 }
 
 #[test]
-fn of_several_acknowledgements_only_the_last_one_leaves() {
+fn held_acknowledgments_are_coalesced_into_the_last() {
     let accepted = |to: u64, term: u64, index: u64| {
         let (index, commit) = (LogIndex::new(index), LogIndex::new(1));
         let to = NodeId::new(to).unwrap();
@@ -141,7 +141,7 @@ fn of_several_acknowledgements_only_the_last_one_leaves() {
 }
 
 #[test]
-fn held_messages_leave_strictly_in_order() {
+fn held_messages_are_released_in_order() {
     let mut gate = open_gate();
     gate.persist(persist(1, 2));
     let first = gate.flush().unwrap();
@@ -156,14 +156,14 @@ fn held_messages_leave_strictly_in_order() {
 
 #[test]
 #[should_panic(expected = "batches become durable in order")]
-fn a_driver_that_confirms_the_wrong_batch_is_stopped() {
+fn confirming_the_wrong_batch_panics() {
     let mut gate = Gate::start(BootId::new(1));
     gate.flush();
     gate.written(WriteId::new(7));
 }
 
 #[test]
-fn a_failed_write_halts_the_node_and_nothing_leaves_it() {
+fn failed_write_halts_node_and_releases_no_message() {
     let config = Config::new(
         NodeId::new(1).unwrap(),
         "node1:9093".parse().unwrap(),
@@ -184,7 +184,7 @@ fn a_failed_write_halts_the_node_and_nothing_leaves_it() {
 /// A leader whose disk hangs must not go on leading a cluster that it cannot serve, and a follower's
 /// promises must not pile up.
 #[test]
-fn a_node_whose_disk_does_not_answer_falls_silent_and_deaf() {
+fn node_with_stalled_disk_sends_nothing_and_drops_messages() {
     use crate::raft::{Body, Message as RaftMessage, Timing};
     let now = Instant::ORIGIN;
     let durable = crate::node::tests::formed();

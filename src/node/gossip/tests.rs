@@ -84,7 +84,7 @@ fn nothing_is_gossiped_before_the_boot_number_is_durable_and_the_wall_clock_know
 }
 
 #[test]
-fn who_gossip_holds_dead_is_not_waited_for() {
+fn node_does_not_wait_for_peer_that_gossip_declares_dead() {
     let mut node = gossiping(formed());
     hear(&mut node, 2, raft_heartbeat());
     settle(&mut node);
@@ -103,7 +103,7 @@ fn raft_heartbeat() -> crate::raft::Body {
 }
 
 #[test]
-fn a_member_is_dialled_where_gossip_says_that_it_is() {
+fn member_is_dialed_at_its_gossiped_address() {
     let mut node = gossiping(formed());
     let outputs = joins(&mut node, 2, "elsewhere:9093");
     assert!(outputs.contains(&Output::Dial("elsewhere:9093".parse().unwrap())), "{outputs:?}");
@@ -113,7 +113,7 @@ fn a_member_is_dialled_where_gossip_says_that_it_is() {
 }
 
 #[test]
-fn two_that_are_connected_and_do_not_see_each_other_meet() {
+fn connected_nodes_missing_from_gossip_exchange_addresses() {
     let mut node = gossiping(formed());
     let name = "node2:9093".parse().unwrap();
     node.handle(node.cx.now, Input::Link { name, state: LinkState::Up { node: id(2) } });
@@ -153,7 +153,7 @@ fn two_that_are_connected_and_do_not_see_each_other_meet() {
 }
 
 #[test]
-fn a_newcomer_that_lost_sight_of_its_cluster_asks_members_that_it_knows_by_gossip() {
+fn joining_node_that_loses_contact_asks_members_known_from_gossip() {
     let cluster = crate::formation::VoterSet::new([id(2), id(3)].into()).unwrap();
     let standing =
         crate::formation::FormationState::Joining { cluster, token: Token::new(5), repairs: false };
@@ -173,7 +173,7 @@ fn a_newcomer_that_lost_sight_of_its_cluster_asks_members_that_it_knows_by_gossi
 }
 
 #[test]
-fn a_leaving_node_waits_until_members_know() {
+fn leaving_node_waits_until_its_departure_is_gossiped() {
     let mut alone = gossiping(formed());
     assert!(!alone.has_left());
     alone.handle(alone.cx.now, Input::Leave);
@@ -228,7 +228,7 @@ fn advertised(node: &Node<KeyValue>) -> Option<String> {
 }
 
 #[test]
-fn a_node_whose_own_name_does_not_resolve_yet_goes_on_and_gossips_once_it_does() {
+fn node_starts_gossip_once_its_own_name_resolves() {
     let mut node = start_at("0.0.0.0:7946", formed());
     node.handle(Instant::ORIGIN, Input::WallClock(WALL));
     assert_eq!(lookups(&settle(&mut node)), ["seed:7946", "node1:7946"]);
@@ -241,7 +241,7 @@ fn a_node_whose_own_name_does_not_resolve_yet_goes_on_and_gossips_once_it_does()
 }
 
 #[test]
-fn a_node_never_advertises_what_only_its_own_machine_makes_of_its_name() {
+fn node_never_advertises_a_host_local_address() {
     let mut node = start_at("0.0.0.0:7946", formed());
     node.handle(Instant::ORIGIN, Input::WallClock(WALL));
     settle(&mut node);
@@ -252,7 +252,7 @@ fn a_node_never_advertises_what_only_its_own_machine_makes_of_its_name() {
 }
 
 #[test]
-fn a_node_whose_name_gets_another_address_tells_the_members() {
+fn node_gossips_new_address_after_dns_change() {
     let mut node = start_at("0.0.0.0:7946", formed());
     node.handle(Instant::ORIGIN, Input::WallClock(WALL));
     settle(&mut node);

@@ -62,7 +62,7 @@ fn progress(node: &Node<KeyValue>) -> (usize, u64) {
 }
 
 #[test]
-fn one_entry_is_appended_when_a_session_ends_and_none_before_or_after() {
+fn session_expiry_appends_exactly_one_entry() {
     let mut node = leader(LEASES);
     open_session(&mut node);
     let (_, last) = progress(&node);
@@ -75,7 +75,7 @@ fn one_entry_is_appended_when_a_session_ends_and_none_before_or_after() {
 }
 
 #[test]
-fn many_sessions_that_end_together_take_several_entries() {
+fn mass_session_expiry_is_split_across_entries() {
     let mut node = leader(LEASES);
     (0..2 * ENDED_AT_ONCE + 1).for_each(|_| open_session(&mut node));
     let (sessions, last) = progress(&node);
@@ -85,7 +85,7 @@ fn many_sessions_that_end_together_take_several_entries() {
 }
 
 #[test]
-fn an_entry_that_is_not_committed_is_repeated_after_an_election_timeout_and_not_before() {
+fn uncommitted_expiry_entry_is_retried_only_after_election_timeout() {
     let mut node = leader(LEASES);
     open_session(&mut node);
     let (_, last) = progress(&node);
@@ -100,7 +100,7 @@ fn an_entry_that_is_not_committed_is_repeated_after_an_election_timeout_and_not_
 }
 
 #[test]
-fn below_the_level_of_leases_nothing_is_appended() {
+fn no_expiry_entry_is_appended_below_lease_feature_level() {
     let mut node = leader(LEASES - 1);
     open_session(&mut node);
     let before = progress(&node);
@@ -109,7 +109,7 @@ fn below_the_level_of_leases_nothing_is_appended() {
 }
 
 #[test]
-fn only_the_leader_ends_sessions() {
+fn only_the_leader_expires_sessions() {
     let mut node = leader(LEASES);
     open_session(&mut node);
     assert!(node.state.lease_timer.deadline(&node.cx).is_some());

@@ -57,7 +57,7 @@ fn answer_of(founders: &[u64]) -> Message {
 }
 
 #[test]
-fn a_leader_follows_no_leader_that_it_never_knew_and_gives_way_to_its_cluster() {
+fn leader_does_not_follow_unknown_leader_and_yields_to_its_cluster() {
     let mut node = established();
     leads(&mut node, 9);
     assert!(node.cx.leads(), "it has a majority, and knows every member");
@@ -75,7 +75,7 @@ fn a_leader_follows_no_leader_that_it_never_knew_and_gives_way_to_its_cluster() 
 }
 
 #[test]
-fn a_member_that_another_leader_does_not_know_says_so_and_goes_on() {
+fn member_unknown_to_another_leader_reports_conflict_and_continues() {
     let mut node = established();
     let refusal = Refusal::NotTakenIn { peer: id(2), reason: String::new() };
     says(&mut node, 2, Message::Notice { to: id(1), token: UNCLAIMED, notice: Notice::Refused(refusal) });
@@ -98,7 +98,7 @@ fn time(node: u64, led_for: Duration) -> Message {
 }
 
 #[test]
-fn of_two_clusters_with_other_founders_the_one_that_was_led_for_less_time_accepts_no_writes() {
+fn younger_of_two_clusters_with_different_founding_nodes_rejects_writes() {
     for (led_for, gives_way) in [(60, true), (0, false)] {
         let mut node = established();
         pass(&mut node, 10_000);
@@ -123,7 +123,7 @@ fn of_two_clusters_with_other_founders_the_one_that_was_led_for_less_time_accept
 }
 
 #[test]
-fn a_follower_has_its_leader_meet_the_other_cluster() {
+fn follower_introduces_its_leader_to_the_other_cluster() {
     let mut node = start(formed(), Instant::ORIGIN);
     settle(&mut node);
     let body = Body::Heartbeat { commit: LogIndex::new(1), context: bytes::Bytes::new() };
@@ -145,7 +145,7 @@ fn a_follower_has_its_leader_meet_the_other_cluster() {
 }
 
 #[test]
-fn an_earlier_version_drops_what_tells_the_time() {
+fn earlier_release_drops_cluster_time_message() {
     // It compares the question's number with its own, which names itself.
     let mut node = elected(start(formed(), Instant::ORIGIN));
     let Message::Forwarded { call, reply } = time(9, Duration::ZERO) else { unreachable!() };

@@ -117,7 +117,7 @@ fn ask(node: &mut Node<KeyValue>, proposal: Proposal) -> Reply {
 }
 
 #[test]
-fn the_survivor_is_alone_keeps_its_log_and_knows_the_others_as_dead() {
+fn survivor_becomes_sole_voter_keeps_its_log_and_removes_others() {
     let add = Content::Change(Change::one(Step::AddLearner(id(7))));
     let entries =
         vec![Entry::of_command(at(2), "a"), Entry { at: at(3), content: add }, Entry::of_command(at(4), "b")];
@@ -136,7 +136,7 @@ fn the_survivor_is_alone_keeps_its_log_and_knows_the_others_as_dead() {
 }
 
 #[test]
-fn the_survivor_is_not_dead_to_itself_although_its_removal_was_under_way() {
+fn forced_recovery_cancels_pending_removal_of_survivor() {
     let remove = Content::Change(Change::one(Step::Remove(id(1))));
     let hard_state = HardState { term: Term::new(2), vote: None, commit: LogIndex::new(1) };
     let durable = Durable { entries: vec![Entry { at: at(2), content: remove }], hard_state, ..formed() };
@@ -150,7 +150,7 @@ fn forced_recovery_requires_a_cluster_member() {
 }
 
 #[test]
-fn a_survivor_serves_what_it_holds_and_names_no_member_that_is_gone() {
+fn survivor_serves_its_data_and_lists_no_removed_member() {
     let survivor = disk().survive_at(id(1), WALL).unwrap();
     assert_eq!(survivor.holdings(id(1)).unwrap(), Holdings { complete: 2, ..Holdings::default() });
     let mut node = start(after(disk(), survivor.batch));
@@ -169,7 +169,7 @@ fn a_survivor_serves_what_it_holds_and_names_no_member_that_is_gone() {
 }
 
 #[test]
-fn one_backup_that_is_restored_twice_leads_in_other_epochs_each_time() {
+fn backup_restored_twice_uses_different_leader_epochs() {
     let epochs = |wall| -> Vec<LeaderEpoch> {
         let mut node = start(after(disk(), disk().survive_at(id(1), wall).unwrap().batch));
         pass_until(&mut node, leads_all);
@@ -187,7 +187,7 @@ fn kv_value(value: &'static str) -> Bytes {
 }
 
 #[test]
-fn what_is_named_by_an_index_or_a_term_never_gets_a_name_that_was_given_before() {
+fn forced_recovery_never_reuses_an_index_or_term() {
     let survivor = disk().survive_at(id(1), WALL).unwrap();
     let (index, term) = (u64::from(WALL.0) * INDEXES_PER_SECOND, u64::from(WALL.0) * TERMS_PER_SECOND);
     let mut node = start(after(disk(), survivor.batch));
@@ -199,7 +199,7 @@ fn what_is_named_by_an_index_or_a_term_never_gets_a_name_that_was_given_before()
 }
 
 #[test]
-fn a_backup_that_is_restored_a_second_time_goes_on_behind_the_first() {
+fn second_restore_of_a_backup_continues_beyond_the_first() {
     let goes_on_at = |wall| {
         let batch = disk().survive_at(id(1), wall).unwrap().batch;
         let mark = mark_in(batch.entries.last().unwrap().command().unwrap());
@@ -214,7 +214,7 @@ fn a_backup_that_is_restored_a_second_time_goes_on_behind_the_first() {
 }
 
 #[test]
-fn a_folder_that_has_forgotten_its_starts_counts_on_behind_the_process_that_is_registered() {
+fn lost_boot_number_is_replaced_by_one_above_the_registered_boot() {
     let forgotten = Durable { boot: BootId::default(), ..disk() };
     let boot = |wall| forgotten.survive_at(id(1), wall).unwrap().batch.boot.unwrap().value();
     assert_eq!((boot(WALL), boot(WallSeconds::default())), (WALL.0.into(), 40 + SECONDS_LEAPT));
@@ -222,7 +222,7 @@ fn a_folder_that_has_forgotten_its_starts_counts_on_behind_the_process_that_is_r
 }
 
 #[test]
-fn a_survivor_that_stops_before_its_first_write_begins_alike_the_next_time() {
+fn forced_recovery_is_idempotent_after_crash_before_first_write() {
     let disk = after(disk(), disk().survive_at(id(1), WALL).unwrap().batch);
     let first_write = |disk: Durable| {
         let mut node = start(disk);

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn proposals_do_not_wait_for_long_and_not_if_they_are_large() {
+    fn proposal_batching_is_bounded_by_time_and_size() {
         assert_eq!(queue_of(0, 0).deadline(), None);
         assert_eq!(queue_of(2, 10).deadline(), Some(Instant::ORIGIN + WAIT_MAX));
         assert_eq!(taken(queue_of(2, 10), WAIT_MAX, 100), 2);
@@ -109,7 +109,7 @@ mod tests {
         assert_eq!((queue.len(), queue.bytes, queue.deadline()), (0, 0, None));
     }
     #[test]
-    fn a_leader_is_due_when_a_proposal_must_be_appended() {
+    fn leader_deadline_covers_queued_proposals() {
         let config = Config { limits: Limits::default(), ..config() };
         let node = Node::start(config, Seed::new(1), formed(), KeyValue::default(), Instant::ORIGIN).unwrap();
         let mut node = elected(node);

@@ -69,7 +69,7 @@ fn upgrade(cluster: &mut Cluster<List>, node: u64, program: List) {
 }
 
 #[test]
-fn a_version_comes_into_force_when_the_last_member_supports_it() {
+fn version_activates_when_last_member_supports_it() {
     let mut cluster = Cluster::form(vec![store(1), store(1), store(1)]);
     assert_eq!(cluster.execute("a"), "a by 1");
     for node in [1, 2] {
@@ -96,7 +96,7 @@ fn a_version_comes_into_force_when_the_last_member_supports_it() {
 }
 
 #[test]
-fn a_version_is_in_the_snapshot() {
+fn snapshot_records_active_version() {
     let mut cluster = Cluster::form(vec![store(2)]);
     cluster.execute("a");
     assert_eq!(in_force(&cluster, 1), Some(RulesInForce::new("store", 2)));
@@ -113,7 +113,7 @@ fn a_version_is_in_the_snapshot() {
 }
 
 #[test]
-fn old_rules_may_go_when_no_command_needs_them_again() {
+fn old_version_can_be_dropped_once_no_entry_needs_replay() {
     let mut cluster = Cluster::form(vec![store(1)]);
     cluster.execute("a");
     upgrade(&mut cluster, 1, store(2));
@@ -139,7 +139,7 @@ fn a_new_cluster_can_begin_with_a_later_version() {
 }
 
 #[test]
-fn a_node_with_another_state_machine_neither_starts_on_the_folder_nor_joins() {
+fn node_with_different_state_machine_can_neither_start_nor_join() {
     let mut cluster = Cluster::form(vec![store(1), store(1), store(1)]);
     cluster.execute("a");
     cluster.stop(3);
@@ -180,7 +180,7 @@ fn a_state_machine_without_a_name_is_not_compared() {
 }
 
 #[test]
-fn a_program_without_the_first_version_cannot_take_over_a_state_without_one() {
+fn binary_without_version_1_halts_on_unversioned_state() {
     let mut cluster = Cluster::form(vec![list(Rules::default())]);
     cluster.execute("a");
     cluster.start(2, list(Rules::new("store", 2..=2))).unwrap();
@@ -190,7 +190,7 @@ fn a_program_without_the_first_version_cannot_take_over_a_state_without_one() {
 }
 
 #[test]
-fn a_state_machine_can_get_another_name() {
+fn state_machine_can_be_renamed() {
     let mut cluster = Cluster::form(vec![store(1), store(1), store(1)]);
     let shop = || list(Rules::new("shop", 1..=1).formerly("store"));
     for node in 1..=3 {

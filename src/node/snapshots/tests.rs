@@ -22,7 +22,7 @@ use crate::session::Proposal;
 use crate::time::Instant;
 
 #[test]
-fn what_stays_in_memory_behind_a_snapshot_is_bounded_in_bytes() {
+fn entries_retained_after_compaction_are_bounded_in_bytes() {
     const KIB: u64 = 1024;
     let limits = Limits { snapshot_bytes: 1024 * KIB, retained_bytes: 512 * KIB, ..config().limits };
     let config = Config { limits, ..config() };
@@ -159,7 +159,7 @@ fn settle_without_room(node: &mut Node<KeyValue>) -> Vec<Output> {
 }
 
 #[test]
-fn a_node_whose_disk_was_full_accepts_only_what_makes_its_state_smaller() {
+fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
     let mut node = on_full_disk();
     let put = kv::Command::Put { key: "k".into(), value: "v".into() }.encode();
     let delete = Transaction::new().then(Operation::delete("k")).encode();

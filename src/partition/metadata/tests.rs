@@ -154,7 +154,7 @@ fn create(name: &str, replicas: u16, min_in_sync: u16, assignments: &[&[u64]]) -
 }
 
 #[test]
-fn who_is_fenced_leads_nothing_and_is_in_no_set() {
+fn fenced_node_loses_leadership_and_leaves_isr() {
     let mut world = World::new(3);
     assert_eq!(world.looks(), (Some(1), vec![1, 2, 3], vec![]));
     let before = world.partition().clone();
@@ -172,7 +172,7 @@ fn who_is_fenced_leads_nothing_and_is_in_no_set() {
 }
 
 #[test]
-fn the_last_one_in_sync_stays_eligible_and_no_other_is_elected() {
+fn last_isr_member_stays_eligible_and_no_other_is_elected() {
     let mut world = World::new(3);
     world.alter(&[1, 2]).unwrap();
     world.fence(2).unwrap();
@@ -190,7 +190,7 @@ fn the_last_one_in_sync_stays_eligible_and_no_other_is_elected() {
 }
 
 #[test]
-fn who_comes_back_from_an_unclean_stop_is_not_eligible_any_more() {
+fn unclean_restart_revokes_eligibility() {
     for (was_durable, ends, other_disk, eligible) in [
         (false, false, false, false),
         (true, false, false, true),
@@ -223,7 +223,7 @@ fn who_comes_back_from_an_unclean_stop_is_not_eligible_any_more() {
 }
 
 #[test]
-fn another_disk_is_no_process_that_is_here() {
+fn registration_from_other_disk_is_rejected_while_node_is_active() {
     let mut world = World::new(3);
     let known = Some(world.epoch(3));
     let clone = Registration { token: Token::new(9), known, ..registration(3, 1) };
@@ -234,7 +234,7 @@ fn another_disk_is_no_process_that_is_here() {
 }
 
 #[test]
-fn whose_disk_failed_is_not_eligible_even_if_that_is_heard_late() {
+fn disk_failure_revokes_eligibility_even_if_reported_late() {
     for is_late in [false, true] {
         let mut world = World::new(3);
         world.fence(1).unwrap();
@@ -251,7 +251,7 @@ fn whose_disk_failed_is_not_eligible_even_if_that_is_heard_late() {
 }
 
 #[test]
-fn a_late_copy_does_not_bring_a_node_back_or_take_it_away() {
+fn delayed_duplicate_neither_fences_nor_unfences_node() {
     let mut world = World::new(3);
     world.fence(3).unwrap();
     let (epoch, seen) = (world.epoch(3), world.seen(3));
@@ -269,7 +269,7 @@ fn a_late_copy_does_not_bring_a_node_back_or_take_it_away() {
 }
 
 #[test]
-fn a_move_is_not_replaced_when_that_would_drop_all_who_have_everything() {
+fn reassignment_cannot_drop_all_complete_replicas() {
     let mut world = World::new(6);
     world.reassign(&[4, 5, 6]).unwrap();
     world.alter(&[1, 2, 3, 4, 5]).unwrap();
@@ -287,7 +287,7 @@ fn a_move_is_not_replaced_when_that_would_drop_all_who_have_everything() {
 }
 
 #[test]
-fn if_something_has_to_be_lost_it_is_as_little_as_is_known() {
+fn unclean_election_avoids_replica_being_added() {
     let mut world = World::new(4);
     let (topic, recovery) = (world.place().topic, Some(Recovery::Unclean));
     world
@@ -303,7 +303,7 @@ fn if_something_has_to_be_lost_it_is_as_little_as_is_known() {
 }
 
 #[test]
-fn a_session_is_one_process_and_a_second_one_waits_until_it_is_fenced() {
+fn second_process_registers_only_after_first_is_fenced() {
     let mut world = World::new(3);
     let known = world.epoch(1);
     let second = || Command::RegisterNode(Registration { known: Some(known), ..registration(1, 9) });
@@ -322,7 +322,7 @@ fn a_session_is_one_process_and_a_second_one_waits_until_it_is_fenced() {
 }
 
 #[test]
-fn a_command_that_comes_twice_changes_nothing_the_second_time() {
+fn duplicate_command_has_no_effect() {
     let mut world = World::new(4);
     let shrink = Command::AlterPartition(world.alteration(&[1, 2]));
     assert_eq!(world.run(shrink.clone()), Ok(Outcome::Changed));
@@ -339,7 +339,7 @@ fn a_command_that_comes_twice_changes_nothing_the_second_time() {
 }
 
 #[test]
-fn a_record_made_void_kills_what_was_proposed_before() {
+fn epoch_bump_invalidates_earlier_isr_proposals() {
     let mut world = World::new(3);
     world.alter(&[1, 2]).unwrap();
     let stray = Command::AlterPartition(world.alteration(&[1, 2, 3]));
@@ -351,7 +351,7 @@ fn a_record_made_void_kills_what_was_proposed_before() {
 }
 
 #[test]
-fn an_election_that_may_lose_something_says_so_and_recovers_alone() {
+fn unclean_election_reports_loss_and_leader_recovers_alone() {
     let mut world = World::new(3);
     world.alter(&[1, 2]).unwrap();
     world.fence(2).unwrap();
@@ -396,7 +396,7 @@ fn a_topic_may_allow_any_live_replica_to_lead() {
 }
 
 #[test]
-fn another_number_that_must_be_in_sync_makes_no_replica_eligible() {
+fn lowering_min_isr_makes_no_replica_eligible() {
     let mut world = World::new(3);
     world.alter(&[1]).unwrap();
     assert_eq!(world.looks(), (Some(1), vec![1], vec![2, 3]));
@@ -411,7 +411,7 @@ fn another_number_that_must_be_in_sync_makes_no_replica_eligible() {
 
 /// Seed 1075 of the replicas' world, and seed 579 after the first attempt to mend it.
 #[test]
-fn another_number_that_must_be_in_sync_keeps_eligible_replicas_while_there_is_no_leader() {
+fn lowering_min_isr_keeps_eligible_replicas_while_leaderless() {
     let mut world = World::new(3);
     (1..=3).for_each(|node| drop(world.fence(node)));
     assert_eq!(world.looks(), (None, vec![], vec![2, 3]));
@@ -425,7 +425,7 @@ fn another_number_that_must_be_in_sync_keeps_eligible_replicas_while_there_is_no
 }
 
 #[test]
-fn who_shuts_down_leads_nothing_and_leaves_all_sets() {
+fn shutting_down_node_loses_leadership_and_leaves_isr() {
     let mut world = World::new(3);
     let stop = Command::BeginShutdown { node: id(1), epoch: world.epoch(1), seen: world.seen(1) };
     assert_eq!(world.run(stop.clone()), Ok(Outcome::Changed));
@@ -438,7 +438,7 @@ fn who_shuts_down_leads_nothing_and_leaves_all_sets() {
 }
 
 #[test]
-fn a_node_is_forgotten_when_it_holds_nothing() {
+fn deregistration_requires_fenced_node_without_replicas() {
     let mut world = World::new(4);
     let forget =
         |world: &World, node: u64| Command::DeregisterNode { node: id(node), epoch: world.epoch(node) };
@@ -453,7 +453,7 @@ fn a_node_is_forgotten_when_it_holds_nothing() {
 }
 
 #[test]
-fn what_an_operator_says_of_a_node_is_kept_over_sessions() {
+fn draining_and_weight_survive_reregistration() {
     let mut world = World::new(3);
     let drain = |seen, is_draining| Command::SetDraining { node: id(1), seen, is_draining };
     let first = drain(world.seen(1), true);
@@ -475,7 +475,7 @@ fn what_an_operator_says_of_a_node_is_kept_over_sessions() {
 }
 
 #[test]
-fn one_plan_at_a_time_in_parts() {
+fn only_one_plan_is_active_and_parts_arrive_in_order() {
     let mut world = World::new(3);
     let place = world.place();
     let change = |number| Change {
@@ -514,7 +514,7 @@ fn one_plan_at_a_time_in_parts() {
 }
 
 #[test]
-fn several_alterations_are_judged_one_by_one() {
+fn batched_isr_changes_are_validated_individually() {
     let mut world = World::new(3);
     let (good, mut bad) = (world.alteration(&[1, 2]), world.alteration(&[1, 2]));
     bad.partition.number = 7;
@@ -524,7 +524,7 @@ fn several_alterations_are_judged_one_by_one() {
 }
 
 #[test]
-fn the_work_of_a_command_is_what_it_examines_and_not_only_what_it_changes() {
+fn command_cost_counts_examined_partitions() {
     let mut world = World::new(3);
     let examined = |world: &mut World, command| {
         let before = world.metadata.partitions();
@@ -545,7 +545,7 @@ fn the_work_of_a_command_is_what_it_examines_and_not_only_what_it_changes() {
 }
 
 #[test]
-fn more_partitions_and_the_level_of_features() {
+fn adding_partitions_and_raising_feature_level_are_compare_and_set() {
     let mut world = World::new(3);
     let topic = world.place().topic;
     let add = |from| Command::AddPartitions { topic, from, assignments: vec![ids(&[2, 3, 1])] };
@@ -560,7 +560,7 @@ fn more_partitions_and_the_level_of_features() {
 }
 
 #[test]
-fn the_metadata_of_as_many_partitions_as_a_leader_accepts_fit_into_a_frame() {
+fn metadata_at_partition_limit_fits_in_one_frame() {
     let mut world = World::default();
     (1001..=1003).for_each(|node| world.arrive(node, 1));
     let all = vec![&[1001, 1002, 1003][..]; PARTITIONS_ACCEPTED];

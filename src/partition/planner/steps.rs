@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn one_replica_of_a_partition_at_a_time() {
+    fn each_step_moves_one_replica_per_partition() {
         let changes = [change(0, &[1, 2, 3], &[4, 5, 3])];
         let mut state = [ids(&[1, 2, 3])];
         let steps = execute(&changes, &mut state, Limits::default());
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_are_gone_are_replaced_all_at_once() {
+    fn lost_replicas_are_replaced_in_one_step() {
         let changes = [change(0, &[1, 2, 3], &[4, 5, 3]), change(1, &[1, 2, 3], &[4, 5, 3])];
         let state = ids(&[1, 2, 3]);
         let now = |partition: PartitionId| {
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_are_added_before_the_number_falls_and_order_costs_nothing() {
+    fn growing_shrinking_and_reordering_take_one_step() {
         let changes =
             [change(0, &[1, 2], &[1, 2, 3]), change(1, &[1, 2, 3], &[3]), change(2, &[1, 2], &[2, 1])];
         let mut state = [ids(&[1, 2]), ids(&[1, 2, 3]), ids(&[1, 2])];
@@ -323,7 +323,7 @@ mod tests {
 
     /// After a recovery a partition has one replica, and its topic may want two in sync.
     #[test]
-    fn a_partition_with_too_few_replicas_gets_all_that_it_lacks() {
+    fn missing_replicas_are_added_in_one_step() {
         let changes = [change(0, &[4], &[7, 8])];
         let steps = execute(&changes, &mut [ids(&[4])], Limits::default());
         assert_eq!(steps, [[(0, vec![7, 8])]]);
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn while_a_partition_has_no_copy_to_spare_only_such_go_on() {
+    fn at_risk_partition_pauses_other_moves() {
         let changes = [change(0, &[1, 2, 3], &[1, 2, 4]), change(1, &[1, 2, 3], &[1, 2, 4])];
         let state = ids(&[1, 2, 3]);
         let now = |partition: PartitionId| {
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_no_leader_takes_no_place_of_others() {
+    fn leaderless_partition_does_not_consume_move_limit() {
         let changes = [change(0, &[1, 2], &[1, 3]), change(1, &[1, 2], &[1, 3])];
         let state = ids(&[1, 2]);
         let leader = |partition: PartitionId| (partition.number == 1).then(|| state[0]);
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_command_changed_is_left_alone() {
+    fn concurrently_reassigned_partition_is_skipped() {
         let changes = [change(0, &[1, 2], &[1, 3]), change(1, &[1, 2], &[1, 3])];
         let other = ids(&[1, 7]);
         let now = |partition: PartitionId| (partition.number == 0).then(|| current_state(&other));

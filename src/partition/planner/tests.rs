@@ -71,7 +71,7 @@ fn leaders(placements: &[Placement]) -> Vec<(u64, usize)> {
 }
 
 #[test]
-fn partitions_are_shared_out_evenly_over_nodes_racks_and_leaders() {
+fn partitions_are_balanced_over_nodes_racks_and_leaders() {
     let nodes = in_racks(10, 5);
     let mut placements = fresh(1, 100, 3);
     let planned = settle(&nodes, &mut placements);
@@ -90,7 +90,7 @@ fn partitions_are_shared_out_evenly_over_nodes_racks_and_leaders() {
 }
 
 #[test]
-fn weights_are_kept_to() {
+fn weights_are_respected() {
     let nodes = nodes(4, |number, node| node.weight = if number == 4 { 3 } else { 1 });
     let mut placements = fresh(1, 60, 2);
     settle(&nodes, &mut placements);
@@ -99,7 +99,7 @@ fn weights_are_kept_to() {
 }
 
 #[test]
-fn what_a_node_or_a_rack_cannot_take_goes_to_the_others() {
+fn excess_of_full_node_or_rack_is_redistributed() {
     // Its share would be 99 of 102 times 180, and there is one replica of 60 partitions for it.
     let heavy = nodes(4, |number, node| node.weight = if number == 4 { 99 } else { 1 });
     let mut placements = fresh(1, 60, 3);
@@ -117,7 +117,7 @@ fn what_a_node_or_a_rack_cannot_take_goes_to_the_others() {
 }
 
 #[test]
-fn too_few_racks_are_shared_out_and_too_few_nodes_are_named() {
+fn scarce_racks_are_shared_and_node_shortage_is_reported() {
     let mut placements = fresh(1, 10, 3);
     let planned = settle(&in_racks(4, 2), &mut placements);
     assert_eq!(planned.certificate.unsatisfied, []);
@@ -135,7 +135,7 @@ fn too_few_racks_are_shared_out_and_too_few_nodes_are_named() {
 }
 
 #[test]
-fn a_newcomer_gets_its_share_and_nothing_else_moves() {
+fn new_node_gets_its_share_and_nothing_else_moves() {
     let mut placements = fresh(1, 1000, 3);
     settle(&in_racks(20, 5), &mut placements);
     let planned = settle(&in_racks(21, 5), &mut placements);
@@ -149,7 +149,7 @@ fn a_newcomer_gets_its_share_and_nothing_else_moves() {
 }
 
 #[test]
-fn what_is_undone_before_it_is_done_moves_nothing() {
+fn change_reverted_before_execution_moves_nothing() {
     let mut placements = fresh(1, 200, 3);
     settle(&in_racks(10, 5), &mut placements);
     let leaves = nodes(10, |number, node| {
@@ -162,7 +162,7 @@ fn what_is_undone_before_it_is_done_moves_nothing() {
 }
 
 #[test]
-fn a_node_that_is_away_keeps_what_it_has_and_gets_nothing() {
+fn unavailable_node_keeps_its_replicas_and_gets_no_new_ones() {
     let mut placements = fresh(1, 100, 2);
     settle(&nodes(5, |_, _| ()), &mut placements);
     let before = placements.clone();
@@ -179,7 +179,7 @@ fn a_node_that_is_away_keeps_what_it_has_and_gets_nothing() {
 }
 
 #[test]
-fn what_is_kept_twice_in_a_rack_takes_nothing_from_other_partitions() {
+fn rack_conflict_on_unavailable_nodes_does_not_affect_other_partitions() {
     // Nodes 1 and 2 are away, in a rack with node 3; nodes 4 and 5 have racks of their own.
     let racks = ["a", "a", "a", "b", "c"];
     let nodes = nodes(5, |number, node| {
@@ -195,7 +195,7 @@ fn what_is_kept_twice_in_a_rack_takes_nothing_from_other_partitions() {
 }
 
 #[test]
-fn a_topic_that_is_planned_alone_goes_over_all_nodes_and_where_there_is_least_first() {
+fn single_topic_is_spread_over_all_nodes_least_loaded_first() {
     let burdened = nodes(11, |number, node| node.burden = if number == 11 { 0 } else { 300 });
     let mut topic = fresh(2, 110, 1);
     settle(&burdened, &mut topic);
@@ -207,7 +207,7 @@ fn a_topic_that_is_planned_alone_goes_over_all_nodes_and_where_there_is_least_fi
 }
 
 #[test]
-fn a_newcomer_gets_a_part_of_every_topic() {
+fn new_node_gets_part_of_every_topic() {
     let mut placements: Vec<Placement> = (1..=10).flat_map(|topic| fresh(topic, 40, 3)).collect();
     settle(&nodes(10, |_, _| ()), &mut placements);
     settle(&nodes(12, |_, _| ()), &mut placements);
@@ -220,7 +220,7 @@ fn a_newcomer_gets_a_part_of_every_topic() {
 }
 
 #[test]
-fn neither_order_nor_names_decide() {
+fn plan_is_independent_of_input_order_and_names() {
     let nodes = in_racks(9, 4);
     let mut placements = fresh(1, 50, 3);
     placements.extend(fresh(2, 30, 2));
@@ -237,7 +237,7 @@ fn neither_order_nor_names_decide() {
 }
 
 #[test]
-fn fewer_replicas_are_dropped_where_it_is_fullest_and_more_are_added() {
+fn replication_factor_change_drops_from_fullest_node_or_adds_replicas() {
     let mut placements = fresh(1, 60, 3);
     let all = nodes(6, |_, _| ());
     settle(&all, &mut placements);
@@ -251,7 +251,7 @@ fn fewer_replicas_are_dropped_where_it_is_fullest_and_more_are_added() {
 }
 
 #[test]
-fn a_survivor_leads_rather_than_who_has_nothing_yet() {
+fn existing_replica_is_preferred_as_leader_over_new_one() {
     let mut placements = fresh(1, 1, 3);
     placements[0].replicas = vec![id(9), id(1), id(2)];
     let planned = plan(&nodes(3, |_, _| ()), &placements).unwrap();
@@ -259,7 +259,7 @@ fn a_survivor_leads_rather_than_who_has_nothing_yet() {
 }
 
 #[test]
-fn replicas_named_twice_or_unknown_count_as_missing() {
+fn duplicate_or_unknown_replicas_count_as_missing() {
     let mut placements = fresh(1, 1, 2);
     placements[0].replicas = vec![id(1), id(1)];
     let planned = settle(&nodes(2, |_, _| ()), &mut placements);
@@ -269,7 +269,7 @@ fn replicas_named_twice_or_unknown_count_as_missing() {
 }
 
 #[test]
-fn contradictions_are_refused() {
+fn invalid_input_is_rejected() {
     let two = [PlanNode::new(id(1)), PlanNode::new(id(1))];
     assert_eq!(plan(&two, &[]), Err(PlanError::NodeTwice(id(1))));
     let weightless = nodes(1, |_, node| node.weight = 0);

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_without_records_is_not_that_of_the_last_record_and_is_forgotten_by_the_next() {
+    fn empty_epoch_is_not_last_record_epoch_and_is_replaced_by_next() {
         let mut epochs = epochs(&[(2, 3), (4, 7)]);
         assert_eq!(epochs.of_last_record(Offset::new(7)), Some(LeaderEpoch::new(2)));
         epochs.begin(LeaderEpoch::new(5), Offset::new(7));
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_at_either_end_is_forgotten() {
+    fn truncation_and_trim_remove_epochs() {
         let mut epochs = epochs(&[(2, 3), (4, 7), (5, 10)]);
         epochs.truncate(Offset::new(10));
         assert_eq!(end_of(&epochs, 9), (Some(4), 20));

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_comes_next_or_is_there_or_does_not_follow() {
+    fn batch_is_next_duplicate_or_out_of_sequence() {
         let producers = written();
         assert_eq!(producers.judge(stamp(7, 5), 1), Sequel::Next);
         let last = Written { sequence: 3, first: offset(4), count: 2 };
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_may_be_written_again() {
+    fn truncated_batch_can_be_written_again() {
         let mut producers = written();
         producers.truncate(offset(4));
         assert_eq!(producers.judge(stamp(7, 3), 2), Sequel::Next);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_is_committed_the_last_batch_is_enough() {
+    fn only_last_committed_batch_is_remembered() {
         let mut producers = written();
         producers.add(stamp(7, 5), offset(6), 1, offset(6));
         assert_eq!(producers.judge(stamp(7, 0), 3), Sequel::Gap { expected: 6 });
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_producer_whose_last_batch_is_oldest_is_forgotten() {
+    fn producer_with_oldest_last_batch_is_evicted() {
         let mut producers = Producers::default();
         for number in 0..5000 {
             producers.add(stamp(number, 0), offset(number), 1, offset(number));

@@ -174,7 +174,7 @@ fn matches(fetch: Fetch, committed: u64) -> Fetched {
 }
 
 #[test]
-fn a_record_is_committed_when_all_who_are_in_sync_have_it_on_their_disks() {
+fn record_commits_when_durable_on_all_isr_members() {
     let world = World::new();
     let mut leader = world.replica(1, &[]);
     produce(&mut leader, 1, Acks::All);
@@ -195,7 +195,7 @@ fn a_record_is_committed_when_all_who_are_in_sync_have_it_on_their_disks() {
 }
 
 #[test]
-fn a_producer_waits_for_what_it_asked_for() {
+fn producer_is_acknowledged_according_to_acks() {
     let world = World::new();
     let mut leader = world.replica(1, &[]);
     produce(&mut leader, 1, Acks::None);
@@ -220,7 +220,7 @@ fn errors_name_the_current_leader_in_plain_text() {
 }
 
 #[test]
-fn nothing_is_written_without_a_leader_or_with_too_few_in_sync() {
+fn produce_fails_without_leader_or_below_min_isr() {
     let mut world = World::new();
     let mut leader = world.replica(1, &[]);
     let mut follower = world.replica(2, &[]);
@@ -240,7 +240,7 @@ fn nothing_is_written_without_a_leader_or_with_too_few_in_sync() {
 }
 
 #[test]
-fn who_is_proposed_counts_at_once_and_who_is_to_go_counts_until_the_metadata_says_so() {
+fn added_replica_counts_when_proposed_and_removed_one_until_committed() {
     let mut world = World::new();
     world.fence(3);
     world.register(3, 1, 2);
@@ -265,7 +265,7 @@ fn who_is_proposed_counts_at_once_and_who_is_to_go_counts_until_the_metadata_say
 }
 
 #[test]
-fn who_lags_is_put_out_of_sync_but_not_before_it_could_fetch() {
+fn lagging_follower_leaves_isr_only_after_chance_to_fetch() {
     let world = World::new();
     let mut leader = world.replica(1, &[]);
     produce(&mut leader, 1, Acks::All);
@@ -282,7 +282,7 @@ fn who_lags_is_put_out_of_sync_but_not_before_it_could_fetch() {
 }
 
 #[test]
-fn who_has_what_there_was_when_it_fetched_last_does_not_lag() {
+fn follower_caught_up_to_previous_fetch_is_not_lagging() {
     let world = World::new();
     let mut leader = world.replica(1, &[]);
     // Each fetch has what the one before found, though the leader has more by then.
@@ -315,7 +315,7 @@ fn a_new_leader_counts_no_follower_that_has_not_fetched_in_its_epoch() {
 }
 
 #[test]
-fn a_new_leader_does_not_say_where_the_committed_records_end_before_it_knows() {
+fn new_leader_withholds_latest_offset_until_it_is_known() {
     let world = World::new();
     let mut leader = world.replica(1, &[1, 1]);
     assert_eq!(leader.latest(), Err(OffsetError::NotAvailable));
@@ -327,7 +327,7 @@ fn a_new_leader_does_not_say_where_the_committed_records_end_before_it_knows() {
 }
 
 #[test]
-fn who_is_admitted_has_all_that_was_there_before_this_leader() {
+fn follower_joins_isr_only_after_reaching_leader_epoch_start() {
     let mut world = World::new();
     world.fence(3);
     world.register(3, 1, 2);
@@ -339,7 +339,7 @@ fn who_is_admitted_has_all_that_was_there_before_this_leader() {
 }
 
 #[test]
-fn fetches_of_other_epochs_sessions_and_nodes_count_for_nothing() {
+fn fetch_with_wrong_epoch_session_or_node_is_not_counted() {
     let mut world = World::new();
     world.elect(2);
     let earlier = world.fetch(3, 2, 0, None);
@@ -376,7 +376,7 @@ fn logs_are_compared_by_epochs() {
 }
 
 #[test]
-fn a_log_that_ends_before_all_that_is_left_at_the_leader_begins_anew() {
+fn follower_behind_leader_log_start_resets_its_log() {
     let mut world = World::new();
     world.elect(2);
     let mut leader = world.replica(2, &[1, 1, 2, 2]);
@@ -391,7 +391,7 @@ fn a_log_that_ends_before_all_that_is_left_at_the_leader_begins_anew() {
 }
 
 #[test]
-fn a_follower_appends_what_follows_and_nothing_else() {
+fn follower_appends_only_contiguous_batches() {
     let mut world = World::new();
     world.elect(2);
     let mut follower = world.replica(1, &[1]);
@@ -411,7 +411,7 @@ fn a_follower_appends_what_follows_and_nothing_else() {
 }
 
 #[test]
-fn a_follower_cuts_off_what_the_leader_does_not_have() {
+fn follower_truncates_divergent_records() {
     let mut world = World::new();
     [2, 3, 2].into_iter().for_each(|node| world.elect(node));
     let told = |records: &[u64], epoch, end| {
@@ -447,7 +447,7 @@ fn a_late_answer_from_before_a_truncation_changes_nothing() {
 }
 
 #[test]
-fn what_was_written_before_a_cut_is_not_what_is_there_after_it() {
+fn write_submitted_before_truncation_does_not_advance_durable_offset() {
     let mut world = World::new();
     world.elect(2);
     let mut follower = world.replica(1, &[1]);
@@ -466,7 +466,7 @@ fn what_was_written_before_a_cut_is_not_what_is_there_after_it() {
 }
 
 #[test]
-fn a_log_that_began_anew_is_spoken_of_when_that_is_on_the_disk() {
+fn follower_fetches_only_after_log_reset_is_durable() {
     let mut world = World::new();
     world.elect(2);
     let mut follower = world.replica(1, &[1]);
@@ -480,7 +480,7 @@ fn a_log_that_began_anew_is_spoken_of_when_that_is_on_the_disk() {
 }
 
 #[test]
-fn a_deposed_leader_answers_unknown_and_keeps_its_log() {
+fn deposed_leader_reports_unknown_outcome_and_keeps_its_log() {
     let mut world = World::new();
     let mut leader = world.replica(1, &[]);
     produce(&mut leader, 1, Acks::All);
@@ -492,7 +492,7 @@ fn a_deposed_leader_answers_unknown_and_keeps_its_log() {
 }
 
 #[test]
-fn whose_epoch_ends_without_another_leader_keeps_its_producers() {
+fn reelected_leader_keeps_pending_produce_requests() {
     let mut world = World::new();
     let mut leader = world.replica(1, &[]);
     produce(&mut leader, 1, Acks::All);
@@ -507,7 +507,7 @@ fn whose_epoch_ends_without_another_leader_keeps_its_producers() {
 }
 
 #[test]
-fn another_process_of_the_node_speaks_for_it() {
+fn replica_is_idle_when_another_process_holds_the_session() {
     let mut world = World::new();
     let mut leader = world.replica(1, &[]);
     world.fence(1);
@@ -529,7 +529,7 @@ fn another_process_of_the_node_speaks_for_it() {
 }
 
 #[test]
-fn who_has_all_that_is_committed_but_does_not_keep_up_is_not_admitted() {
+fn slow_follower_with_all_committed_records_does_not_join_isr() {
     let mut world = World::new();
     world.fence(3);
     world.register(3, 1, 2);
@@ -543,7 +543,7 @@ fn who_has_all_that_is_committed_but_does_not_keep_up_is_not_admitted() {
 }
 
 #[test]
-fn a_follower_drops_what_is_committed_and_on_its_disk() {
+fn follower_trims_only_committed_durable_records() {
     let mut world = World::new();
     world.elect(2);
     let mut follower = world.replica(1, &[1]);
@@ -556,7 +556,7 @@ fn a_follower_drops_what_is_committed_and_on_its_disk() {
 }
 
 #[test]
-fn a_view_that_is_older_changes_nothing_and_who_is_removed_says_so() {
+fn stale_view_is_ignored_and_removal_is_reported() {
     let mut world = World::new();
     let mut replica = world.replica(3, &[1]);
     let old = world.view();
@@ -573,7 +573,7 @@ fn a_view_that_is_older_changes_nothing_and_who_is_removed_says_so() {
 }
 
 #[test]
-fn who_was_elected_though_it_may_lack_something_recovers_alone() {
+fn uncleanly_elected_leader_recovers_alone() {
     let mut world = World::new();
     (1..=3).for_each(|node| world.fence(node));
     let topic = world.partition.topic;

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_asked_for_comes_as_far_as_it_fits() {
+    fn read_returns_requested_batches_up_to_limit() {
         let tail = tail(&mut Tails::default());
         assert_eq!(read(&tail, 3, 12, 100), Some(vec![3, 5, 9, 10]));
         assert_eq!(read(&tail, 6, 12, 100), Some(vec![5, 9, 10]), "the batch that has it");
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_is_gone_and_what_is_not_on_the_disk_stays() {
+    fn truncated_batches_are_dropped_and_unsynced_ones_are_not_evicted() {
         let mut tails = Tails::default();
         let mut tail = tail(&mut tails);
         tail.truncate(&mut tails, Offset::new(7));

@@ -305,7 +305,7 @@ fn first(first: u64) -> Result<Answer, PartitionRequestError> {
 }
 
 #[test]
-fn what_is_produced_is_on_every_disk_when_it_is_acknowledged() {
+fn acknowledged_records_are_on_every_disk() {
     let mut world = World::new(1, Settings::default());
     world.run();
     let request = world.produce(1, 0, &["a", "b"]);
@@ -320,7 +320,7 @@ fn what_is_produced_is_on_every_disk_when_it_is_acknowledged() {
 }
 
 #[test]
-fn an_idle_node_says_what_it_has_once_in_a_while_and_is_not_answered() {
+fn idle_follower_fetches_periodically_and_gets_no_response() {
     let mut world = World::new(6, Settings::default());
     (0..6).for_each(|number| {
         let leader = NODES[usize::try_from(number).unwrap() % 3];
@@ -348,7 +348,7 @@ fn many_partitions_share_messages() {
 }
 
 #[test]
-fn a_batch_that_is_sent_again_is_written_once_under_any_leader() {
+fn retried_batch_is_written_exactly_once_across_leaders() {
     let mut world = World::new(1, Settings::default());
     world.run();
     let stamped = |sequence| PartitionRequest::Produce(produce(&["a", "b"], Some((7, sequence))));
@@ -370,7 +370,7 @@ fn a_batch_that_is_sent_again_is_written_once_under_any_leader() {
 }
 
 #[test]
-fn a_process_that_comes_back_knows_its_producers_and_catches_up_from_the_disk() {
+fn restarted_process_recovers_producer_state_and_catches_up_from_disk() {
     // Nothing stays in memory that is on the disk.
     let settings = Settings { tail_bytes: 0, answer_bytes: 20, ..Settings::default() };
     let mut world = World::new(1, settings);
@@ -396,7 +396,7 @@ fn a_process_that_comes_back_knows_its_producers_and_catches_up_from_the_disk() 
 }
 
 #[test]
-fn a_consumer_that_waits_is_sent_what_is_committed_at_once_or_nothing_in_the_end() {
+fn long_poll_returns_on_commit_or_empty_after_timeout() {
     let mut world = World::new(1, Settings::default());
     world.run();
     let consume =
@@ -419,7 +419,7 @@ fn a_consumer_that_waits_is_sent_what_is_committed_at_once_or_nothing_in_the_end
 }
 
 #[test]
-fn a_caller_that_asks_a_follower_is_sent_to_the_leader() {
+fn follower_redirects_request_to_leader() {
     let mut world = World::new(1, Settings::default());
     world.run();
     let consume = Consume { from: Offset::new(0), bytes: 1000, wait: Duration::ZERO, from_anybody: false };
@@ -438,7 +438,7 @@ fn a_caller_that_asks_a_follower_is_sent_to_the_leader() {
 }
 
 #[test]
-fn a_follower_serves_what_it_knows_to_be_committed_if_the_caller_allows_that() {
+fn follower_serves_committed_records_if_caller_allows() {
     let mut world = World::new(1, Settings::default());
     world.run();
     world.produce(1, 0, &["a"]);
@@ -454,7 +454,7 @@ fn a_follower_serves_what_it_knows_to_be_committed_if_the_caller_allows_that() {
 }
 
 #[test]
-fn bad_batches_are_refused_and_nothing_is_written() {
+fn invalid_batches_are_rejected_and_not_written() {
     let mut world = World::new(1, Settings { batch_bytes_max: 100, ..Settings::default() });
     world.run();
     let sound = produce(&["a"], None);
@@ -486,7 +486,7 @@ fn bad_batches_are_refused_and_nothing_is_written() {
 }
 
 #[test]
-fn a_disk_that_does_not_keep_up_makes_producers_wait() {
+fn slow_disk_applies_backpressure_to_producers() {
     let mut world = World::new(1, Settings { unwritten_bytes_max: 40, ..Settings::default() });
     world.run();
     let requests: Vec<RequestId> = (0..4).map(|_| world.produce(1, 0, &["a"])).collect();
@@ -499,7 +499,7 @@ fn a_disk_that_does_not_keep_up_makes_producers_wait() {
 }
 
 #[test]
-fn a_topic_that_is_deleted_leaves_nothing_and_answers_waiting_callers() {
+fn topic_deletion_removes_logs_and_fails_pending_requests() {
     let mut world = World::new(1, Settings::default());
     world.run();
     let written = world.produce(1, 0, &["a"]);
@@ -521,7 +521,7 @@ fn a_topic_that_is_deleted_leaves_nothing_and_answers_waiting_callers() {
 }
 
 #[test]
-fn a_follower_that_is_silent_is_put_out_and_what_it_had_to_have_is_committed() {
+fn silent_follower_leaves_isr_and_pending_records_commit() {
     let mut world = World::new(1, Settings::default());
     world.run();
     world.hosts.get_mut(&id(3)).unwrap().is_up = false;
@@ -535,7 +535,7 @@ fn a_follower_that_is_silent_is_put_out_and_what_it_had_to_have_is_committed() {
 }
 
 #[test]
-fn a_message_that_is_lost_is_made_up_for() {
+fn lost_message_is_recovered_by_retry() {
     let mut world = World::new(1, Settings::default());
     world.run();
     world.sleep(100);
@@ -547,7 +547,7 @@ fn a_message_that_is_lost_is_made_up_for() {
 }
 
 #[test]
-fn what_is_damaged_on_the_way_is_asked_for_again() {
+fn records_corrupted_in_transit_are_fetched_again() {
     let mut world = World::new(1, Settings::default());
     world.run();
     let request = world.produce(1, 0, &["a"]);
@@ -562,7 +562,7 @@ fn what_is_damaged_on_the_way_is_asked_for_again() {
 }
 
 #[test]
-fn deleting_a_topic_costs_what_is_deleted() {
+fn topic_deletion_cost_is_proportional_to_deleted_partitions() {
     let mut world = World::new(8, Settings::default());
     for number in 0..8 {
         (0..10).for_each(|_| _ = world.produce(NODES[usize::try_from(number % 3).unwrap()], number, &["a"]));
@@ -577,7 +577,7 @@ fn deleting_a_topic_costs_what_is_deleted() {
 }
 
 #[test]
-fn a_follower_that_has_everything_stays_in_sync_whatever_its_file_says() {
+fn caught_up_follower_stays_in_isr_with_any_timeout_settings() {
     for (lag_max, wait_max) in [(10_000, 500), (400, 500), (10_000, 12_000)] {
         let (lag_max, wait_max) = (Duration::from_millis(lag_max), Duration::from_millis(wait_max));
         let replica = replica::Settings { lag_max, ..replica::Settings::default() };

@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_steps_is_followed_when_it_has_gone_evenly() {
+    fn clock_jump_is_adopted_after_steady_period() {
         let mut clock = proven();
         for second in [130, 140, 210] {
             clock.note(at(second), WallSeconds(900_000 + u32::try_from(second).unwrap()), PROVES_AFTER);
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_wrong_for_a_moment_changes_nothing() {
+    fn brief_clock_error_is_ignored() {
         let mut clock = proven();
         clock.note(at(130), WallSeconds(0), PROVES_AFTER);
         clock.note(at(140), WallSeconds(1140), PROVES_AFTER);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_clock_is_put_right_at_once_and_is_behind_what_was_written_later() {
+    fn new_clock_is_corrected_immediately_and_detects_being_behind_log() {
         let mut clock = WallClock::start(at(0), WallSeconds(10));
         assert!(clock.is_behind(at(0), WallSeconds(1000)) && !clock.is_behind(at(0), WallSeconds(50)));
         clock.note(at(10), WallSeconds(1010), PROVES_AFTER);

@@ -17,7 +17,7 @@ fn racked(id: &str, rack: &str) -> RingNode {
 }
 
 #[test]
-fn rings_of_no_node_of_one_and_of_equal_nodes() {
+fn empty_single_node_and_equal_node_rings() {
     let empty = HashRing::new(128);
     assert_eq!(empty.get_partition_owner("t", 0), Err(RingError::Empty));
     assert_eq!(empty.replicas(7, 3, RackPolicy::Spread), Vec::<&str>::new());
@@ -33,7 +33,7 @@ fn rings_of_no_node_of_one_and_of_equal_nodes() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_and_changes_nothing() {
+fn invalid_operation_is_rejected_and_leaves_ring_unchanged() {
     let mut ring = ring(&["a", "b"]);
     let before = ring.clone();
     let weightless = RingNode { weight: 0, ..RingNode::new("c") };
@@ -47,7 +47,7 @@ fn what_cannot_be_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn the_order_in_which_nodes_came_does_not_matter() {
+fn ring_is_independent_of_insertion_order() {
     let (forth, mut back) = (ring(&["a", "b", "c", "d"]), HashRing::new(128));
     for id in ["d", "b", "x", "a", "c"] {
         back.add_node(id).unwrap();
@@ -63,7 +63,7 @@ fn the_order_in_which_nodes_came_does_not_matter() {
 }
 
 #[test]
-fn who_comes_takes_keys_and_who_goes_gives_them_back_to_the_same() {
+fn removing_added_node_restores_previous_owners() {
     let before = ring(&["a", "b", "c"]);
     let mut after = before.clone();
     after.add_node("d").unwrap();
@@ -82,7 +82,7 @@ fn who_comes_takes_keys_and_who_goes_gives_them_back_to_the_same() {
 }
 
 #[test]
-fn the_difference_of_two_rings_is_what_moved_and_nothing_else() {
+fn diff_contains_exactly_the_moved_keys() {
     let before = ring(&["a", "b", "c"]);
     let mut after = before.clone();
     after.remove_node("b").unwrap();
@@ -109,7 +109,7 @@ fn the_difference_of_two_rings_is_what_moved_and_nothing_else() {
 }
 
 #[test]
-fn replicas_are_distinct_nodes_and_distinct_racks_as_long_as_there_are_any() {
+fn replicas_use_distinct_nodes_and_racks_while_available() {
     let mut ring = HashRing::new(16);
     ring.add_nodes([
         racked("a", "1"),
@@ -133,7 +133,7 @@ fn replicas_are_distinct_nodes_and_distinct_racks_as_long_as_there_are_any() {
 }
 
 #[test]
-fn weights_are_shares() {
+fn share_is_proportional_to_weight() {
     let mut ring = HashRing::new(1000);
     ring.add_nodes([RingNode::new("a"), RingNode { weight: 3, ..RingNode::new("b") }]).unwrap();
     let count = keys(20_000).into_iter().filter(|key| ring.owner(*key) == Some("b")).count();
@@ -141,7 +141,7 @@ fn weights_are_shares() {
 }
 
 #[test]
-fn no_node_is_above_the_bound_and_order_does_not_matter() {
+fn bounded_assignment_respects_bound_and_ignores_key_order() {
     let ring = ring(&["a", "b", "c", "d", "e", "f", "g"]);
     let keys = keys(1001);
     let owners = ring.assign_bounded(&keys, 50).unwrap();
@@ -165,7 +165,7 @@ fn no_node_is_above_the_bound_and_order_does_not_matter() {
 }
 
 #[test]
-fn places_between_before_and_after_all_points_have_an_owner() {
+fn every_position_has_an_owner() {
     let mut ring = HashRing::new(1);
     ring.add_nodes(["a", "b", "c"].map(RingNode::new)).unwrap();
     let mut points = ring.ring.clone();
@@ -180,7 +180,7 @@ fn places_between_before_and_after_all_points_have_an_owner() {
 }
 
 #[test]
-fn a_place_belongs_to_the_first_point_at_or_after_it_to_the_last_bit() {
+fn position_belongs_to_first_point_at_or_after_it() {
     let ring = ring(&["a", "b", "c", "d"]);
     for (at, (point, _)) in ring.ring.iter().enumerate() {
         let after = if at + 1 == ring.ring.len() { 0 } else { at + 1 };

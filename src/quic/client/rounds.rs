@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn batches_leave_together_and_one_that_is_stuck_delays_them_once() {
+    async fn batches_are_sent_together_and_a_stalled_batch_delays_them_once() {
         let (rounds, began) = (Rounds::default(), Instant::now());
         let [node, other] = [1, 2].map(|id| NodeId::new(id).unwrap());
         let _stuck = (rounds.wait(node).await, rounds.wait(other).await);

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lookup_goes_on_when_its_dial_has_given_up() {
+    async fn dns_lookup_continues_after_its_dial_times_out() {
         let (names, name) = (names(60), "node1:9093".parse().unwrap());
         for _ in 0..2 {
             assert!(timeout(Duration::from_secs(2), names.resolve(&name)).await.is_err());
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn earlier_addresses_are_used_until_there_are_new_ones() {
+    async fn cached_addresses_are_used_while_dns_is_slow() {
         let (names, name) = (names(12), "node1:9093".parse().unwrap());
         names.resolve(&name).await.unwrap();
         let began = Instant::now();

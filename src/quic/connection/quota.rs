@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn operators_do_not_share_with_the_clients_beside_them() {
+    fn operators_and_clients_on_one_address_have_separate_shares() {
         let quota = Quota::new(4, Gauge::noop());
         let _clients = take_all(&quota, 1);
         let mut operator = quota.reservation_for((Caller::Operator, holder(1).1));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_given_back_on_its_own() {
+    fn split_reservation_is_released_independently() {
         let quota = Quota::new(100, Gauge::noop());
         let mut reservation = quota.reservation_for(holder(1));
         assert!(reservation.try_grow(30));
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reservation_that_fits_is_never_too_small_and_little_too_large() {
+    fn fit_reserves_the_amount_with_bounded_slack() {
         let quota = Quota::new(100_000, Gauge::noop());
         let mut reservation = quota.reservation_for(holder(1));
         for (amount, reserved) in [(5000, 5000), (5000 - KEPT_MAX, 5000), (3000, 3000), (3001, 3001), (0, 0)]
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_part_leaves_as_much_unless_it_is_the_first() {
+    fn only_a_holders_first_reservation_may_exceed_the_free_remainder() {
         let quota = Quota::new(100, Gauge::noop());
         let mut first = quota.reservation_for(holder(1));
         assert!(first.try_grow(20) && first.try_grow(30), "fifty are left");
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_of_the_sixth_version_is_one_holder_and_each_address_of_the_fourth_is() {
+    fn quota_holder_is_an_ipv6_network_or_an_ipv4_address() {
         let from = |address: &str| super::holder(Caller::Client, address.parse().unwrap());
         assert_eq!(from("2001:db8::1"), from("2001:db8::2:3"));
         assert_ne!(from("2001:db8:0:1::1"), from("2001:db8:0:2::1"));

@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     #[expect(clippy::as_conversions, reason = "the number of a variant")]
-    fn the_list_has_all_reasons_in_their_order() {
+    fn reason_list_is_complete_and_sorted() {
         let last = Reason::TooManyFailures;
         assert!(Reason::ALL.is_sorted() && Reason::ALL.last() == Some(&last));
         assert_eq!(Reason::ALL.len(), usize::from(last as u8) + 1);

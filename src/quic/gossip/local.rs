@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_socket_is_reached_where_its_answers_come_from() {
+    fn wildcard_socket_advertises_its_source_address_toward_a_peer() {
         let local = LocalAddress::new(Some(address("0.0.0.0:7946")));
         assert_eq!(local.find(), None, "it knows no peer");
         local.note_peer(address("127.0.1.1:7946"));
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_that_listens_on_one_address_is_reached_there() {
+    fn bound_socket_advertises_its_own_address() {
         let local = LocalAddress::new(Some(address("127.0.0.2:7946")));
         assert_eq!(local.find(), Some(address("127.0.0.2:7946")));
     }

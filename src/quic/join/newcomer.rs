@@ -206,7 +206,7 @@ mod tests {
     use crate::quic::RaftNode;
 
     #[tokio::test]
-    async fn an_application_is_worthless_on_another_connection() {
+    async fn join_request_replayed_on_another_connection_is_rejected() {
         let (folder, address) = (tempfile::tempdir().unwrap(), "127.0.0.1:17350");
         let founder = NodeFolder::open(folder.path()).unwrap();
         let token = founder

@@ -357,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_does_not_listen_where_only_its_own_machine_reaches_it_unless_it_is_asked_to() {
+    fn node_listens_on_loopback_only_if_explicitly_configured() {
         for (name, found, listens) in [
             ("node1:9093", "127.0.1.1:9093 10.0.0.5:9093", "10.0.0.5:9093"),
             ("node1:9093", "127.0.1.1:9093", "0.0.0.0:9093"),

@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_so_many_are_remembered_and_all_others_have_one_line_a_minute() {
+    async fn log_throttle_is_bounded_and_untracked_addresses_share_one_line() {
         let admission = Admission::new(1);
         let lines = (1..=10_000)
             .filter(|number| admission.log_throttle(address(*number), Reason::InvalidData).is_some());

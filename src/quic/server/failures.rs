@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_may_fail_and_one_more_each_time_that_one_is_forgiven() {
+    fn failures_per_address_are_rate_limited() {
         let (mut failures, now) = (Failures::default(), Instant::now());
         for _ in 0..FAILURES_MAX {
             assert!(!failures.are_too_many(address(1), now));
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_addresses_are_remembered() {
+    fn number_of_tracked_addresses_is_bounded() {
         let (mut failures, now) = (Failures::default(), Instant::now());
         (0..FAILURES_MAX).for_each(|_| failures.add(address(0), now));
         for number in 1..10_000 {

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_of_nothing_and_of_everything_neither_panic_nor_keep_everybody_out() {
+    fn zero_and_maximum_limits_are_clamped_to_usable_values() {
         for count in [0, usize::MAX] {
             let (connections_max, client_connections_max, handshakes_max) = (count, count, count);
             let (requests_per_stream_max, requests_max) = (count, count);

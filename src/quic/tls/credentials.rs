@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_cannot_be_used_is_named_with_the_reason() {
+    fn unusable_key_error_names_the_file_and_the_reason() {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::generate("demo").unwrap();
         authority.write(folder.path()).unwrap();
@@ -319,7 +319,7 @@ mod tests {
 
     /// OpenSSL before 3.5 reads no other version.
     #[test]
-    fn keys_are_written_in_the_first_version_of_their_format() {
+    fn keys_are_written_as_pkcs8_v1() {
         let folder = tempfile::tempdir().unwrap();
         Authority::generate("demo").unwrap().write(folder.path()).unwrap();
         let key = read_key(&folder.path().join("ca.key")).unwrap();

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn names_read_back_as_the_identity_they_were_made_of() {
+    fn identity_round_trips_through_dns_names() {
         for caller in [Caller::Node(NodeId::new(3).unwrap()), Caller::Client, Caller::Operator] {
             let names = identity(caller).names();
             assert_eq!(parse(&names[0]), Some(identity(caller)));
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_are_nearly_right_are_rejected() {
+    fn malformed_dns_names_are_rejected() {
         for name in
             ["demo.rivven", "node-0.demo.rivven", "node-x.demo.rivven", "client.demo", "client.a.b.rivven"]
         {

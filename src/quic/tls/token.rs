@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_survives_white_space_but_no_other_change() {
+    fn token_parser_ignores_whitespace_and_rejects_corruption() {
         let token = JoinToken { cluster: "eu-prod".parse().unwrap(), authority: [1; 20], secret: [0xab; 20] };
         let text = token.to_string();
         assert_eq!(format!(" {}\r\n{}\n", &text[..50], &text[50..]).parse(), Ok(token.clone()));

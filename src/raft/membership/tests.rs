@@ -26,7 +26,7 @@ fn term(term: u64) -> Term {
 }
 
 #[test]
-fn a_newcomer_learns_before_it_decides() {
+fn joining_node_is_a_learner_before_it_votes() {
     let added = group(&[1, 2, 3]).after(&Change::one(Step::AddLearner(id(4))), term(2)).unwrap();
     assert_eq!((added.voters(), added.learners()), (&ids(&[1, 2, 3]), &ids(&[4])));
     let promoted = added.after(&Change::one(Step::Promote(id(4))), term(2)).unwrap();
@@ -61,14 +61,14 @@ fn an_outgoing_voter_becomes_a_learner_when_the_joint_membership_is_left() {
 }
 
 #[test]
-fn a_removed_id_stays_dead() {
+fn removed_id_is_never_reused() {
     let removed = group(&[1, 2, 3]).after(&Change::one(Step::Remove(id(3))), term(2)).unwrap();
     let again = Change::one(Step::AddLearner(id(3)));
     assert_eq!(removed.after(&again, term(9)), Err(ChangeError::Removed(id(3))));
 }
 
 #[test]
-fn a_suspended_member_comes_back_in_a_later_term_only() {
+fn suspended_member_rejoins_only_in_a_later_term() {
     let suspended = group(&[1, 2, 3]).after(&Change::one(Step::Suspend(id(3))), term(5)).unwrap();
     let again = Change::one(Step::AddLearner(id(3)));
     assert_eq!(suspended.after(&again, term(5)), Err(ChangeError::TooSoon(id(3))));
@@ -79,7 +79,7 @@ fn a_suspended_member_comes_back_in_a_later_term_only() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn invalid_changes_are_rejected() {
     let group = group(&[1]);
     let refused = |change: &Change| group.after(change, term(2)).unwrap_err();
     assert_eq!(refused(&steps(&[])), ChangeError::Steps);
@@ -93,7 +93,7 @@ fn what_makes_no_sense_is_refused() {
 }
 
 #[test]
-fn a_survivor_is_alone_and_knows_the_others_as_dead() {
+fn survivor_is_sole_voter_and_others_are_removed() {
     let suspended = group(&[1, 2, 3]).after(&Change::one(Step::Suspend(id(3))), term(5)).unwrap();
     let alone = suspended.of_survivor(id(2));
     assert_eq!((alone.voters(), alone.removed()), (&ids(&[2]), &ids(&[1, 3])));
@@ -120,7 +120,7 @@ fn any_change() -> impl Strategy<Value = Change> {
 proptest! {
     /// Whatever is done to a group: each change leaves it sound, and raft-rs agrees about every list.
     #[test]
-    fn every_change_is_what_raft_rs_makes_of_it(changes in prop::collection::vec(any_change(), 1..12)) {
+    fn every_change_matches_raft_rs(changes in prop::collection::vec(any_change(), 1..12)) {
         let mut membership = group(&[1, 2, 3]);
         let storage = MemStorage::new_with_conf_state(membership.to_raft());
         let config = Config { id: 1, ..Config::default() };

@@ -46,7 +46,7 @@ fn written(kind: Kind, body: Body, updates: &[Update<'_>]) -> Vec<u8> {
 }
 
 #[test]
-fn what_was_written_is_read() {
+fn datagram_round_trips() {
     let target = node(9);
     let bodies = [
         (Kind::Ping, Body::Empty),
@@ -72,7 +72,7 @@ fn what_was_written_is_read() {
 }
 
 #[test]
-fn news_is_short() {
+fn updates_are_encoded_compactly() {
     let empty = written(Kind::Ping, Body::Empty, &[]).len();
     let length = |update| written(Kind::Ping, Body::Empty, &[update]).len() - empty;
     let epoch = Epoch::new(200_000_100 << 32 | 1);
@@ -83,7 +83,7 @@ fn news_is_short() {
 }
 
 #[test]
-fn a_datagram_cut_anywhere_changes_nothing() {
+fn truncated_datagram_has_no_effect() {
     let epoch = Epoch::new(200_000_100 << 32 | 1);
     let update = Update::Suspect { id: node(1), epoch, by: node(2) };
     let bytes = written(Kind::Nack, Body::About { target: node(1) }, &[update, update]);
@@ -96,7 +96,7 @@ fn a_datagram_cut_anywhere_changes_nothing() {
 }
 
 #[test]
-fn another_version_is_refused_and_an_unknown_update_is_skipped() {
+fn unknown_version_is_rejected_and_unknown_update_is_skipped() {
     let mut bytes = written(Kind::Ping, Body::Empty, &[]);
     bytes.extend_from_slice(&[77, 3, 1, 2, 3]);
     let datagram = Datagram::read(&bytes).unwrap();
@@ -123,7 +123,7 @@ fn each_kind_has_its_number() {
 }
 
 #[test]
-fn no_more_updates_are_packed_than_are_taken() {
+fn writer_packs_no_more_updates_than_reader_accepts() {
     let mut writer = Writer::begin(Vec::new(), 60_000, &header(Kind::Gossip), Body::Empty);
     let update = Update::Dead { id: node(1), epoch: Epoch::new(1) };
     while writer.push(&update) {}
@@ -132,7 +132,7 @@ fn no_more_updates_are_packed_than_are_taken() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_bytes_are_parsed_or_rejected(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         let mut ours = written(Kind::Gossip, Body::Empty, &[]);
         ours.extend_from_slice(&bytes);
         for bytes in [bytes, ours] {

@@ -38,7 +38,7 @@ fn two_entries_share_a_cache_line() {
 }
 
 #[test]
-fn members_of_all_versions_have_the_same_hash_of_a_record() {
+fn record_hash_is_stable_across_versions() {
     assert_eq!(Table::new(&record(1, 1)).hash(), 0x8f78_15df_0654_2f61);
     assert_eq!(Table::new(&detailed(2)).hash(), 0x8fd7_fdf7_1acc_b727);
 }
@@ -62,7 +62,7 @@ fn a_record_is_returned_as_it_was_stored() {
 }
 
 #[test]
-fn each_is_probed_once_a_round_and_newcomers_within_the_next_two() {
+fn each_member_is_probed_once_per_round_and_new_ones_within_two() {
     let mut draws = Seed::new(1).stream("probe", 0);
     let mut table = Table::new(&record(1, 1));
     for id in 2..=20 {
@@ -104,7 +104,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn the_parts_agree_after_any_changes(steps in prop::collection::vec((2_u64..60, 0..6_u8), 1..400)) {
+    fn table_invariants_hold_after_any_changes(steps in prop::collection::vec((2_u64..60, 0..6_u8), 1..400)) {
         let mut draws = Seed::new(3).stream("probe", 0);
         let mut table = Table::new(&record(1, 1));
         let mut model: BTreeMap<u64, State> = BTreeMap::new();

@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-fn the_word_that_belongs_to_an_epoch_which_an_accusation_named_is_no_conflict() {
+fn record_for_epoch_known_from_accusation_is_not_a_conflict() {
     let mut swim = member(3);
     hears(&mut swim, 10, 3, &[Update::Suspect { id: node(2), epoch: epoch(5), by: node(3) }]);
     let restarted = Record { boot: 9, address: address(8), ..record(2, 5) };
@@ -15,7 +15,7 @@ fn the_word_that_belongs_to_an_epoch_which_an_accusation_named_is_no_conflict() 
 }
 
 #[test]
-fn one_answer_cannot_fill_the_memory() {
+fn single_response_cannot_exhaust_memory() {
     let mut swim = member(100);
     let outputs = hears(&mut swim, 10, 2, &[Update::Suspect { id: node(999), epoch: epoch(0), by: node(3) }]);
     let call = outputs.iter().find_map(|output| match output {
@@ -41,7 +41,7 @@ fn one_answer_cannot_fill_the_memory() {
 }
 
 #[test]
-fn metadata_that_should_have_been_fetched_is_not_taken_from_anybody() {
+fn large_metadata_is_not_accepted_from_third_party() {
     let mut swim = member(3);
     let metadata = vec![7; 100_000];
     let record = Record { metadata_version: 1, metadata_hash: hash_of(&metadata), ..record(9, 0) };
@@ -53,7 +53,7 @@ fn metadata_that_should_have_been_fetched_is_not_taken_from_anybody() {
 }
 
 #[test]
-fn a_member_that_asks_often_does_not_use_up_the_news() {
+fn frequent_requester_does_not_exhaust_gossip_retransmissions() {
     let mut swim = member(30);
     hears(&mut swim, 10, 2, &[Update::Suspect { id: node(1), epoch: epoch(0), by: node(2) }]);
     for _ in 0..50 {
@@ -63,7 +63,7 @@ fn a_member_that_asks_often_does_not_use_up_the_news() {
 }
 
 #[test]
-fn one_peer_does_not_keep_us_from_comparing_tables_with_others() {
+fn single_peer_cannot_starve_anti_entropy() {
     let mut swim = member(5);
     let unknown = |id| Update::Suspect { id: node(id), epoch: epoch(0), by: node(2) };
     for second in 0..5 {
@@ -77,7 +77,7 @@ fn one_peer_does_not_keep_us_from_comparing_tables_with_others() {
 }
 
 #[test]
-fn a_helper_dials_only_known_members_and_no_asker_takes_all_its_places() {
+fn helper_probes_only_known_members_and_limits_each_requester() {
     let mut swim = member(40);
     let request = |target: u64, sequence: u32| {
         let body = Body::PingReq { target: node(target), nack_after_ms: 400 };
@@ -95,7 +95,7 @@ fn a_helper_dials_only_known_members_and_no_asker_takes_all_its_places() {
 }
 
 #[test]
-fn a_clock_that_was_far_ahead_at_the_start_is_forgotten() {
+fn epoch_recovers_from_clock_far_ahead_at_startup() {
     let ahead = WallSeconds(WALL.0 + 40 * 24 * 3600);
     let start = Start { wall: ahead, remembered: None, seed: Seed::new(7) };
     let mut swim = Swim::start(config(), start, Instant::ORIGIN).unwrap();
@@ -105,7 +105,7 @@ fn a_clock_that_was_far_ahead_at_the_start_is_forgotten() {
 }
 
 #[test]
-fn a_clock_that_is_behind_for_a_moment_takes_nothing_back() {
+fn briefly_slow_clock_does_not_lower_epoch() {
     let mut swim = member(3);
     let before = swim.record().epoch;
     for wall in [WallSeconds(0), WALL] {
@@ -155,7 +155,7 @@ fn described(id: u64, metadata: &[u8]) -> Record {
 }
 
 #[test]
-fn metadata_that_was_asked_for_in_vain_is_asked_for_again_and_delays_no_other() {
+fn failed_metadata_fetch_is_retried_without_delaying_others() {
     let mut swim = member(4);
     let news = [2, 3].map(|id| Update::Alive { record: described(id, &[9; 100]), metadata: None });
     hears(&mut swim, 10, 4, &news);
@@ -241,7 +241,7 @@ fn is_told(swim: &mut Swim, until: u64) -> bool {
 }
 
 #[test]
-fn a_word_that_fills_a_gap_takes_its_failure_domain_along() {
+fn record_that_fills_gap_updates_failure_domain() {
     let mut swim = member(3);
     hears(&mut swim, 10, 3, &[Update::Suspect { id: node(2), epoch: epoch(5), by: node(3) }]);
     let moved = Record { zone: 7, ..record(2, 5) };
@@ -250,7 +250,7 @@ fn a_word_that_fills_a_gap_takes_its_failure_domain_along() {
 }
 
 #[test]
-fn an_accusation_that_comes_with_our_own_hash_is_passed_on() {
+fn accusation_is_forwarded_despite_matching_membership_hash() {
     let mut swim = member(3);
     let agreeing = Header { membership_hash: swim.membership_hash(), ..header(2, Kind::Ping) };
     hears_bytes(&mut swim, 10, 2, packed(&agreeing, &[Update::Dead { id: node(3), epoch: epoch(0) }]));

@@ -79,7 +79,7 @@ fn a_member_whose_clock_was_set_back_is_seen_again_after_a_crash_and_after_a_cle
 }
 
 #[test]
-fn a_peer_that_made_up_our_goodbye_cannot_drive_our_epoch_beyond_what_others_believe() {
+fn forged_leave_cannot_push_epoch_beyond_plausible_limit() {
     let mut swim = member(3);
     for _ in 0..100_000 {
         swim.start_later_generation(swim.record().epoch);
@@ -88,7 +88,7 @@ fn a_peer_that_made_up_our_goodbye_cannot_drive_our_epoch_beyond_what_others_bel
 }
 
 #[test]
-fn two_processes_of_a_cloned_machine_are_reported_and_the_later_one_stays() {
+fn cloned_host_is_reported_and_newer_process_stays() {
     // Both count their starts from the same disk, so both have the same boot number.
     for (boot, later) in [(5, 7), (5, 1), (6, 7), (4, 7)] {
         let mut members = [member(1), joiner(3, 5, 3, 0), joiner(3, boot, 4, later)];
@@ -103,7 +103,7 @@ fn two_processes_of_a_cloned_machine_are_reported_and_the_later_one_stays() {
 }
 
 #[test]
-fn a_clone_that_has_our_name_and_our_address_is_reported_too() {
+fn clone_with_same_id_and_address_is_reported() {
     let mut swim = member(3);
     let mut reported_after = None;
     for second in 0..60_u64 {
@@ -119,7 +119,7 @@ fn a_clone_that_has_our_name_and_our_address_is_reported_too() {
 }
 
 #[test]
-fn several_words_of_our_past_are_no_conflict() {
+fn several_records_from_earlier_runs_are_not_a_conflict() {
     let mut swim = member(5);
     for (second, incarnation) in [(1, 3), (3, 40), (7, 500)] {
         let past = Record { boot: 99, ..record(1, incarnation) };

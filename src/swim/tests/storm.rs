@@ -21,7 +21,7 @@ fn states(swim: &Swim, of: impl Iterator<Item = u64>) -> Vec<State> {
 const LONGEST: u64 = 38_449;
 
 #[test]
-fn many_suspects_at_once_are_held_at_their_longest() {
+fn mass_suspicion_holds_suspects_for_maximum_timeout() {
     let (mut swim, told) = member_in_a_storm();
     assert_eq!(told.iter().filter(|event| **event == Event::ZoneUnreachable(0)).count(), 1);
     // Neither who confirms it nor who says that they are dead changes that, and those who are late are held, too.
@@ -41,7 +41,7 @@ fn many_suspects_at_once_are_held_at_their_longest() {
 }
 
 #[test]
-fn a_suspect_that_speaks_shortly_before_the_end_gives_the_others_time() {
+fn late_response_from_suspect_extends_mass_suspicion() {
     let (mut swim, _) = member_in_a_storm();
     pass(&mut swim, LONGEST - 1_000);
     hears(&mut swim, LONGEST - 1_000, 2, &[]);

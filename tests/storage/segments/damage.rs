@@ -64,7 +64,7 @@ fn lost(store: &mut impl Storage) -> Vec<u64> {
 }
 
 #[test]
-fn a_start_reads_only_what_follows_the_checkpoint_and_finds_everything() {
+fn startup_reads_only_past_the_checkpoint_and_recovers_everything() {
     let folder = long_log(30);
     let whole = open(folder.path()).recover().unwrap();
     let (mut store, read) = resume(folder.path()).unwrap();
@@ -106,7 +106,7 @@ fn a_segment_that_is_missing_before_the_checkpoint_is_noticed() {
 }
 
 #[test]
-fn a_flipped_bit_in_a_record_costs_nothing() {
+fn single_flipped_bit_in_a_record_is_corrected() {
     let folder = long_log(COUNT);
     let (mut store, _) = resume(folder.path()).unwrap();
     assert_eq!(lost(&mut store), [0; 0]);
@@ -118,7 +118,7 @@ fn a_flipped_bit_in_a_record_costs_nothing() {
 }
 
 #[test]
-fn other_damage_costs_one_write_and_keeps_no_segment() {
+fn uncorrectable_damage_loses_one_write_and_pins_no_segment() {
     let folder = tempfile::tempdir().unwrap();
     let mut store = filled(folder.path(), COUNT);
     compact(&mut store, COUNT + 1);
@@ -245,7 +245,7 @@ fn damage_that_reaches_beyond_a_payload_fails_a_start() {
 }
 
 #[test]
-fn a_torn_payload_at_the_end_of_the_log_is_no_damage() {
+fn torn_payload_at_the_end_of_the_log_is_not_corruption() {
     let folder = tempfile::tempdir().unwrap();
     let (mut store, [birth, _]) = (open(folder.path()), batches());
     for write in [birth, append(0), append(1)] {
@@ -287,7 +287,7 @@ fn a_request_for_a_verification_expires_with_the_next_boot() {
 }
 
 #[test]
-fn salvage_reads_around_the_damage_of_a_store_that_was_set_aside() {
+fn salvage_skips_the_damage_in_a_quarantined_store() {
     let folder = long_log(30);
     damage(folder.path(), 0xff);
     quarantine_store(&SystemFolder::claim(folder.path()).unwrap()).unwrap();

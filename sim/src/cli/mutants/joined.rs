@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_function_gets_a_body_for_each_mutant_and_keeps_its_own() {
+    fn function_gets_one_body_per_mutant_and_keeps_the_original() {
         let (text, left_out) = join(TEXT, &[change(2), change(5), change(6)]).unwrap();
         assert!(left_out.is_empty());
         assert!(
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_selected_at_runtime_is_left_out() {
+    fn mutants_that_cannot_be_selected_at_runtime_are_skipped() {
         let (text, left_out) = join(TEXT, &[change(1), change(3), change(4)]).unwrap();
         assert_eq!(left_out, [1, 3, 4]);
         assert_eq!(text, TEXT);

@@ -439,7 +439,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_copy_loses_the_files_that_the_tree_has_lost() {
+    fn recopying_removes_files_deleted_from_the_source_tree() {
         let folder = tempfile::tempdir().unwrap();
         let (from, to) = (folder.path().join("from"), folder.path().join("to"));
         std::fs::create_dir_all(from.join("old")).unwrap();

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_divided_within_a_turn() {
+    fn throughput_ratio_is_computed_per_turn() {
         let row = |ops_s, cpu_s_per_op| Row {
             system: "rivven-cluster",
             op: "write".to_owned(),

@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn all_rows_are_measured_unless_options_choose_some() {
+    fn all_rows_are_measured_unless_options_filter_them() {
         let rows = |arguments: &[&str]| {
             let rows = parse(arguments).unwrap().rows().into_iter();
             rows.map(|(work, clients)| format!("{work} {clients}")).collect::<Vec<String>>()
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comparison_with_another_build_excludes_the_other_comparisons() {
+    fn against_conflicts_with_other_comparisons() {
         assert!(parse(&["--against", "program", "--turns", "3"]).is_ok());
         assert!(parse(&["--turns", "3"]).is_err(), "there are no turns without another build");
         assert!(parse(&["--against", "program", "--turns", "0"]).is_err());

@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_place() {
+    fn error_names_the_json_path_or_key() {
         let wrong = problem(r#"{"then": [{"put": {"key": "a", "valeu": "1"}}]}"#, Coding::Text);
         assert!(wrong.starts_with("then[0].put") && wrong.contains("`valeu`"), "{wrong}");
         let wrong = problem(r#"{"conditions": [{"key": "a"}]}"#, Coding::Text);

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_a_command_has_started_is_below_it() {
+    fn descendants_of_a_command_are_found() {
         let mut shell = Command::new("sh");
         let shell = shell.args(["-c", "sleep 60 > /dev/null & echo $!; wait"]).stdout(Stdio::piped());
         let mut shell = shell.spawn().unwrap();

@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_separator_is_read_as_people_type_it_for_other_tools() {
+    fn separator_accepts_backslash_escapes() {
         for (typed, meant) in [
             ("\\t", "\t"),
             ("\\0", "\0"),

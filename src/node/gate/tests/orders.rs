@@ -124,7 +124,7 @@ impl Stand {
 }
 
 #[test]
-fn in_every_order_of_events_nothing_leaves_too_early_and_nothing_is_kept_for_ever() {
+fn gate_releases_no_message_early_and_all_eventually_in_any_event_order() {
     let choices = OPERATIONS.len();
     let sequences = choices.pow(LENGTH);
     for sequence in 0..sequences {

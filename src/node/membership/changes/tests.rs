@@ -41,7 +41,7 @@ fn notices(outputs: &[Output]) -> Vec<Notice> {
 }
 
 #[test]
-fn a_newcomer_is_listed_then_added_then_sent_a_snapshot_that_is_later_than_that() {
+fn joining_node_is_listed_then_added_then_sent_a_newer_snapshot() {
     let mut node = leader();
     catch_up(&mut node);
     let hello = || says(7, 5, Life::New, None);
@@ -62,7 +62,7 @@ fn a_newcomer_is_listed_then_added_then_sent_a_snapshot_that_is_later_than_that(
 }
 
 #[test]
-fn a_member_with_another_disk_is_refused_unless_it_says_that_its_own_was_damaged() {
+fn member_with_different_disk_is_rejected_unless_it_reports_damage() {
     let mut node = leader();
     catch_up(&mut node);
     let refused = Notice::Refused(Refusal::OtherDisk { peer: id(1) });
@@ -71,7 +71,7 @@ fn a_member_with_another_disk_is_refused_unless_it_says_that_its_own_was_damaged
 }
 
 #[test]
-fn a_member_that_the_majority_needs_is_not_removed() {
+fn member_needed_for_quorum_is_not_removed() {
     let mut node = leader();
     catch_up(&mut node);
     let outputs = told_by_2(&mut node, says(2, 5, Life::Damaged, None));
@@ -111,7 +111,7 @@ fn a_member_with_a_damaged_disk_is_suspended_once_it_confirms_the_damage() {
 }
 
 #[test]
-fn a_snapshot_holds_the_members_as_of_its_place() {
+fn snapshot_holds_membership_as_of_its_index() {
     let mut node = leader();
     catch_up(&mut node);
     node.state.snapshots.is_wanted = true;
@@ -178,7 +178,7 @@ fn only_operators_change_members_but_a_node_may_leave() {
 }
 
 #[test]
-fn a_lone_voter_steps_down_for_a_learner_that_may_come_back_only_in_a_later_term() {
+fn sole_voter_steps_down_so_suspended_learner_can_rejoin_in_later_term() {
     let mut node = leader();
     catch_up(&mut node);
     node.cx.handle_raft(raft::Input::Change { id: None, change: Change::one(Step::Demote(id(2))) });
@@ -218,7 +218,7 @@ fn is_put_out(outputs: &[Output]) -> bool {
 }
 
 #[test]
-fn no_single_peer_puts_a_node_out() {
+fn removal_notice_from_a_single_peer_does_not_halt_node() {
     use crate::node::tests::{formed, start};
     let dismissed = || Message::Dismissed { node: id(1) };
     let mut node = start(formed(), Instant::ORIGIN);
@@ -234,7 +234,7 @@ fn no_single_peer_puts_a_node_out() {
 }
 
 #[test]
-fn a_removed_node_lingers_until_it_is_told() {
+fn removed_node_keeps_running_until_notified() {
     use crate::node::tests::{formed, start};
     let mut node = start(formed(), Instant::ORIGIN);
     settle(&mut node);
@@ -249,7 +249,7 @@ fn a_removed_node_lingers_until_it_is_told() {
 }
 
 #[test]
-fn a_removed_member_is_told_so_when_the_commit_of_that_is_durable() {
+fn removed_member_is_notified_once_commit_of_removal_is_durable() {
     use crate::node::LinkState;
     use crate::node::tests::{formed, start};
     let mut node = start(formed(), Instant::ORIGIN);
@@ -334,7 +334,7 @@ fn with_standby(node: &mut Node<KeyValue>) {
 }
 
 #[test]
-fn a_standby_that_is_silent_takes_no_voters_place_and_is_not_promoted_by_hand() {
+fn unresponsive_standby_is_not_promoted_automatically_or_manually() {
     let mut node = leader();
     node.cx.config.limits.replace_after = Duration::from_secs(5);
     catch_up(&mut node);
@@ -355,7 +355,7 @@ fn a_standby_that_is_silent_takes_no_voters_place_and_is_not_promoted_by_hand() 
 }
 
 #[test]
-fn a_leader_that_goes_hands_over_to_a_voter_that_stays() {
+fn departing_leader_transfers_leadership_to_a_remaining_voter() {
     let mut node = leader();
     catch_up(&mut node);
     with_third_voter(&mut node);
@@ -367,7 +367,7 @@ fn a_leader_that_goes_hands_over_to_a_voter_that_stays() {
 }
 
 #[test]
-fn a_leader_that_goes_and_is_followed_by_learners_leads_the_change_to_its_end() {
+fn departing_leader_replaced_by_learners_completes_the_change() {
     let mut node = leader();
     catch_up(&mut node);
     with_standby(&mut node);
@@ -424,7 +424,7 @@ fn a_demotion_is_in_the_directory_before_it_is_in_the_membership() {
 }
 
 #[test]
-fn a_node_that_an_operator_adds_as_a_learner_is_one_whatever_its_file_says() {
+fn node_added_as_learner_stays_learner_regardless_of_its_config() {
     let mut node = leader();
     catch_up(&mut node);
     let address = "node7:9093".parse().unwrap();
@@ -444,7 +444,7 @@ fn a_node_that_an_operator_adds_as_a_learner_is_one_whatever_its_file_says() {
 }
 
 #[test]
-fn leadership_is_handed_over_to_voters_only() {
+fn leadership_is_transferred_only_to_voters() {
     let mut node = leader();
     catch_up(&mut node);
     with_standby(&mut node);

@@ -44,7 +44,7 @@ fn leaderless() -> Node<KeyValue> {
 }
 
 #[test]
-fn members_without_a_leader_pass_new_addresses_on() {
+fn members_without_a_leader_propagate_new_addresses() {
     let mut node = leaderless();
     let listing = Listing { address: name("new2:1"), token: Token::default(), votes: true };
     let message = Message::Announce { listing, life: Life::Member, proves: None };

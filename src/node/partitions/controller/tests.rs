@@ -72,7 +72,7 @@ fn moving() -> ClusterState {
 }
 
 #[test]
-fn what_would_give_up_a_copy_that_writes_needed_never_enters_the_log() {
+fn metadata_command_that_drops_a_required_copy_is_never_appended() {
     let mut disk = formed();
     let ledger = moving();
     let record = ledger.metadata().partition(PLACE).unwrap();

@@ -83,7 +83,7 @@ fn beat_of(node: &Node<KeyValue>, of: u64) -> Message {
 }
 
 #[test]
-fn a_leader_takes_itself_and_who_speaks_into_the_metadata() {
+fn leader_registers_itself_and_nodes_that_send_heartbeats() {
     let mut node = leader();
     let outputs = pass(&mut node, Duration::from_secs(2));
     assert_eq!(node.metadata().node(id(1)).map(|record| record.state), Some(NodeState::Active));
@@ -220,7 +220,7 @@ fn unanswered_isr_changes_are_proposed_again() {
 }
 
 #[test]
-fn applications_change_topics_operators_change_nodes_and_neither_speaks_for_a_node() {
+fn clients_change_topics_operators_change_nodes_neither_acts_as_a_node() {
     let mut node = leader();
     pass(&mut node, Duration::from_secs(2));
     let record = node.metadata().node(id(1)).unwrap().clone();
@@ -243,7 +243,7 @@ fn applications_change_topics_operators_change_nodes_and_neither_speaks_for_a_no
 }
 
 #[test]
-fn metadata_watchers_receive_executed_commands() {
+fn metadata_watchers_receive_applied_commands() {
     let mut node = leader();
     pass(&mut node, Duration::from_secs(2));
     let follow = |after| Request::FollowMetadata { after: LogIndex::new(after) };
@@ -274,7 +274,7 @@ fn metadata_watchers_receive_executed_commands() {
 
 /// The node may lack what the others know. Its clients ask them after this answer.
 #[test]
-fn metadata_watchers_leave_a_node_that_has_lost_its_cluster() {
+fn metadata_watch_is_rejected_by_node_without_leader() {
     let mut node = leader();
     pass(&mut node, Duration::from_secs(2));
     let after = node.cx.applied;
@@ -288,7 +288,7 @@ fn metadata_watchers_leave_a_node_that_has_lost_its_cluster() {
 }
 
 #[test]
-fn the_leader_explains_and_others_say_who_leads() {
+fn leader_serves_explain_and_followers_redirect() {
     let mut node = leader();
     pass(&mut node, Duration::from_secs(2));
     let told = ask(&mut node, Caller::Client, Request::Explain { node: id(1) });
@@ -299,7 +299,7 @@ fn the_leader_explains_and_others_say_who_leads() {
 }
 
 #[test]
-fn a_large_topic_is_deleted_a_part_at_a_time() {
+fn large_topic_is_deleted_incrementally() {
     let mut node = leader();
     pass(&mut node, Duration::from_secs(2));
     let Command::CreateTopic { spec, .. } = topic(&[id(1)]) else { unreachable!() };
@@ -342,7 +342,7 @@ fn leader_with(room: Room) -> Node<KeyValue> {
 }
 
 #[test]
-fn records_of_the_process_before_count_for_the_next_snapshot() {
+fn records_written_before_restart_count_toward_next_snapshot() {
     let built = |awaiting_snapshot| {
         leader_with(Room { awaiting_snapshot, ..Room::default() }).status().stats.snapshots_built
     };
@@ -352,7 +352,7 @@ fn records_of_the_process_before_count_for_the_next_snapshot() {
 }
 
 #[test]
-fn on_a_full_disk_records_are_taken_once_enough_is_deleted_and_released() {
+fn full_disk_accepts_records_once_enough_is_deleted_and_released() {
     let produced = |missing| {
         let mut node = leader_with(Room { missing: Some(missing), ..Room::default() });
         let created = ask(&mut node, Caller::Client, order(topic(&[id(1)])));

@@ -114,7 +114,7 @@ fn consume(partition: PartitionId, from: u64) -> Request {
 }
 
 #[test]
-fn nodes_that_find_damage_in_the_same_instant_are_rebuilt_one_at_a_time() {
+fn nodes_detecting_damage_simultaneously_are_rebuilt_one_at_a_time() {
     for (size, damaged, delay) in [(3, 1, 0), (3, 2, 0), (3, 3, 0), (3, 3, 30), (5, 5, 0), (5, 3, 30)] {
         let mut world = World::new(size, 3);
         (1..=damaged).for_each(|node| world.reveal_damage(node, world.partition_of(node), 2));
@@ -178,7 +178,7 @@ fn a_node_keeps_its_store_if_a_partition_has_only_one_other_replica() {
 }
 
 #[test]
-fn damage_that_a_start_has_found_is_repaired_without_a_read() {
+fn damage_found_at_startup_is_repaired_without_a_read() {
     let mut world = World::new(3, 3);
     world.cluster.stop(2);
     let logs = &mut world.cluster.disk(2).durable.logs;

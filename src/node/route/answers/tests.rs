@@ -53,7 +53,7 @@ fn assert_answered(replies: &[(u64, Reply)], numbers: core::ops::Range<u64>) {
 }
 
 #[test]
-fn long_answers_are_made_so_many_bytes_a_turn_and_in_order() {
+fn large_replies_are_produced_in_order_within_per_turn_byte_budget() {
     let mut node = with_long_value(3 * VALUE_BYTES);
     (10..20).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
     assert_answered(&replies(settle(&mut node)), 10..13);
@@ -69,7 +69,7 @@ fn long_answers_are_made_so_many_bytes_a_turn_and_in_order() {
 }
 
 #[test]
-fn an_answer_is_made_in_each_turn_however_long_it_is() {
+fn each_turn_produces_at_least_one_reply() {
     let mut node = with_long_value(0);
     (10..12).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
     assert_answered(&replies(settle(&mut node)), 10..11);
@@ -78,7 +78,7 @@ fn an_answer_is_made_in_each_turn_however_long_it_is() {
 }
 
 #[test]
-fn no_answer_is_made_before_what_came_earlier_was_taken() {
+fn reply_is_produced_only_after_earlier_outputs_are_polled() {
     let mut node = with_long_value(usize::MAX);
     (10..13).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
     for number in 10..13 {
@@ -88,7 +88,7 @@ fn no_answer_is_made_before_what_came_earlier_was_taken() {
 }
 
 #[test]
-fn short_answers_are_made_a_few_at_a_time_and_none_is_forgotten() {
+fn small_replies_are_produced_in_batches_and_none_is_lost() {
     let mut node = with_long_value(usize::MAX);
     let last = 10 + 2 * u64::try_from(ANSWERS_AT_ONCE).unwrap();
     (10..=last).for_each(|number| ask(&mut node, number, Request::QueryStale { query: "absent".into() }));
@@ -104,7 +104,7 @@ fn context_of(body: &Body) -> Option<Bytes> {
 }
 
 #[test]
-fn confirmed_reads_take_turns_as_well() {
+fn confirmed_reads_obey_per_turn_budget() {
     let mut node = with_long_value(VALUE_BYTES);
     (10..13).for_each(|number| ask(&mut node, number, Request::Query { query: get() }));
     let asked = settle(&mut node);
@@ -121,7 +121,7 @@ fn confirmed_reads_take_turns_as_well() {
 }
 
 #[test]
-fn questions_beyond_the_limits_are_rejected_as_busy() {
+fn queries_beyond_limits_are_rejected_as_busy() {
     let mut node = with_long_value(1);
     node.cx.config.limits.reads_max = 3;
     // One is answered before the next is asked for.
@@ -138,7 +138,7 @@ fn questions_beyond_the_limits_are_rejected_as_busy() {
 }
 
 #[test]
-fn answers_to_commands_are_bounded_and_who_is_not_told_may_ask_again() {
+fn command_replies_beyond_per_turn_budget_become_unknown() {
     let mut node = with_long_value(usize::MAX);
     let get = Command::Get { key: "k".into() }.encode();
     (10..210).for_each(|number| ask(&mut node, number, Request::Propose(Proposal::Command(get.clone()))));
@@ -163,7 +163,7 @@ fn status_requests_are_answered_first() {
 }
 
 #[test]
-fn the_metadata_is_written_down_once_until_it_changes() {
+fn encoded_metadata_is_cached_until_it_changes() {
     let mut node = with_long_value(usize::MAX);
     let encoded = |Node { cx, state, .. }: &mut Node<KeyValue>| {
         state
@@ -205,7 +205,7 @@ fn grow(node: &mut Node<KeyValue>, partitions: usize) {
 }
 
 #[test]
-fn the_metadata_of_many_partitions_are_written_down_in_the_background() {
+fn large_metadata_is_encoded_in_a_background_job() {
     let mut node = with_long_value(usize::MAX);
     assert!(node.take_background_job().is_none());
     grow(&mut node, PARTITIONS_AT_ONCE + 1);
@@ -241,7 +241,7 @@ fn grow_again(node: &mut Node<KeyValue>) {
 }
 
 #[test]
-fn a_node_that_halts_rejects_what_waits_for_its_turn() {
+fn halting_node_rejects_queued_queries() {
     let mut node = with_long_value(1);
     (10..13).for_each(|number| ask(&mut node, number, Request::QueryStale { query: get() }));
     settle(&mut node);
@@ -252,7 +252,7 @@ fn a_node_that_halts_rejects_what_waits_for_its_turn() {
 }
 
 #[test]
-fn status_is_available_before_the_cluster_forms() {
+fn status_is_available_before_bootstrap() {
     let durable = Durable::default();
     let mut node =
         Node::start(config(), Seed::new(1), durable, KeyValue::default(), Instant::ORIGIN).unwrap();

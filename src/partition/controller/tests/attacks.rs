@@ -26,7 +26,7 @@ fn submit(world: &mut World, changes: &[Change]) -> Outcome {
 }
 
 #[test]
-fn who_submits_a_plan_in_parts_is_given_time_and_then_the_plan_is_cancelled() {
+fn incomplete_plan_is_canceled_after_timeout() {
     let mut world = World::new(6, 40);
     let changes = moves(&world);
     let Outcome::Planned(plan) = submit(&mut world, &changes[..20]) else { panic!() };
@@ -49,7 +49,7 @@ fn who_submits_a_plan_in_parts_is_given_time_and_then_the_plan_is_cancelled() {
 }
 
 #[test]
-fn nothing_of_its_own_is_appended_to_the_plan_of_an_operator() {
+fn controller_never_appends_to_operator_plan() {
     let mut world = World::new(6, 40);
     let changes = moves(&world)[..3].to_vec();
     drain(&mut world, 6);
@@ -78,7 +78,7 @@ fn a_single_heartbeat_does_not_unfence_a_node() {
 }
 
 #[test]
-fn a_paused_controller_fences_no_node_for_the_silence_meanwhile() {
+fn paused_controller_does_not_fence_for_missed_heartbeats() {
     for nodes in [1, 3, 20] {
         let mut world = World::new(nodes, 0);
         world.pass(SECOND * 5);
@@ -90,7 +90,7 @@ fn a_paused_controller_fences_no_node_for_the_silence_meanwhile() {
 }
 
 #[test]
-fn a_partition_that_nothing_can_help_keeps_no_other_from_moving() {
+fn unrepairable_partition_does_not_block_other_moves() {
     for replace_after in [0, 900] {
         let mut world = World::new(4, 0);
         let replace_after = SECOND * replace_after;
@@ -118,7 +118,7 @@ fn a_partition_that_nothing_can_help_keeps_no_other_from_moving() {
 }
 
 #[test]
-fn nothing_is_copied_in_vain_while_a_replica_that_stays_is_away() {
+fn no_copy_starts_while_retained_replica_is_down() {
     let mut world = World::new(6, 0);
     let replace_after = Duration::ZERO;
     world.controller = Controller::start(Settings { replace_after, ..Settings::default() }, world.now);
@@ -144,7 +144,7 @@ fn nothing_is_copied_in_vain_while_a_replica_that_stays_is_away() {
 }
 
 #[test]
-fn what_an_operator_has_fenced_stays_so_until_it_is_started_again() {
+fn node_fenced_by_operator_stays_fenced_until_restart() {
     let mut world = World::new(3, 3);
     let record = world.metadata.node(id(3)).unwrap();
     let (epoch, seen, reason) = (record.epoch, record.changed, FenceReason::Operator);
@@ -157,7 +157,7 @@ fn what_an_operator_has_fenced_stays_so_until_it_is_started_again() {
 }
 
 #[test]
-fn a_late_word_of_another_disk_is_ignored() {
+fn delayed_heartbeat_from_other_disk_is_ignored() {
     let mut world = World::new(3, 3);
     world.die(3);
     world.pass(SECOND * 6);
@@ -173,7 +173,7 @@ fn a_late_word_of_another_disk_is_ignored() {
 }
 
 #[test]
-fn settings_that_contradict_themselves_are_refused() {
+fn contradictory_settings_are_rejected() {
     let settings = Settings { fence_delay: SECOND * 60, ..Settings::default() };
     assert!(matches!(settings.validate(), Err(SettingsError::TooStrict { .. })));
     let settings = Settings { fence_delay: SECOND, ..Settings::default() };

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_node_that_comes_is_registered_and_unfenced_at_once() {
+fn new_node_is_registered_and_unfenced_immediately() {
     let world = World::new(3, 0);
     assert_eq!(world.count(|command| matches!(command, Command::RegisterNode(_))), 3);
     assert_eq!(world.count(|command| matches!(command, Command::UnfenceNode { .. })), 3);
@@ -12,7 +12,7 @@ fn a_node_that_comes_is_registered_and_unfenced_at_once() {
 }
 
 #[test]
-fn who_is_held_dead_and_silent_is_fenced_after_the_delay_and_others_lead() {
+fn dead_silent_node_is_fenced_after_delay_and_partitions_fail_over() {
     let mut world = World::new(4, 12);
     let before = world.leads(4);
     assert!(before > 0);
@@ -30,7 +30,7 @@ fn who_is_held_dead_and_silent_is_fenced_after_the_delay_and_others_lead() {
 }
 
 #[test]
-fn a_suspect_is_never_fenced_and_neither_is_who_speaks() {
+fn suspect_or_heartbeating_node_is_not_fenced() {
     let mut world = World::new(3, 3);
     world.process(2).hint = Some((1, Life::Suspect));
     world.process(3).hint = Some((1, Life::Dead));
@@ -39,7 +39,7 @@ fn a_suspect_is_never_fenced_and_neither_is_who_speaks() {
 }
 
 #[test]
-fn who_is_silent_for_long_is_fenced_though_the_members_hold_it_alive() {
+fn silent_node_is_fenced_even_if_gossip_reports_it_alive() {
     let mut world = World::new(4, 3);
     world.process(4).speaks = false;
     world.pass(SECOND * 8);
@@ -50,7 +50,7 @@ fn who_is_silent_for_long_is_fenced_though_the_members_hold_it_alive() {
 
 /// Scenario 23.
 #[test]
-fn a_node_that_flaps_moves_leaders_a_few_times() {
+fn flapping_node_causes_few_leader_changes() {
     let mut world = World::new(4, 12);
     // Ten minutes: silent and held dead for five seconds, there for five.
     for _ in 0..60 {
@@ -75,7 +75,7 @@ fn a_node_that_flaps_moves_leaders_a_few_times() {
 
 /// Scenario 23, with a node that gossip slanders.
 #[test]
-fn a_node_that_speaks_is_not_fenced_whatever_the_members_hold() {
+fn heartbeating_node_is_not_fenced_regardless_of_gossip() {
     let mut world = World::new(4, 12);
     for second in 0..600 {
         let life = if second % 10 < 5 { Life::Dead } else { Life::Alive };
@@ -87,7 +87,7 @@ fn a_node_that_speaks_is_not_fenced_whatever_the_members_hold() {
 
 /// Scenario 24: without a majority nothing is committed; and with one, not all are fenced at once.
 #[test]
-fn when_half_of_the_nodes_seem_gone_they_are_fenced_one_at_a_time() {
+fn circuit_breaker_fences_one_node_at_a_time() {
     let mut world = World::new(10, 20);
     let before = world.log.len();
     (6..=10).for_each(|node| world.die(node));
@@ -116,7 +116,7 @@ fn when_half_of_the_nodes_seem_gone_they_are_fenced_one_at_a_time() {
 
 /// Scenario 25.
 #[test]
-fn a_late_rumour_about_the_process_before_says_nothing() {
+fn stale_gossip_about_previous_process_is_ignored() {
     let mut world = World::new(3, 3);
     world.die(3);
     world.pass(SECOND * 5);
@@ -132,7 +132,7 @@ fn a_late_rumour_about_the_process_before_says_nothing() {
 
 /// Scenario 26.
 #[test]
-fn a_new_leader_fences_whom_the_old_one_did_not_come_to_fence() {
+fn new_leader_completes_fencing_missed_by_old_leader() {
     let mut world = World::new(3, 3);
     world.die(3);
     world.pass(SECOND * 2);
@@ -145,7 +145,7 @@ fn a_new_leader_fences_whom_the_old_one_did_not_come_to_fence() {
 }
 
 #[test]
-fn a_new_leader_grants_every_node_the_full_time() {
+fn new_leader_restarts_heartbeat_timeouts() {
     let mut world = World::new(3, 3);
     for node in 1..=3 {
         world.die(node);
@@ -157,7 +157,7 @@ fn a_new_leader_grants_every_node_the_full_time() {
 }
 
 #[test]
-fn a_node_that_was_started_again_begins_a_new_session_and_leads_again() {
+fn restarted_node_gets_new_session_and_regains_leadership() {
     let mut world = World::new(4, 12);
     let before = world.leads(4);
     world.restart(4);
@@ -186,7 +186,7 @@ fn a_heartbeat_of_an_older_process_changes_nothing() {
 
 /// Scenario 22.
 #[test]
-fn a_clone_is_not_taken_in_while_the_original_is_there() {
+fn clone_is_not_registered_while_original_runs() {
     let mut world = World::new(3, 3);
     let epoch = world.metadata.node(id(3)).unwrap().epoch;
     for _ in 0..20 {
@@ -217,7 +217,7 @@ fn a_clone_is_not_taken_in_while_the_original_is_there() {
 }
 
 #[test]
-fn who_does_not_understand_what_the_cluster_needs_is_not_registered_and_not_proposed_for_ever() {
+fn registration_of_outdated_node_is_not_proposed() {
     let mut world = World::new(3, 0);
     world.arrive(4);
     world.process(4).speaks = false;
@@ -264,7 +264,7 @@ fn a_removed_node_without_replicas_is_deregistered() {
 }
 
 #[test]
-fn what_is_not_answered_is_asked_for_again_but_not_at_once() {
+fn unanswered_command_is_retried_after_timeout() {
     let mut world = World::new(3, 3);
     world.die(3);
     let mut asked = Vec::new();
@@ -285,7 +285,7 @@ fn what_is_not_answered_is_asked_for_again_but_not_at_once() {
 }
 
 #[test]
-fn what_is_still_in_the_log_is_not_asked_for_again() {
+fn command_pending_in_log_is_not_retried() {
     let mut world = World::new(3, 3);
     world.die(3);
     let mut asked = |applied: u64| {
@@ -308,7 +308,7 @@ fn what_is_still_in_the_log_is_not_asked_for_again() {
 
 /// Scenario 39.
 #[test]
-fn the_loss_of_a_node_is_one_command_however_much_it_holds() {
+fn node_failure_takes_one_command_regardless_of_replica_count() {
     let mut world = World::new(4, 2000);
     assert!(world.holds(4) >= 1000);
     world.copies = false;

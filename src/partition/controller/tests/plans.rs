@@ -21,7 +21,7 @@ fn drain(world: &mut World, number: u64, is_draining: bool) {
 }
 
 #[test]
-fn a_node_that_drains_is_relieved_of_everything() {
+fn draining_node_loses_all_replicas() {
     let mut world = World::new(5, 20);
     assert!(world.holds(5) > 0);
     drain(&mut world, 5, true);
@@ -33,7 +33,7 @@ fn a_node_that_drains_is_relieved_of_everything() {
 }
 
 #[test]
-fn where_there_is_nowhere_to_go_nothing_moves() {
+fn no_replica_moves_without_target_node() {
     let mut world = World::new(3, 4);
     drain(&mut world, 3, true);
     world.pass(SECOND * 60);
@@ -41,7 +41,7 @@ fn where_there_is_nowhere_to_go_nothing_moves() {
 }
 
 #[test]
-fn the_replicas_of_who_stays_away_go_elsewhere() {
+fn replicas_of_long_fenced_node_are_reassigned() {
     let mut world = World::new(5, 20);
     world.die(5);
     world.pass(Duration::from_secs(14 * 60));
@@ -53,7 +53,7 @@ fn the_replicas_of_who_stays_away_go_elsewhere() {
 
 /// Scenario 33, smaller: one node more than 40.
 #[test]
-fn a_node_that_comes_gets_its_share_and_no_partition_moves_twice() {
+fn new_node_gets_its_share_and_no_partition_moves_twice() {
     let mut world = World::new(40, 400);
     world.arrive(41);
     world.pass(SECOND * 2);
@@ -85,7 +85,7 @@ fn a_node_that_comes_gets_its_share_and_no_partition_moves_twice() {
 
 /// Scenario 34.
 #[test]
-fn a_plan_that_is_cancelled_is_taken_back() {
+fn canceled_plan_is_rolled_back() {
     let mut world = World::new(5, 20);
     let before = sets(&world);
     world.copies = false;
@@ -109,7 +109,7 @@ fn sets(world: &World) -> Vec<BTreeSet<NodeId>> {
 
 /// Scenario 19.
 #[test]
-fn a_plan_that_waits_for_a_node_that_is_away_is_cancelled_and_nothing_is_lost() {
+fn plan_blocked_by_unavailable_node_is_canceled_without_loss() {
     let mut world = World::new(5, 20);
     world.copies = false;
     drain(&mut world, 5, true);
@@ -126,7 +126,7 @@ fn a_plan_that_waits_for_a_node_that_is_away_is_cancelled_and_nothing_is_lost() 
 
 /// Scenario 37.
 #[test]
-fn what_another_command_changed_meanwhile_is_left_alone_and_the_plan_ends() {
+fn plan_skips_concurrently_reassigned_partition_and_finishes() {
     let mut world = World::new(5, 6);
     let stay: Vec<NodeId> = world.partitions()[0].1.replicas.clone();
     let gone = stay[0];
@@ -144,7 +144,7 @@ fn what_another_command_changed_meanwhile_is_left_alone_and_the_plan_ends() {
 }
 
 #[test]
-fn a_change_that_is_refused_is_not_tried_for_ever() {
+fn rejected_change_is_not_retried_forever() {
     let mut world = World::new(5, 6);
     let (partition, record) = world.partitions()[0].clone();
     // Fewer replicas than have to be in sync.
@@ -156,7 +156,7 @@ fn a_change_that_is_refused_is_not_tried_for_ever() {
 }
 
 #[test]
-fn a_large_plan_goes_in_parts_and_what_a_lost_leader_left_unfinished_is_cancelled() {
+fn large_plan_is_submitted_in_parts_and_canceled_if_left_incomplete() {
     let mut world = World::new(4, 5000);
     drain(&mut world, 4, true);
     let mut parts = 0;
@@ -180,7 +180,7 @@ fn a_large_plan_goes_in_parts_and_what_a_lost_leader_left_unfinished_is_cancelle
 
 /// Seed 2744 of the pure world.
 #[test]
-fn a_partition_that_has_lost_everything_does_not_keep_others_from_moving() {
+fn partition_with_all_replicas_lost_does_not_block_other_moves() {
     let mut world = World::new(6, 20);
     let spec = TopicSpec {
         name: "lost".to_owned(),
@@ -206,7 +206,7 @@ fn a_partition_that_has_lost_everything_does_not_keep_others_from_moving() {
 
 /// Seed 2744 of the pure world, too.
 #[test]
-fn a_partition_that_cannot_be_copied_does_not_take_the_place_of_others() {
+fn uncopyable_partition_does_not_consume_move_limit() {
     let mut world = World::new(6, 20);
     let limits = steps::Limits { per_node: 1, total: 1 };
     world.controller = Controller::start(Settings { limits, ..Settings::default() }, world.now);
@@ -232,7 +232,7 @@ fn a_partition_that_cannot_be_copied_does_not_take_the_place_of_others() {
 
 /// Seed 341 of the pure world: what was copied is needed, so the move cannot be taken back.
 #[test]
-fn a_move_that_waits_for_a_node_that_was_given_up_goes_to_nodes_that_are_there() {
+fn move_waiting_for_evacuated_node_is_redirected() {
     let mut world = World::new(6, 0);
     let (name, retention) = ("moves".to_owned(), Retention::default());
     let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery: Recovery::Manual, retention };
@@ -260,7 +260,7 @@ fn a_move_that_waits_for_a_node_that_was_given_up_goes_to_nodes_that_are_there()
 
 /// Seed 289 of the pure world: a survivor's partitions have one replica, and writes ask for two.
 #[test]
-fn nothing_is_planned_that_leaves_fewer_replicas_than_have_to_be_in_sync() {
+fn plan_never_leaves_fewer_replicas_than_min_isr() {
     let mut world = World::new(3, 4);
     world.metadata.keep_only(world.index, id(1), &"node1:9093".parse().unwrap());
     world.die(3);
@@ -293,7 +293,7 @@ fn a_plan_is_carried_out_part_by_part() {
 
 /// What is planned somewhere else comes back when the cluster has gone on.
 #[test]
-fn a_plan_that_is_made_somewhere_else_is_executed_if_it_is_still_wanted() {
+fn plan_computed_by_driver_runs_only_if_still_needed() {
     let mut world = World::new(5, 20);
     world.controller.search_elsewhere();
     drain(&mut world, 5, true);

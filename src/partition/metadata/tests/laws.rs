@@ -107,7 +107,7 @@ fn epochs(metadata: &Metadata) -> BTreeMap<PartitionId, (LeaderEpoch, PartitionE
 }
 
 #[test]
-fn rules_hold_after_every_command_and_epochs_only_grow() {
+fn invariants_hold_after_every_command_and_epochs_are_monotonic() {
     let mut changed = 0;
     for seed in 0..200 {
         let mut random = Random(ChaCha8Rng::seed_from_u64(seed));
@@ -141,7 +141,7 @@ fn rules_hold_after_every_command_and_epochs_only_grow() {
 }
 
 #[test]
-fn a_state_that_was_written_down_goes_on_alike_and_damage_is_noticed() {
+fn restored_state_behaves_identically_and_corruption_is_detected() {
     let format = bincode::config::standard();
     let mut random = Random(ChaCha8Rng::seed_from_u64(7));
     let mut world = World::new(5);
@@ -166,7 +166,7 @@ fn a_state_that_was_written_down_goes_on_alike_and_damage_is_noticed() {
 }
 
 #[test]
-fn a_record_whose_epochs_have_run_out_is_no_state() {
+fn partition_with_exhausted_epoch_is_invalid() {
     let world = World::new(3);
     let mut partition = world.partition().clone();
     assert_eq!(partition.check(2, |_| true), Ok(()));

@@ -21,7 +21,7 @@ fn a_partition_moves_in_three_phases() {
 }
 
 #[test]
-fn a_move_goes_on_when_its_leader_dies_and_can_be_taken_back() {
+fn reassignment_survives_leader_failure_and_can_be_canceled() {
     let mut world = World::new(6);
     world.reassign(&[4, 5, 6]).unwrap();
     world.alter(&[1, 2, 3, 4]).unwrap();
@@ -46,7 +46,7 @@ fn a_move_goes_on_when_its_leader_dies_and_can_be_taken_back() {
 }
 
 #[test]
-fn another_target_replaces_the_one_under_way_and_an_order_is_no_move() {
+fn new_target_replaces_reassignment_and_reordering_moves_nothing() {
     let mut world = World::new(6);
     world.reassign(&[4, 2, 3]).unwrap();
     world.reassign(&[5, 2, 3]).unwrap();
@@ -64,7 +64,7 @@ fn another_target_replaces_the_one_under_way_and_an_order_is_no_move() {
 
 /// What was acknowledged while 1 and 4 were in sync is on their disks and on no others.
 #[test]
-fn to_cancel_or_replace_a_reassignment_never_leaves_fewer_complete_copies_than_writes_need() {
+fn canceling_or_replacing_reassignment_keeps_min_isr_complete_copies() {
     let under_way = || {
         let mut world = World::new(5);
         world.reassign(&[4, 5, 2]).unwrap();
@@ -95,7 +95,7 @@ fn to_cancel_or_replace_a_reassignment_never_leaves_fewer_complete_copies_than_w
 
 /// A leader of an earlier version may have put such a command into the log: all nodes must do the same then.
 #[test]
-fn what_stands_in_the_log_is_executed_although_no_leader_of_this_version_puts_it_there() {
+fn logged_command_is_applied_even_if_leader_would_reject_it() {
     let mut world = World::new(5);
     world.reassign(&[4, 5, 2]).unwrap();
     world.alter(&[1, 4]).unwrap();

@@ -23,7 +23,7 @@ fn refuse<const ROWS: usize>(world: &mut World, table: [(Command, Refusal); ROWS
 }
 
 #[test]
-fn refusals_read_as_plain_text() {
+fn rejection_messages_are_readable() {
     let (node, epoch) = (id(7), LeaderEpoch::new(4));
     let table = [
         (
@@ -61,7 +61,7 @@ fn refusals_read_as_plain_text() {
 }
 
 #[test]
-fn every_refusal_about_nodes_says_why() {
+fn node_commands_are_rejected_with_specific_reason() {
     let mut world = World::new(4);
     world.fence(4).unwrap();
     let (node, epoch) = (id(9), NodeEpoch::new(1));
@@ -116,7 +116,7 @@ fn every_refusal_about_nodes_says_why() {
 }
 
 #[test]
-fn every_refusal_about_topics_says_why() {
+fn topic_commands_are_rejected_with_specific_reason() {
     let mut world = World::new(4);
     world.fence(4).unwrap();
     let place = world.place();
@@ -155,7 +155,7 @@ fn every_refusal_about_topics_says_why() {
 }
 
 #[test]
-fn every_refusal_about_partitions_says_why() {
+fn partition_commands_are_rejected_with_specific_reason() {
     let mut world = World::new(4);
     world.fence(4).unwrap();
     let place = world.place();

@@ -36,7 +36,7 @@ impl World {
 }
 
 #[test]
-fn the_survivor_leads_what_it_was_in_sync_with_although_two_copies_were_wanted() {
+fn survivor_leads_its_in_sync_partitions_despite_min_isr() {
     let mut world = World::new(3);
     let before = world.partition().clone();
     world.survive(3);
@@ -49,7 +49,7 @@ fn the_survivor_leads_what_it_was_in_sync_with_although_two_copies_were_wanted()
 
 /// As a follower that said goodbye in order, and whose folder was then backed up.
 #[test]
-fn what_may_be_incomplete_is_led_as_well_and_said_to_recover() {
+fn survivor_leads_incomplete_replica_in_recovering_state() {
     let mut world = World::new(3);
     let stop = Command::BeginShutdown { node: id(3), epoch: world.epoch(3), seen: world.seen(3) };
     world.run(stop).unwrap();
@@ -60,7 +60,7 @@ fn what_may_be_incomplete_is_led_as_well_and_said_to_recover() {
 }
 
 #[test]
-fn a_partition_of_which_nothing_is_left_begins_anew_when_an_operator_says_so() {
+fn lost_partition_restarts_empty_after_unclean_election() {
     let mut world = World::new(4);
     assert_eq!(world.partition().holding(id(4)), Holding::Nothing);
     world.survive(4);
@@ -73,7 +73,7 @@ fn a_partition_of_which_nothing_is_left_begins_anew_when_an_operator_says_so() {
 }
 
 #[test]
-fn plans_moves_and_drains_end_with_the_nodes_that_they_were_about() {
+fn forced_recovery_clears_plans_reassignments_and_drains() {
     let mut world = World::new(5);
     let drain = Command::SetDraining { node: id(2), seen: world.seen(2), is_draining: true };
     world.run(drain).unwrap();

@@ -160,7 +160,7 @@ fn no_plan_has_fewer_moves_for_five_nodes() {
 }
 
 #[test]
-fn no_plan_has_fewer_moves_for_five_nodes_in_racks_and_of_weights() {
+fn no_plan_has_fewer_moves_for_five_nodes_with_racks_and_weights() {
     for (racks, weights) in [(&[1, 1, 2, 2, 3][..], &[1][..]), (&[0], &[2, 1, 1]), (&[1, 2], &[1, 2])] {
         for factor in [2, 3] {
             compare_all(&described(5, racks, weights), 6, factor);

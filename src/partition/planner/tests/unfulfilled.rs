@@ -7,7 +7,7 @@ fn in_rack(name: &str, node: &mut PlanNode) {
 }
 
 #[test]
-fn what_has_no_place_is_not_in_the_bound_of_moves() {
+fn unplaceable_replicas_are_excluded_from_move_bound() {
     // The nodes have room for four of twenty replicas.
     let full = nodes(2, |_, node| node.capacity = Some(2));
     let planned = settle(&full, &mut fresh(1, 10, 2));
@@ -16,7 +16,7 @@ fn what_has_no_place_is_not_in_the_bound_of_moves() {
 }
 
 #[test]
-fn what_is_put_back_where_it_was_is_no_move_and_keeps_its_place() {
+fn restored_replica_is_not_a_move_and_keeps_its_position() {
     // Node 3 only keeps what it has, so that both replicas have to be in one rack, which the rule forbids.
     let two = nodes(3, |number, node| match number {
         3 => node.standing = PlanNodeState::Keeps,
@@ -32,7 +32,7 @@ fn what_is_put_back_where_it_was_is_no_move_and_keeps_its_place() {
 }
 
 #[test]
-fn a_node_that_is_full_is_given_nothing_even_to_keep_a_rule() {
+fn capacity_is_not_exceeded_to_satisfy_other_constraints() {
     // Two in rack a break the rule, and node 4 has no room to mend that.
     let full = nodes(4, |number, node| match number {
         1 | 2 => in_rack("a", node),
@@ -45,7 +45,7 @@ fn a_node_that_is_full_is_given_nothing_even_to_keep_a_rule() {
 }
 
 #[test]
-fn others_move_on_to_make_room_even_where_a_rule_is_broken() {
+fn replicas_move_to_make_room_even_if_constraint_is_violated() {
     let tight = nodes(5, |number, node| match number {
         1 | 2 => in_rack("a", node),
         3 => {
@@ -59,7 +59,7 @@ fn others_move_on_to_make_room_even_where_a_rule_is_broken() {
 }
 
 #[test]
-fn a_scarce_place_goes_where_it_breaks_no_rule() {
+fn scarce_capacity_goes_to_replica_that_violates_no_constraint() {
     // Node 1 is full. Node 2 has one place left: for partition 0 it would be a second one in rack a, for 1 it is not.
     let scarce = nodes(6, |number, node| {
         let racks = ["a", "a", "b", "c", "d", "e"];
@@ -85,7 +85,7 @@ fn a_scarce_place_goes_where_it_breaks_no_rule() {
 }
 
 #[test]
-fn what_is_too_much_goes_from_a_rack_with_too_many_before_it_goes_from_who_is_away() {
+fn surplus_replica_is_dropped_from_overfull_rack_before_unavailable_node() {
     let three = nodes(3, |number, node| {
         in_rack(if number == 3 { "b" } else { "a" }, node);
         node.standing = if number == 3 { PlanNodeState::Keeps } else { PlanNodeState::Takes };

@@ -5,7 +5,7 @@ use core::time::Duration;
 use super::*;
 
 #[test]
-fn a_read_that_comes_late_does_not_end_the_next_one() {
+fn late_disk_read_does_not_complete_next_read() {
     // Nothing stays in memory, and what is read comes only when the test says so.
     let mut world = World::new(1, Settings { tail_bytes: 0, ..Settings::default() });
     world.run();
@@ -49,7 +49,7 @@ fn a_read_that_comes_late_does_not_end_the_next_one() {
 }
 
 #[test]
-fn a_consumer_for_which_the_disk_reads_is_not_told_that_there_is_no_news() {
+fn consumer_does_not_time_out_during_disk_read() {
     let mut world = World::new(1, Settings { tail_bytes: 0, ..Settings::default() });
     world.run();
     world.produce(1, 0, &["a"]);
@@ -71,7 +71,7 @@ fn a_consumer_for_which_the_disk_reads_is_not_told_that_there_is_no_news() {
 }
 
 #[test]
-fn a_follower_whose_disk_does_not_keep_up_asks_for_no_more_until_it_has_written() {
+fn follower_with_slow_disk_stops_fetching_until_write_completes() {
     let mut world = World::new(1, Settings { unwritten_bytes_max: 40, ..Settings::default() });
     world.run();
     let partition = world.partition(0);
@@ -89,7 +89,7 @@ fn a_follower_whose_disk_does_not_keep_up_asks_for_no_more_until_it_has_written(
 }
 
 #[test]
-fn a_process_that_is_registered_anew_begins_with_nothing() {
+fn reregistered_process_starts_with_empty_logs() {
     let mut world = World::new(1, Settings::default());
     world.run();
     world.produce(1, 0, &["a"]);
@@ -105,7 +105,7 @@ fn a_process_that_is_registered_anew_begins_with_nothing() {
 }
 
 #[test]
-fn what_is_said_of_a_deleted_topic_counts_for_nothing_in_the_one_that_has_its_name() {
+fn messages_for_deleted_topic_do_not_affect_recreated_topic() {
     let mut world = World::new(1, Settings::default());
     world.produce(1, 0, &["old"]);
     world.run();
@@ -135,7 +135,7 @@ fn what_is_said_of_a_deleted_topic_counts_for_nothing_in_the_one_that_has_its_na
 }
 
 #[test]
-fn a_follower_hears_what_is_committed_although_an_answer_was_lost() {
+fn follower_learns_high_watermark_despite_lost_response() {
     let mut world = World::new(1, Settings::default());
     world.produce(1, 0, &["a"]);
     world.run();

@@ -48,14 +48,14 @@ fn world(records: u64) -> World {
 const BATCH: u64 = 8 + 4 + 4 + 10;
 
 #[test]
-fn everything_is_kept_unless_something_else_is_said() {
+fn default_retention_keeps_all_records() {
     let mut world = world(5);
     world.pass(1000);
     assert_eq!(world.starts(), [0, 0, 0]);
 }
 
 #[test]
-fn a_leader_drops_what_is_too_old_and_its_followers_do_so_too() {
+fn time_retention_trims_leader_and_followers() {
     let mut world = world(10);
     world.keep(None, Some(200));
     world.pass(180);
@@ -71,7 +71,7 @@ fn a_leader_drops_what_is_too_old_and_its_followers_do_so_too() {
 }
 
 #[test]
-fn a_leader_drops_what_is_too_much_once_no_producer_sends_it_again() {
+fn size_retention_waits_for_producer_retry_window() {
     let mut world = world(10);
     world.keep(Some(3 * BATCH), None);
     world.sleep(60_000);
@@ -83,7 +83,7 @@ fn a_leader_drops_what_is_too_much_once_no_producer_sends_it_again() {
 }
 
 #[test]
-fn what_is_not_committed_is_kept() {
+fn uncommitted_records_are_retained() {
     let mut world = world(3);
     world.keep(Some(0), None);
     // There are no followers left.
@@ -101,7 +101,7 @@ fn what_is_not_committed_is_kept() {
 }
 
 #[test]
-fn a_process_that_was_started_again_knows_how_old_its_log_is() {
+fn restarted_process_recovers_age_of_its_log() {
     let mut world = world(10);
     world.crash(1);
     world.run();
@@ -116,7 +116,7 @@ fn a_process_that_was_started_again_knows_how_old_its_log_is() {
 }
 
 #[test]
-fn a_follower_that_was_away_goes_on_where_the_log_begins_now() {
+fn returning_follower_resumes_at_new_log_start() {
     let mut world = world(10);
     world.crash(3);
     world.keep(None, Some(100));
@@ -134,7 +134,7 @@ fn a_follower_that_was_away_goes_on_where_the_log_begins_now() {
 }
 
 #[test]
-fn a_follower_whose_log_begins_behind_its_leaders_does_not_ask_all_the_time() {
+fn follower_with_later_log_start_than_leader_does_not_busy_fetch() {
     let mut world = world(10);
     world.pass(300);
     world.keep(None, Some(100));
@@ -166,7 +166,7 @@ fn mislead(world: &mut World, wall: u32) {
 }
 
 #[test]
-fn a_clock_that_was_never_set_when_its_node_started_drops_nothing() {
+fn clock_unset_at_startup_expires_nothing() {
     let mut world = quarter_of_an_hour();
     world.crash(1);
     world.run();
@@ -179,7 +179,7 @@ fn a_clock_that_was_never_set_when_its_node_started_drops_nothing() {
 }
 
 #[test]
-fn a_clock_that_steps_and_is_put_right_drops_nothing() {
+fn corrected_clock_jump_expires_nothing() {
     for wrong in [0, 500_000_000] {
         let mut world = quarter_of_an_hour();
         mislead(&mut world, wrong);
@@ -189,7 +189,7 @@ fn a_clock_that_steps_and_is_put_right_drops_nothing() {
 }
 
 #[test]
-fn what_was_written_while_the_clock_was_behind_is_kept_as_long_as_the_rest() {
+fn records_written_with_slow_clock_get_full_retention() {
     let mut world = quarter_of_an_hour();
     mislead(&mut world, 0);
     world.produce(1, 0, &["new"]);
@@ -222,7 +222,7 @@ impl World {
 }
 
 #[test]
-fn followers_with_full_disks_delete_what_their_leader_has_deleted() {
+fn followers_with_full_disks_trim_to_leader_log_start() {
     for (bytes, seconds, start) in [(Some(3 * BATCH), None, 7), (None, Some(50), 10)] {
         let mut world = world(10);
         [2, 3].into_iter().for_each(|node| world.restart_with_full_disk(node));
@@ -237,7 +237,7 @@ fn followers_with_full_disks_delete_what_their_leader_has_deleted() {
 }
 
 #[test]
-fn a_follower_with_a_full_disk_is_sent_no_records_and_restarts_a_log_that_has_expired() {
+fn follower_with_full_disk_gets_no_records_and_resets_expired_log() {
     let mut world = world(10);
     world.restart_with_full_disk(3);
     for _ in 0..5 {

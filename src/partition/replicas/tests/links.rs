@@ -99,7 +99,7 @@ fn after_lost_records() -> (World, RequestId) {
 }
 
 #[test]
-fn lost_records_are_sent_again_at_the_first_repeated_fetch() {
+fn lost_records_are_resent_on_first_fetch_retry() {
     let (mut world, request) = after_lost_records();
     world.sleep(500);
     assert_eq!(world.replies[&request], first(0));
@@ -107,7 +107,7 @@ fn lost_records_are_sent_again_at_the_first_repeated_fetch() {
 
 /// Each step carries one kind of message: repeated fetch, probe, echo, empty answer, fetch, records.
 #[test]
-fn a_message_that_is_lost_during_recovery_costs_one_more_repeated_fetch() {
+fn message_lost_during_recovery_costs_one_more_fetch_retry() {
     for steps in 0..6 {
         let (mut world, request) = after_lost_records();
         world.run();

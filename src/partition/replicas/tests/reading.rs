@@ -37,7 +37,7 @@ fn reads(world: &mut World) -> Vec<(ReadId, Read)> {
 }
 
 #[test]
-fn the_disk_reads_for_a_few_at_a_time() {
+fn concurrent_disk_reads_are_limited() {
     let mut world = behind(100);
     let first = reads(&mut world);
     assert_eq!(first.len(), 32);
@@ -66,7 +66,7 @@ fn the_disk_reads_for_a_few_at_a_time() {
 
 /// A write may overtake a read, and trim what it was to find.
 #[test]
-fn a_consumer_is_not_given_what_begins_later_than_it_asked() {
+fn consumer_never_gets_records_starting_after_requested_offset() {
     let mut world = behind(1);
     let [(read, what)] = reads(&mut world)[..] else { panic!("one read") };
     let host = world.hosts.get_mut(&id(1)).unwrap();
@@ -77,7 +77,7 @@ fn a_consumer_is_not_given_what_begins_later_than_it_asked() {
 }
 
 #[test]
-fn what_is_committed_can_be_read_from_the_start_while_too_few_are_in_sync() {
+fn committed_records_stay_readable_below_min_isr() {
     let mut world = World::new(1, Settings::default());
     world.produce(1, 0, &["a"]);
     world.sleep(2_000);
@@ -101,7 +101,7 @@ fn what_is_committed_can_be_read_from_the_start_while_too_few_are_in_sync() {
 }
 
 #[test]
-fn a_follower_that_lacks_much_is_sent_a_part_at_a_time_and_all_in_the_end() {
+fn lagging_follower_catches_up_in_bounded_responses() {
     let mut world = World::new(60, Settings { message_bytes: 100, ..Settings::default() });
     world.run();
     world.crash(3);

@@ -60,7 +60,7 @@ fn refused(reason: fn(String) -> JoinRefusal) -> Result<u64, Answer> {
 }
 
 #[test]
-fn a_key_takes_one_use_and_gets_one_id_that_no_member_ever_had() {
+fn each_key_consumes_one_token_use_and_gets_one_unused_id() {
     let mut cluster = with_token();
     cluster.start(9, KeyValue::default()).unwrap();
     cluster.pass(SECOND * 5);
@@ -92,7 +92,7 @@ fn only_an_operator_creates_tokens() {
 }
 
 #[test]
-fn a_member_is_replaced_only_after_its_silence() {
+fn member_is_replaced_only_after_silence_timeout() {
     let mut cluster = with_token();
     let former = NodeId::new(if cluster.leader() == 3 { 2 } else { 3 }).unwrap();
     assert_eq!(
@@ -127,7 +127,7 @@ fn lose_a_follower(cluster: &mut Cluster<KeyValue>) -> u64 {
 }
 
 #[test]
-fn the_loss_of_a_newcomer_costs_no_quorum_and_the_next_one_replaces_both() {
+fn losing_joining_node_keeps_quorum_and_next_one_replaces_both() {
     let mut cluster = with_token();
     let former = lose_a_follower(&mut cluster);
     cluster.start(4, KeyValue::default()).unwrap();
@@ -147,7 +147,7 @@ fn the_loss_of_a_newcomer_costs_no_quorum_and_the_next_one_replaces_both() {
 }
 
 #[test]
-fn a_newcomer_becomes_ready_if_its_predecessor_comes_back_for_good() {
+fn joining_node_becomes_ready_if_predecessor_returns_permanently() {
     let mut cluster = with_token();
     let former = lose_a_follower(&mut cluster);
     cluster.start(4, KeyValue::default()).unwrap();
@@ -159,7 +159,7 @@ fn a_newcomer_becomes_ready_if_its_predecessor_comes_back_for_good() {
 }
 
 #[test]
-fn a_newcomer_becomes_ready_if_its_predecessor_comes_back_as_a_learner() {
+fn joining_node_becomes_ready_if_predecessor_returns_as_learner() {
     let mut cluster = with_replicas();
     let former = lose_a_follower(&mut cluster);
     cluster.ask(cluster.leader(), Caller::Operator, Request::ChangeMembers(vec![Step::Demote(id(former))]));
@@ -216,14 +216,14 @@ fn assert_takes_over(cluster: &mut Cluster<KeyValue>, former: u64) {
 }
 
 #[test]
-fn a_newcomer_is_not_ready_until_it_has_the_replicas_of_its_predecessor() {
+fn joining_node_is_not_ready_until_it_has_predecessors_replicas() {
     let mut cluster = with_replicas();
     let former = lose_a_follower(&mut cluster);
     assert_takes_over(&mut cluster, former);
 }
 
 #[test]
-fn a_predecessor_with_the_only_copy_of_a_partition_gives_up_its_other_replicas() {
+fn predecessor_with_only_copy_of_a_partition_loses_its_other_replicas() {
     let mut cluster = with_replicas();
     let former = if cluster.leader() == 3 { 2 } else { 3 };
     create_topic(&mut cluster, "scratch", &[former]);

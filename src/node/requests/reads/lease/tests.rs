@@ -115,7 +115,7 @@ fn a_lease_is_shorter_than_the_election_timeout_and_a_very_short_timeout_gives_n
 }
 
 #[test]
-fn a_leader_that_was_asked_to_transfer_its_leadership_has_no_lease_in_the_rest_of_its_term() {
+fn leadership_transfer_disables_lease_for_rest_of_term() {
     let mut node = leader_with_lease();
     let request = Request::HandOver { to: Some(id(2)) };
     node.handle(node.cx.now, Input::Request { id: RequestId::new(2), from: Caller::Operator, request });
