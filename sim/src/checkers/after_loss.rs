@@ -1,7 +1,7 @@
-//! (Ours) When an operator has continued the cluster after a loss, running clients learn that the log they knew is gone.
+//! (Ours) After a recovery or a restore, running clients learn that the log they knew is gone.
 //!
-//! Acknowledged commands may be missing. So no session may go on, because it can protect a lock that the log does not know, and no
-//! watch, because its client has seen changes that never happened.
+//! Acknowledged commands may be missing. No session may continue, because it could hold a lock that the log does not
+//! contain. No watch may continue either, because its client may have seen changes that were lost.
 
 use rivven_cluster::id::LogIndex;
 

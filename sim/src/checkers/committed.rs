@@ -1,12 +1,12 @@
-//! Raft §5.3 and §5.4.3: a committed entry is durable on a majority, and never changes.
+//! Raft §5.3 and §5.4.3: a committed entry is durable on a quorum, and never changes.
 //!
-//! When the first node commits an entry, a majority must hold it on disk. The checker's own copies of the disks show
-//! that. A disk that was emptied counts with its former content. Each node that commits the entry later must have the
-//! same log up to there.
+//! When the first node commits an entry, a quorum must have it on disk, according to the checker's own copies of the
+//! disks. A wiped disk counts with its former contents. Every node that commits the entry later must have the same log
+//! up to that entry.
 //!
-//! The majority is one of the committed membership (Raft §6). An entry is committed by the members after the last
-//! membership change before it. While its leader has not applied that change, the members before the change count. A
-//! change itself is committed by the members before it.
+//! The quorum is one of the committed membership (Raft §6), which is the result of the last membership change before
+//! the entry. Until the leader has applied that change, the previous membership counts. A membership change itself is
+//! committed by the membership that precedes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

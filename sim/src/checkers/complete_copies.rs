@@ -1,4 +1,4 @@
-//! KIP-455 and `min.insync.replicas`: no command about a reassignment drops complete copies that are needed.
+//! KIP-455 and `min.insync.replicas`: no reassignment command drops a complete copy that is needed.
 //!
 //! An acknowledged record may be on only `min_in_sync` disks. So after each start, replacement or cancellation of a
 //! reassignment, at least `min_in_sync` complete copies must be left, or all of them if there are fewer. Copies on

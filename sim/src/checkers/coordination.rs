@@ -1,7 +1,7 @@
-//! (Ours) Reads the committed log for the rules of the [coordination workload](crate::workload::coordination).
+//! (Ours) Reads the committed log for the invariants of the [coordination workload](crate::workload::coordination).
 //!
-//! The rules compare the log with what the state machines did and what the clients have learned. All of that is
-//! compared after the run, when every node has applied the whole log.
+//! These checks compare the log with what the state machines did and what the clients observed. They run at the end,
+//! when every node has applied the whole log.
 
 use core::time::Duration;
 use std::collections::BTreeSet;

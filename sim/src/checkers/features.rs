@@ -1,7 +1,7 @@
-//! (Ours, features) No node receives messages that its version cannot decode, and no upgrade locks a member out.
+//! (Ours, features) No node receives a message that it cannot decode, and no upgrade locks a member out.
 //!
-//! A node that was downgraded is not judged. It is expected to halt, and the messages that it receives until then
-//! were meant for its later version. A new node of an earlier version cannot join, either.
+//! A node that was rolled back is exempt. It is expected to halt, and the messages that it receives until then were
+//! meant for its newer version. A new node that runs an earlier version cannot join either.
 
 use std::collections::{BTreeMap, BTreeSet};
 

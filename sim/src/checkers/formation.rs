@@ -1,7 +1,7 @@
-//! (Ours, formation) A cluster forms only when all its founders have durably pledged to this set of founders.
+//! (Ours, formation) A cluster bootstraps only after all founding nodes have durably agreed on the set of them.
 //!
-//! A pledge counts once a disk has reported it as written, or was found to contain it. A founder never withdraws a
-//! pledge, so it counts even if the disk is lost later.
+//! A node records its agreement as a pledge, which counts once its disk has acknowledged the write or is found to
+//! contain it. A node never withdraws a pledge, so the pledge counts even if the disk is lost later.
 
 use std::collections::{BTreeMap, BTreeSet};
 

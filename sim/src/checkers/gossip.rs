@@ -1,6 +1,6 @@
-//! SWIM §4.2: a node's view of a member never goes back. (Ours: in the end all running nodes see each other.)
+//! SWIM §4.2: a node's view of a member never regresses. (Ours: at the end, all running nodes see each other.)
 //!
-//! Suspicions during the run are not checked. They are only hints, and nothing is decided by them.
+//! Suspicions during the run are not checked, because they are only hints.
 
 use std::collections::{BTreeMap, BTreeSet};
 

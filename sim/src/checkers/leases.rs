@@ -1,10 +1,10 @@
-//! (Ours, session) A session ends when it was not used for its lifetime in cluster time: not earlier, and hardly later.
+//! (Ours, session) A session expires after its lifetime without use, in cluster time: not earlier, nor much later.
 //!
-//! The checker reads the times, sessions and commands in the committed log itself. So it knows the entry that ends each
-//! session, and compares it with the entry at which the state machines learned of the end.
+//! The checker reads the times, sessions and commands from the committed log to compute the entry that ends each
+//! session. It compares that entry with the one at which the state machines were told of the end.
 //!
-//! A session may end late while there is no leader, or while the leader is paused. Once the cluster is healthy again,
-//! the leader has to append an entry in time, even if no client sends a command.
+//! A session may expire late while there is no leader or the leader is paused. Once the cluster is healthy again, the
+//! leader must append an entry in time, even if no client sends a command.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,8 @@
-//! Raft §5.4.3 and §9.3, availability: each client is answered that reaches a quorum, and a healed cluster answers all.
+//! Raft §5.4.3 and §9.3, availability: the cluster serves every client that can reach a quorum.
 //!
-//! In the first phase only a random quorum is healed. The clients reach it, and some of the other nodes, too. In the second
-//! phase all nodes are healed. In both, every call that begins after a bounded time must be answered.
+//! The first phase after the faults heals only a random quorum. The clients can reach that quorum and some of the
+//! other nodes. The second phase heals all nodes. In both phases, every call that starts after a bounded recovery time
+//! must get a response.
 
 use super::{Rule, Verdict, broken};
 use crate::scenario::shape::Shape;

@@ -1,6 +1,6 @@
-//! KIP-500, KIP-966: equal logs give equal metadata, an epoch has one leader, and all replicas in sync are active.
+//! KIP-500, KIP-966: equal logs produce equal metadata, an epoch has one leader, and all ISR members are active.
 //!
-//! The rules are implemented here again from their sources, independently of the code that they check.
+//! The invariants are implemented from these sources, independently of the code that they check.
 
 use std::collections::{BTreeMap, BTreeSet};
 

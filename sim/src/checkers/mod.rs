@@ -1,14 +1,15 @@
-//! The checkers: rules that no run may break, one per file, each with its source (Raft, SWIM, KIP) on line one.
+//! The checkers, which verify the invariants of a run.
 //!
-//! A checker sees the inputs, outputs and states of the nodes at the moment they occur. It returns a [`Violation`] or
-//! nothing. It keeps its own records and never relies on the judgement of a node.
+//! Each checker has its own file, whose first line names the source of the invariant (Raft, SWIM or a KIP) or marks it
+//! as "Ours". A checker observes the inputs, outputs and states of the nodes as they occur, and returns a
+//! [`Violation`] if its invariant fails. It keeps its own records and never trusts a node's conclusions.
 //!
 //! # Faults that Raft does not tolerate
 //!
-//! Raft tolerates crashes, and disks that lose data that was not synced. It does not tolerate a disk that loses data
-//! after a sync. Such a node votes twice in a term and drops entries that it acknowledged, and no other node can
-//! detect it. After such a fault ([`Checkers::forgive`]) only two rules are still checked: no node panics
-//! ([`Rule::Invariant`]), and no store returns data that was never written ([`Rule::Stored`]).
+//! Raft tolerates crashes and the loss of unsynced data, but not the loss of synced data. A node that loses synced
+//! data can vote twice in a term and drop entries that it acknowledged, and no other node can detect this. After such
+//! a fault ([`Checkers::forgive`]), only two invariants are checked: no node panics ([`Rule::Invariant`]), and no
+//! store returns data that was never written ([`Rule::Stored`]).
 
 mod acknowledged;
 mod after_loss;

@@ -1,7 +1,8 @@
-//! Dijkstra 1965, mutual exclusion: a lock has at most one holder. (Ours, recipes: and the fencing tokens grow.)
+//! Dijkstra 1965, mutual exclusion: a lock has at most one holder. (Ours, recipes: fencing tokens increase.)
 //!
-//! By the log, the next client may hold a lock only when the key of the client before it is deleted. In real time, that
-//! client must no longer rely on the lock by then. That can be required only while all clocks run equally fast.
+//! In log order, a client may acquire a lock only after the previous holder's key is deleted. In real time, the
+//! previous holder must have stopped relying on the lock by then. The real-time check applies only if all clocks run
+//! at the same speed.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
-//! (Ours, formation) No two clusters with the same name acknowledge writes.
+//! (Ours, formation) No two clusters with the same name acknowledge writes (split brain).
 //!
-//! Two mistakes lead to a second cluster. A single founder that has lost its disk founds its cluster again. And a
-//! node that was started without peers founds a cluster instead of joining one. Most other rules ignore the nodes of
-//! the second cluster, since they would compare two unrelated logs.
+//! Two mistakes can create a second cluster: a sole founding node loses its disk and bootstraps again, or a node that
+//! should join is started without peers and bootstraps instead. Most other checkers ignore the nodes of the second
+//! cluster, because they would compare two unrelated logs.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,9 @@
-//! Herlihy and Wing 1990, by way of Raft §8: the log is the linearization, so it is checked in linear time.
+//! Herlihy and Wing 1990, with Raft §8: the log is the linearization, so linearizability is checked in linear time.
 //!
-//! Each answer contains the log index of its command, or the applied index at which a query was answered. So no
-//! search is needed. The checker applies the commands in log order to a new state machine, with the queries in
-//! between, and compares each answer with the one that the client received. It also checks real time: if one call was
-//! answered before another one was made, it comes first in the log.
+//! Each response contains the log index of its command, or the applied index at which its query ran, so no search is
+//! needed. The checker replays the commands and queries in that order on a new state machine, and compares each result
+//! with the one that the client received. It also checks real-time order: a call that completed before another one
+//! started must come first in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 

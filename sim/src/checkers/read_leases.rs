@@ -1,7 +1,7 @@
-//! Raft thesis §6.4.1: no other node is elected while a leader has a lease, with which it answers reads alone.
+//! Raft thesis §6.4.1: no other node is elected while a leader holds a read lease.
 //!
-//! A client notices a broken lease only if it writes through the new leader and reads from the old one before that lease
-//! ends. This rule notices it as soon as the new leader is elected.
+//! A client observes a violated lease only if it writes through the new leader and reads from the old one before the
+//! lease expires. This checker detects the violation as soon as the new leader is elected.
 
 use rivven_cluster::id::Term;
 

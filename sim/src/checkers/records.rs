@@ -6,8 +6,8 @@
 //!   high watermarks of leaders ───────────┘                                       └─ answers to producers, consumers
 //! ```
 //!
-//! Two kinds of partitions are not checked: those with a forced leader that may lack records, and those that have
-//! lost `min_in_sync` disks, which may have held the only copies of a record.
+//! A partition is not checked after an unclean leader election, or after it has lost `min_in_sync` disks, which may
+//! have held the only copies of a record.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! The names of the rules: those of Raft (Raft Fig. 3) and our own.
+//! The names of the invariants, both those of Raft (Fig. 3) and our own.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 macro_rules! rules {
     ($($(#[$doc:meta])* $rule:ident $name:literal,)*) => {
-        /// A rule that the checkers enforce.
+        /// An invariant that the checkers enforce.
         #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
         pub enum Rule { $($(#[$doc])* $rule,)* }
 
         impl Rule {
-            /// All rules.
+            /// All invariants.
             pub const ALL: &[Rule] = &[$(Rule::$rule,)*];
         }
 
@@ -33,29 +33,29 @@ rules! {
     LogMatching "log-matching",
     /// A leader has every entry that was committed in earlier terms.
     LeaderCompleteness "leader-completeness",
-    /// A committed entry is durable on a majority and never changes.
+    /// A committed entry is durable on a quorum and never changes.
     Committed "committed",
-    /// No two nodes apply different commands, or get different answers, at one index.
+    /// All nodes apply the same command and get the same result at each index.
     StateMachineSafety "state-machine-safety",
     /// Terms and indexes never decrease while a process runs.
     Monotone "monotone",
     /// A message is sent only after the state that it promises is durable.
     DurablePromise "durable-promise",
-    /// A cluster forms only with founders that have all pledged to this set of founders.
+    /// A cluster bootstraps only after all founding nodes have durably agreed on the set of founding nodes.
     Formation "formation",
     /// A damaged disk is rejected, or read as a state that it once had.
     Stored "stored",
     /// An acknowledged command was applied at its index. A failed command was never applied.
     Acknowledged "acknowledged",
-    /// Each answer follows from the log, and the order of the log respects real time.
+    /// Each result follows from the log, and the order of the log respects real time.
     Oracle "oracle",
     /// The history of each register is linearizable.
     Linearizability "linearizability",
     /// The cluster serves requests again after the faults end.
     Liveness "liveness",
-    /// A node's knowledge about a member never goes back: a dead member returns only with a higher epoch.
+    /// A node's view of a member never regresses: a dead member returns only with a higher epoch.
     Gossip "gossip",
-    /// Equal logs give equal metadata, a leader epoch has one leader, and replicas in sync are active.
+    /// Equal logs produce equal metadata, a leader epoch has one leader, and all ISR members are active.
     Metadata "metadata",
     /// A committed record never changes, every leader has it, and no record is committed twice.
     Records "records",
@@ -65,19 +65,19 @@ rules! {
     SessionIds "session-ids",
     /// Only one leader uses a fencing token, even after a forced recovery or a restore.
     FencingTokens "fencing-tokens",
-    /// No start, replacement or cancellation of a reassignment gives up complete copies that are needed.
+    /// Starting, replacing or canceling a reassignment never drops a complete copy that is needed.
     CompleteCopies "complete-copies",
     /// The only survivor of a forced recovery or a restore leads all partitions of which it has a replica.
     Survivor "survivor",
     /// A lock has at most one holder at a time, and later holders have higher fencing tokens.
     MutualExclusion "mutual-exclusion",
-    /// No other node is elected while a leader has a lease for reads.
+    /// No other node is elected while a leader holds a read lease.
     ReadLeases "read-leases",
-    /// A session ends when it was not used for its lifetime, not earlier and hardly later.
+    /// A session expires after its lifetime without use: never earlier, and in a healthy cluster not much later.
     Leases "leases",
     /// A client that watches keys gets each of their changes once and in order.
     Watches "watches",
-    /// The answers to transactions and reads follow from the log, whose order respects real time.
+    /// The results of transactions and reads follow from the log, whose order respects real time.
     Transactions "transactions",
     /// No node receives a message that its version cannot decode, and the feature level never exceeds what a member
     /// supports.
@@ -86,11 +86,11 @@ rules! {
     Resources "resources",
     /// A forged message that contradicts itself or the state of its receiver is rejected.
     Lies "lies",
-    /// No node has to reject a message that no correct peer can send.
+    /// No node rejects a message from a correct peer as invalid.
     Alarm "alarm",
-    /// The rules of the application hold on every node.
+    /// The application's own invariants hold on every node.
     Application "application",
-    /// No assertion fails in the state machines, and no node halts without a reason.
+    /// No node panics, and no node halts without a reason.
     Invariant "invariant",
 }
 
@@ -105,10 +105,10 @@ impl FromStr for Rule {
     }
 }
 
-/// A rule that was broken.
+/// A violation of an invariant.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Violation {
-    /// The rule that was broken.
+    /// The invariant that was violated.
     pub rule: Rule,
     /// Description of the violation.
     pub what: String,

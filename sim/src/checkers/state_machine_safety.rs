@@ -1,7 +1,7 @@
 //! Raft §5.4.3, state machine safety: no two nodes apply different commands at one index.
 //!
-//! All nodes also get the same answers. Each node applies the commands in order and without gaps. After a restart it
-//! begins again at its snapshot.
+//! All nodes must also get the same results. Each node applies the commands in order and without gaps, and resumes
+//! from its snapshot after a restart.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

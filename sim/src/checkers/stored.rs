@@ -1,9 +1,9 @@
-//! (Ours, stored) A damaged disk may lose its last batch, once per damage, but never returns invented data.
+//! (Ours, stored) A store may lose its last batch once per corruption, but never returns data that was not written.
 //!
-//! After a silent disk fault, a store may find the state before its last batch. The newest blocks were misdirected or
-//! have changed, which looks like a batch that was in progress when the power failed. Nothing on the disk shows the
-//! difference. But each earlier batch has a successor on the disk. So the store must reject any other loss, and any
-//! data that was never written. Only a disk that was replaced by an older copy of itself goes back further.
+//! After silent corruption, a store may recover the state before its last batch. If the newest blocks were misdirected
+//! or changed, they are indistinguishable from a batch that a power loss interrupted. Every earlier batch has a
+//! successor on the disk, so the store must detect any other loss and reject the disk. Only a disk that was replaced
+//! by an older copy of itself may return an older state.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,7 +1,7 @@
 //! (Ours, survivor) The only survivor of a recovery or a restore leads every partition of which it has a replica.
 //!
-//! It must do so without an order of the operator, since no better copy will ever appear. The content of its logs is
-//! checked like that of any other leader: see [`Records::goes_on_alone`](super::Records::goes_on_alone).
+//! It must do so without operator action, because no better copy will ever appear. Its logs are checked like those of
+//! any other leader; see [`Records::goes_on_alone`](super::Records::goes_on_alone).
 
 use std::collections::BTreeSet;
 

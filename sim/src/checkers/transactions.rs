@@ -1,8 +1,8 @@
-//! Herlihy and Wing 1990: transactions are linearizable. Answers follow from the log, and its order respects real time.
+//! Herlihy and Wing 1990: transactions are linearizable, with the log as the linearization.
 //!
-//! The checker executes the transactions in the log itself, in the simplest way: without limits, shared parts and
-//! indexes. It compares its answers with those of the state machines, and with what the clients received. Every read
-//! has to return the keys as they were at its index.
+//! The checker applies the transactions in the log to a simple model without limits, structural sharing or indexes. It
+//! compares the model's results with those that the state machines returned and the clients received. Every read must
+//! return the keys as they were at its index.
 
 use std::collections::BTreeMap;
 

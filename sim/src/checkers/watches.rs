@@ -1,6 +1,6 @@
-//! (Ours, watch) A client that watches keys gets each change of the log once, in order and without gaps.
+//! (Ours, watch) A watch delivers each change of its keys exactly once, in order and without gaps.
 //!
-//! That must hold across lost connections, and whichever nodes answer.
+//! This must hold across lost connections, whichever nodes serve the watch.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,13 @@
-//! Draws the plan of faults of a seed: bursts with pauses between them, within what the protocols must survive.
+//! Generates the fault plan of a seed: bursts of faults with pauses between them.
 //!
-//! Each seed uses a random subset of the kinds ("swarm testing"). So some runs see one kind many times, and rare
-//! combinations occur without all other kinds.
+//! Each seed uses a random subset of the kinds of faults (swarm testing). Some runs therefore see one kind many times,
+//! and rare combinations occur without interference from the other kinds.
 //!
-//! # The budget
+//! # The fault budget
 //!
-//! A node whose disk was wiped, rolled back or damaged may never serve again, and may have lost what it promised. So
-//! the damaged nodes of a run, together with those that stay broken when a quorum is healed, are always a minority. All
-//! other faults may hit any number of nodes at once.
+//! A node whose disk was wiped, rolled back or damaged may never serve again, and may have lost state that it
+//! promised. The damaged nodes of a run, together with those that stay faulty while a quorum is healed, are therefore
+//! always a minority. All other faults may affect any number of nodes at once.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
-//! Faults as data, with a time and a target, and the counts of their effects.
+//! The faults that the simulator injects, the fault plan of a run, and counters of their effects.
 //!
-//! A fault counts only if it had an effect, such as a dropped message or a lost block. A sweep reports each kind of
-//! fault that never had one, because such a fault tests nothing.
+//! A fault plan is a list of [`Window`]s, each with a [`Fault`], a start and an end. A fault counts only if it had an
+//! effect, such as a dropped message or a lost block. A sweep reports each planned kind of fault that never had an
+//! effect, because it tested nothing.
 
 mod draw;
 mod effects;
@@ -72,7 +73,7 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
-    /// These nodes and the others cannot reach each other.
+    /// A network partition separates these nodes from the others.
     Partition {
         /// The nodes on one side.
         island: Vec<u64>,
@@ -107,7 +108,7 @@ pub enum Fault {
         /// Time for which the path is broken, and then works, in milliseconds.
         period: u64,
     },
-    /// The clients do not reach a node, and the other nodes do.
+    /// Clients cannot reach a node, but the other nodes can.
     Unreachable {
         /// The node.
         node: u64,
@@ -142,12 +143,12 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
-    /// The process of a node is killed, and its disk is emptied.
+    /// The process of a node is killed, and its disk is wiped.
     DiskWiped {
         /// The node.
         node: u64,
     },
-    /// The process of a node is killed, and its disk returns to an earlier state.
+    /// The process of a node is killed, and its disk is rolled back to an earlier state.
     OldDisk {
         /// The node.
         node: u64,
@@ -159,14 +160,14 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
-    /// The clock of a node jumps ahead when the fault begins.
+    /// The monotonic clock of a node jumps forward when the fault starts.
     ClockJump {
         /// The node.
         node: u64,
         /// Size of the jump, in milliseconds.
         ahead: u64,
     },
-    /// The clock of a node is too fast or too slow.
+    /// The monotonic clock of a node runs too fast or too slow.
     ClockDrift {
         /// The node.
         node: u64,
@@ -195,12 +196,12 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
-    /// A write to a node's disk goes to the wrong place.
+    /// A write to a node's disk lands at the wrong position.
     Misdirection {
         /// The node.
         node: u64,
     },
-    /// Parts of a node's disk decay: bits change permanently, or the disk cannot read a sector any more.
+    /// A node's disk decays: bits flip permanently, or a sector becomes unreadable.
     BitRot {
         /// The node.
         node: u64,
@@ -215,42 +216,42 @@ pub enum Fault {
         /// The voter.
         node: u64,
     },
-    /// An operator transfers the leadership to a node.
+    /// An operator transfers leadership to a node.
     HandOver {
         /// The node.
         node: u64,
     },
-    /// When it begins, all nodes but one are lost for good. When it ends, that node is stopped, recovered and started.
+    /// All nodes but one are permanently lost. When the fault ends, the survivor is stopped, recovered and restarted.
     Recovery {
         /// The node that remains.
         node: u64,
     },
-    /// When it begins, a node is stopped and backed up. When it ends, all nodes are lost for good, and the backup is
+    /// A node is stopped and backed up. When the fault ends, all nodes are permanently lost, and the backup is
     /// restored.
     Restore {
         /// The node that is backed up.
         node: u64,
     },
-    /// The founder starts with an empty disk and its first configuration file, which lists no peers.
+    /// The founding node restarts with an empty disk and its original configuration, which lists no peers.
     FounderEmptied {
-        /// The founder.
+        /// The founding node.
         node: u64,
     },
-    /// The founder starts with a damaged disk and its first configuration file, which lists no peers.
+    /// The founding node restarts with a damaged disk and its original configuration, which lists no peers.
     FounderDamaged {
-        /// The founder.
+        /// The founding node.
         node: u64,
     },
     /// The configuration files of some nodes list peers under other names than the peers use for themselves.
     TwoNames,
-    /// When it begins, all nodes stop. When it ends, they start, and can be reached only at new addresses.
+    /// All nodes stop. When the fault ends, they restart and are reachable only at new addresses.
     Relocation,
-    /// An operator removes several voters in one change, and repeats the request until it is done.
+    /// An operator removes several voters in one membership change, and retries until it succeeds.
     JointRemoval {
         /// The voters.
         nodes: Vec<u64>,
     },
-    /// The machine of a stopped node is copied, and both copies run until the fault ends.
+    /// The host of a stopped node is cloned, and both copies run until the fault ends.
     Clone {
         /// The node ID that both copies use.
         node: u64,
@@ -281,7 +282,7 @@ impl Fault {
         }
     }
 
-    /// Returns the node whose process, clock or disk is affected; `None` for faults of the network.
+    /// Returns the node whose process, clock or disk is affected, or `None` for a network fault.
     pub fn target(&self) -> Option<u64> {
         match self {
             Fault::PowerLoss { node }
@@ -332,7 +333,7 @@ impl Fault {
         }
     }
 
-    /// Checks that all numbers are in their ranges. It does not check that the nodes exist.
+    /// Returns `true` if all parameters are in range. Does not check that the nodes exist.
     #[must_use]
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others have no numbers but those of nodes")]
     pub fn has_sound_sizes(&self) -> bool {
@@ -354,7 +355,7 @@ impl Fault {
         }
     }
 
-    /// Returns what a loss of power leaves of the unsynced writes.
+    /// Returns what happens to unsynced writes when this fault cuts the power.
     #[must_use]
     pub fn power_cut(&self) -> Cut {
         let kind = self.kind();

@@ -1,8 +1,8 @@
-//! Adds an operation on the whole cluster to a plan.
+//! Adds a cluster operation, such as a recovery or a restore, to a fault plan.
 //!
-//! The operation is drawn from its own stream, after the other faults. Faults that would make it impossible are
-//! removed, such as a wiped disk when only one node will remain, or a partition while the founder searches for its
-//! cluster. All others stay.
+//! The operation is generated from its own random stream, after the other faults. Faults that would make it impossible
+//! are removed, such as a wiped disk when only one node will remain, or a network partition while the founding node
+//! searches for its cluster.
 
 use rivven_cluster::rng::Stream;
 

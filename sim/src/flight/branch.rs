@@ -1,12 +1,10 @@
-//! Replays a flight without one of its inputs: what if this message had been lost?
+//! Replays a flight recording without one of its inputs, such as a message.
 //!
-//! The node gets all other inputs of the recording. As long as its outputs are the same, the missing input has made no
-//! difference yet, and the recording continues.
+//! The node receives all other recorded inputs. The replay follows the recording as long as the outputs match.
 //!
-//! After the first different output, the node runs in a small pure world. Time passes, its writes become durable, and
-//! its snapshots are built and saved. The other nodes still send what they sent in the recording, at the same times.
-//! They do not react to the new outputs, so the branch becomes less meaningful the longer it runs. The first difference
-//! is what counts.
+//! After the first different output, the node runs in a small pure world, in which time passes, writes become durable,
+//! and snapshots are built and saved. Its peers still send the recorded messages at the recorded times. They do not
+//! react to the new outputs, so the branch becomes less meaningful the longer it runs. Look at the first difference.
 
 use core::time::Duration;
 use std::collections::VecDeque;

@@ -1,13 +1,13 @@
-//! Replays flights: recordings of nodes in production.
+//! Replays flight recordings of production nodes.
 //!
-//! A [`Flight`] contains the inputs and outputs of a node (see [`rivven_cluster::flight`]). Here a bare node gets the
-//! same inputs and must have the same outputs. Its invariants are checked whenever it has no more outputs. Panics are
-//! caught, because a flight is a file with any contents.
+//! A [`Flight`] contains the inputs and outputs of a node (see `rivven_cluster::proto::flight`). The replay feeds the
+//! inputs to a sans-IO node, which must produce the same outputs. It checks the node's invariants whenever the outputs
+//! are drained, and catches panics, because the file can contain anything.
 //!
-//! The replay has a trace and a picture like any other run. The peers have lanes in the picture, too. Their messages
-//! are drawn at the time when they arrived at the node, and messages to them at the time when they were sent.
+//! A replay has a trace and a timeline like any other run, and the timeline has a lane for each peer. Incoming
+//! messages appear at the time that the node received them, and outgoing messages at the time that it sent them.
 //!
-//! [`branch`](mod@branch) omits an input: "what if this message had been lost?"
+//! [`branch`](mod@branch) omits one input, for example to show what would have happened if a message had been lost.
 
 pub mod branch;
 

@@ -1,4 +1,4 @@
-//! A simulated member: its machines, its program, and their messages.
+//! A simulated group member: its sans-IO machines, its application, and their messages.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

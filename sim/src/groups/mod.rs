@@ -1,15 +1,16 @@
-//! One consumer group alone, with random faults.
+//! Simulates one consumer group under random faults.
 //!
-//! The members are the machines of the library, `Group` and `Reader`, on the real map. The cluster is a model, so a seed takes
-//! milliseconds. Members come, leave, crash, pause and lose their sessions. Leaders change, also uncleanly; the topic is
-//! extended, trimmed and created again; an operator resets positions. One seed in three has no failures.
+//! The members run the production `Group` and `Reader` machines and the production key-value store. The cluster is a
+//! model, so a seed takes milliseconds. Members join, leave, crash, pause and lose their sessions. Leaders change,
+//! sometimes in unclean elections. The topic is extended, trimmed and recreated, and an operator resets positions. One
+//! seed in three has no failures.
 //!
-//! | rule | when |
+//! | Invariant | Applies |
 //! |---|---|
-//! | the group has finished each record of the final logs | always |
-//! | no record is delivered twice | without failures |
-//! | what is committed together with a record is committed once | unless that record was out of the log for a time |
-//! | a partition has one owner, and shares differ by one at most in the end | always |
+//! | The group has processed every record of the final logs. | always |
+//! | No record is delivered twice. | in runs without failures |
+//! | Data that is committed together with a record is committed once. | unless the record temporarily left the log |
+//! | A partition has one owner, and the final assignments differ in size by at most one. | always |
 
 mod member;
 mod topic;

@@ -1,8 +1,8 @@
-//! Three nodes under load, with rules about time.
+//! Simulates three nodes under load, and checks deadlines.
 //!
-//! The other worlds have so many faults at once that no deadline can be tight. Here each seed has one disturbance, of random size
-//! and moment. A turn takes all inputs that wait, and costs time for each input and each byte of a state. No step may take more
-//! than 20 ms.
+//! The cluster worlds inject too many faults at once to enforce tight deadlines. Here, each seed has one disturbance
+//! of random size and timing. A node processes all pending inputs as a batch, and each input and each byte of state
+//! costs simulated time. No step may take longer than 20 ms.
 
 mod world;
 

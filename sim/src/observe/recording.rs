@@ -1,8 +1,8 @@
-//! Recordings of processes in the turmoil world, to be replayed on a bare [`Node`].
+//! Records the processes of the turmoil world for replay on a sans-IO [`Node`].
 //!
-//! The outputs of a machine depend only on its initial state and its inputs. So a process of the turmoil world, with
-//! QUIC, TLS and a store around it, must have the same outputs as a bare node that gets the same inputs from a short
-//! loop. This shows that both worlds run the same node.
+//! A node's outputs depend only on its initial state and its inputs. A node that runs with QUIC, TLS and a store must
+//! therefore produce the same outputs as one that receives the same inputs from a simple loop. This shows that both
+//! worlds run the same node.
 
 use std::sync::{Arc, Mutex};
 

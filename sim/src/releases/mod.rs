@@ -1,12 +1,11 @@
-//! Nodes of earlier releases in simulated clusters, as during a rolling upgrade.
+//! Runs nodes of earlier releases in a simulated cluster, as during a rolling upgrade.
 //!
-//! Each process of such a node is a process of the operating system. It runs the node, the state machine and the segment log
-//! of the release (`examples/released_node`), compiled with its library. The simulator passes it inputs and gets outputs, and
-//! copies the files of the log when the process starts and ends. So the present release reads what the earlier one has
-//! written, and both understand each other's messages.
+//! Each such node is a child process (`examples/released_node`) that is compiled against the earlier library and runs
+//! its node, state machine and segment log. The simulator exchanges inputs and outputs with the process, and copies
+//! the log files when it starts and ends. This tests that the current release reads the files of the earlier one, and
+//! that both understand each other's messages.
 //!
-//! The disk of such a node is sound while the process runs: the bugs of a release with broken disks cannot be repaired any
-//! more.
+//! The disk of such a node has no faults while its process runs, because a published release cannot be fixed.
 
 pub(crate) mod protocol;
 

@@ -1,7 +1,7 @@
-//! What the simulator and a node of an earlier release tell each other, over the standard input and output of the node.
+//! The messages between the simulator and a node of an earlier release, on the node's standard input and output.
 //!
-//! The node is compiled with the library of that release, and this file with both. The types of the library have the same
-//! encoded form in all releases, since they are in messages and recordings.
+//! This file is compiled against both versions of the library. The library's types have the same encoding in all
+//! releases, because they appear in messages and recordings.
 
 use std::collections::VecDeque;
 use std::io::{Error, Read, Write};

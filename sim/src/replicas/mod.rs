@@ -1,15 +1,14 @@
-//! Simulation of one partition on five nodes with all their faults, at millions of steps per minute.
+//! Simulates the replication of one partition on five nodes, at millions of steps per minute.
 //!
-//! The replicas and the metadata are production state machines; this module simulates only what is between them. The
-//! network loses, repeats and reorders messages. Disks lose what was not synced. Processes crash and restart, and
-//! nodes lose their disk. The operator and the controller act at random. A seed may draw everything that is possible
-//! in production: a leader that does not know that it was replaced, metadata views with changes skipped, proposals
-//! that arrive a minute late.
+//! The replicas and the metadata run production code, and this module simulates their environment. The network loses,
+//! duplicates and reorders messages. Processes crash and lose unsynced data, and nodes lose their disks. The operator
+//! and the controller act at random. A run can include a leader that does not know that it was replaced, a node that
+//! skips metadata versions, or a proposal that arrives a minute late.
 //!
-//! The rules are checked after each step. Committed records never change. Every replica that may be elected has all
-//! of them on its disk. There is at most one leader per epoch. The number of disks that may be lost is what the topic
-//! promises to survive: one less than `min_in_sync`. In the end all faults end, and within a bounded number of rounds
-//! all replicas must have all records.
+//! Three invariants are checked after each step: committed records never change, every replica that is eligible for
+//! election has all of them on its disk, and an epoch has at most one leader. A run loses no more disks than the topic
+//! promises to survive, which is `min_in_sync - 1`. After the faults end, all replicas must have all records within a
+//! bounded number of rounds.
 
 mod check;
 mod heal;

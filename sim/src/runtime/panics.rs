@@ -1,4 +1,4 @@
-//! Panics as results: a world that panics has broken a rule.
+//! Catches panics, so that they can be reported as violations.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,7 +1,7 @@
-//! Runs several threads one at a time. A seed decides which of them goes on, so a run can be repeated exactly.
+//! Runs several threads one at a time. A seed decides which thread continues, so the schedule is deterministic.
 //!
-//! A thread offers its turn to the others with [`Turns::pass`]. It must not hold a lock then that another thread may want:
-//! that thread would block and keep the turn.
+//! A thread yields with [`Turns::pass`]. It must not yield while it holds a lock that another thread may need, because
+//! that thread would block without yielding and deadlock the run.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

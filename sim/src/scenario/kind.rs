@@ -1,10 +1,8 @@
-//! Kinds of runs. Each kind gets a share of the processor time of a sweep, not of its seeds.
+//! Kinds of runs, and how a sweep divides its CPU time among them.
 //!
-//! A bug that needs a few events is found soonest by many short runs. Others need a long load, an operation on the whole
-//! cluster, redb, or a cluster of an unusual size. These runs cost more, so there are fewer of them.
-//! The [guide](crate::guide#kinds-of-runs) has a table of them.
-//!
-//! The number of a seed decides its kind.
+//! Many short runs are the fastest way to find a bug that needs only a few events. Other bugs need sustained load, a
+//! cluster operation, redb, or an unusually large cluster. Those runs cost more, so they get fewer seeds. The seed
+//! determines the kind. The [guide](crate::guide#kinds-of-runs) lists the kinds.
 
 use super::WorldKind;
 
@@ -31,10 +29,10 @@ const PURE: [(Kind, u64); 5] =
 const TURMOIL: [(Kind, u64); 4] =
     [(Kind::Short, 700), (Kind::Long, 80), (Kind::Operation, 120), (Kind::Redb, 100)];
 
-/// The seeds before this one are long in the pure world: programs that follow the guide run them, and expect some work.
+/// In the pure world, seeds below this one are long runs, so that an example that runs the first seeds does real work.
 pub const FIRST_SHORT: u64 = 4;
 
-/// Numbers below this one tell the runs of a kind apart.
+/// Number of variants of each kind of run.
 pub const VARIANTS: u64 = 1000;
 
 impl Kind {
@@ -58,7 +56,7 @@ impl Kind {
         (Kind::Short, 0)
     }
 
-    /// Checks that the faults of such a run end after some seconds.
+    /// Returns `true` if the faults of this kind of run end after a few seconds.
     #[must_use]
     pub fn is_short(self) -> bool {
         matches!(self, Kind::Short | Kind::Redb)

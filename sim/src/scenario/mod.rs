@@ -1,7 +1,7 @@
-//! A scenario: everything that defines a run, as data that can be saved, edited and replayed.
+//! Scenarios, which define a run as data that can be saved, edited and replayed.
 //!
-//! A seed draws a scenario. Shrinking removes faults from it, and a file can preserve it. The scenario keeps its seed,
-//! because the seed still decides what the clients do and the details of each fault.
+//! [`Scenario::draw`] generates a scenario from a seed, and shrinking removes faults from it. The scenario keeps its
+//! seed, which still determines what the clients do and the details of each fault.
 
 pub mod kind;
 pub mod shape;
@@ -15,13 +15,13 @@ use self::kind::Kind;
 use self::shape::{LEASE_DRIFT_MAX, NODES_MAX, NODES_MAX_LARGE, Shape};
 use crate::faults::{self, Fault, FaultKind, Window};
 
-/// Format of scenario files. Other formats are rejected.
+/// The version of the scenario file format. Other versions are rejected.
 pub const SCENARIO_FORMAT: u64 = 1;
 
 /// Longest time in a scenario, in milliseconds: one hour. It is also the largest ID of a fault.
 const TIME_MAX: u64 = 3_600_000;
 
-/// The worlds in which a scenario can be played.
+/// The world that runs a scenario.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum WorldKind {
@@ -40,28 +40,28 @@ impl core::fmt::Display for WorldKind {
     }
 }
 
-/// Everything that defines a run.
+/// The complete definition of a run: a seed, a world, a shape and a fault plan.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Scenario {
-    /// Format of the file: [`SCENARIO_FORMAT`].
+    /// The version of the file format, [`SCENARIO_FORMAT`].
     pub format: u64,
-    /// Seed of everything that the scenario does not define.
+    /// The seed for all random choices during the run.
     pub seed: u64,
-    /// World in which it is played.
+    /// The world that runs the scenario.
     pub world: WorldKind,
-    /// Size, speed and load of the cluster.
+    /// The size, timing and load of the cluster.
     pub shape: Shape,
-    /// Plan of faults.
+    /// The fault plan.
     pub faults: Vec<Window>,
 }
 
-/// Error for a scenario file that cannot be used. Nothing was run.
+/// An error from [`Scenario::parse`].
 #[derive(Debug, thiserror::Error)]
 pub enum ScenarioError {
     /// The file is not a scenario.
     #[error("not a scenario: {0}")]
     Syntax(#[from] serde_json::Error),
-    /// Another version of this program has written the file.
+    /// The file uses a format version that this build does not support.
     #[error("the scenario has format {found}, but this build supports only format {SCENARIO_FORMAT}")]
     Format {
         /// Format of the file.
@@ -73,12 +73,12 @@ pub enum ScenarioError {
 }
 
 impl Scenario {
-    /// Draws the scenario of a seed.
+    /// Generates the scenario for a seed.
     pub fn draw(seed: u64, world: WorldKind) -> Scenario {
         Scenario::draw_without(seed, world, &BTreeSet::new())
     }
 
-    /// Draws the scenario of a seed without some kinds of faults.
+    /// Generates the scenario for a seed, excluding the given kinds of faults.
     pub fn draw_without(seed: u64, world: WorldKind, without: &BTreeSet<FaultKind>) -> Scenario {
         let root = Seed::new(seed).child("scenario", 0);
         let (kind, variant) = Kind::of(seed, world);
@@ -112,7 +112,7 @@ impl Scenario {
 
     /// Creates a scenario for the pure world from the input of a fuzzer.
     ///
-    /// The first two bytes are the seed, the next sixteen decide the shape, and the rest the faults.
+    /// The first two bytes are the seed, the next sixteen determine the shape, and the rest determine the faults.
     pub fn of_tape(tape: &[u8]) -> Scenario {
         let (seed, tape) = tape.split_at(tape.len().min(2));
         let (shape, faults) = tape.split_at(tape.len().min(16));
@@ -130,12 +130,12 @@ impl Scenario {
         Scenario { format: SCENARIO_FORMAT, seed, world, shape, faults: Vec::new() }
     }
 
-    /// Returns the seed of all random draws of the run.
+    /// Returns the seed from which the run derives all its random streams.
     pub fn root(&self) -> Seed {
         Seed::new(self.seed).child("run", 0)
     }
 
-    /// Checks that the monotonic clock of no node jumps or drifts.
+    /// Returns `true` if no node's monotonic clock jumps or drifts.
     pub fn has_even_clocks(&self) -> bool {
         let is_uneven =
             |window: &Window| matches!(window.fault, Fault::ClockJump { .. } | Fault::ClockDrift { .. });
@@ -146,7 +146,7 @@ impl Scenario {
     ///
     /// # Errors
     ///
-    /// [`ScenarioError`], with the reason.
+    /// Returns an error if the text is not a scenario, has an unsupported format version, or contains invalid values.
     pub fn parse(text: &str) -> Result<Scenario, ScenarioError> {
         #[derive(Deserialize)]
         struct Header {
@@ -161,12 +161,12 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// Formats the scenario as a file.
+    /// Serializes the scenario as indented JSON, which [`Scenario::parse`] reads.
     pub fn to_text(&self) -> String {
         serde_json::to_string_pretty(self).expect("a scenario has only plain fields")
     }
 
-    /// Formats the scenario as one line.
+    /// Serializes the scenario as one line of JSON.
     pub fn to_line(&self) -> String {
         serde_json::to_string(self).expect("a scenario has only plain fields")
     }
@@ -261,7 +261,7 @@ impl Scenario {
     }
 }
 
-/// Keeps the faults of clocks within what leases for reads tolerate.
+/// Limits clock faults to what read leases tolerate.
 fn steady_clocks(faults: &mut Vec<Window>) {
     for window in faults.iter_mut() {
         if let Fault::ClockDrift { ppm, .. } = &mut window.fault {

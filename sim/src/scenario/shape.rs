@@ -1,7 +1,8 @@
-//! The shape of a run: its size, speed and load. It is drawn from the seed and saved with the plan of faults.
+//! The shape of a run: the size, timing and load of the cluster.
 //!
-//! Values are often small or odd on purpose ("swarm testing"): one node or seven, a limit of two commands at a time, a
-//! disk slower than an election. What is rare in production is common here.
+//! The shape is generated from the seed and saved with the fault plan. Its values are often deliberately extreme
+//! (swarm testing), such as a single node, a limit of two commands in progress, or a write that takes longer than an
+//! election. This makes conditions that are rare in production common in a sweep.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -21,64 +22,64 @@ use super::kind::{Kind, VARIANTS};
 /// Time in which a producer may repeat a batch. Simulated producers stop earlier, by any clock.
 const RETRIES_WITHIN: Duration = Duration::from_secs(4);
 
-/// Kind of the disks in the pure world.
+/// The kind of store. The in-memory model exists only in the pure world.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Store {
-    /// Whole batches in memory: the contract of a store, without files.
+    /// An in-memory model of the storage contract, which keeps whole batches.
     Batches,
     /// redb, on a simulated block device.
     Redb,
-    /// The segment log, in a simulated folder.
+    /// The segment log, in a simulated directory.
     Segments,
 }
 
 /// The shape of a run. Times are in milliseconds unless their name says otherwise.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Shape {
-    /// Number of nodes, from 1.
+    /// Number of nodes. Node IDs start at 1.
     pub nodes: u64,
-    /// Number of newcomers. These are the last nodes: they join the founded cluster later, and know only one address.
+    /// Number of joining nodes. They have the highest IDs, start later, and know only one address.
     #[serde(default)]
     pub newcomers: u64,
-    /// Time without contact after which a standby newcomer replaces a voter; 0 is never.
+    /// Time without contact after which a standby learner replaces a voter; 0 disables replacement.
     #[serde(default)]
     pub replace_after: u64,
     /// Interval between two probes of a node; 0 if the nodes do not gossip.
     #[serde(default)]
     pub gossip_period: u64,
-    /// Whether the nodes have no seeds for gossip. Then they meet only through their connections.
+    /// Whether the nodes have no gossip seeds, and discover each other only through their connections.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub without_gossip_seeds: bool,
-    /// Whether one of two name servers is down. Then each lookup of a name takes some seconds.
+    /// Whether one of two DNS servers is down, so that each lookup takes seconds.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub slow_names: bool,
-    /// Whether the name service also has an earlier address of each node, where nothing answers. While there are faults, it has no
-    /// other one of a node that has lost its disk.
+    /// Whether DNS also returns a stale, unreachable address for each node. During the faults, it returns only that
+    /// address for a node that has lost its disk.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub stale_names: bool,
-    /// Whether the certificate authority is replaced while there are faults.
+    /// Whether the certificate authority (CA) is rotated during the faults.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub renews_certificates: bool,
     /// Interval of the heartbeats that nodes send for their partitions; 0 if there are no partitions.
     #[serde(default)]
     pub beat_interval: u64,
-    /// Absence after which the replicas of a node move to other nodes; 0 is never.
+    /// Downtime after which a node's replicas move to other nodes; 0 disables this.
     #[serde(default)]
     pub relieve_after: u64,
-    /// Time from which the nodes are upgraded, one after the other; 0 if all start with the current version.
+    /// Start of the rolling upgrade; 0 if all nodes start with the current version.
     #[serde(default)]
     pub upgrade_at: u64,
-    /// Time when one node returns to the earlier version for a while; 0 is never.
+    /// Time at which one node is temporarily rolled back to the earlier version; 0 if there is no rollback.
     #[serde(default)]
     pub downgrade_at: u64,
-    /// Number of successors. These are the last newcomers: they join the node that remains after a recovery or restore.
+    /// Number of joining nodes, counted from the last, that join the survivor of a recovery or restore.
     #[serde(default)]
     pub successors: u64,
     /// The node that remains after a recovery or restore; 0 if there is none.
     #[serde(default)]
     pub survivor: u64,
-    /// Time when that node starts again.
+    /// Time at which the survivor restarts.
     #[serde(default)]
     pub goes_on_at: u64,
     /// Number of partitions of one large topic; 0 if there is none.
@@ -90,7 +91,7 @@ pub struct Shape {
     /// Number of clients that take locks, execute transactions and watch keys; 0 if there are none.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub coordinators: u64,
-    /// Whether a leader answers reads by a lease. Then no clock jumps, and none drifts by more than [`LEASE_DRIFT_MAX`].
+    /// Whether leaders use read leases. If so, no clock jumps, and none drifts by more than [`LEASE_DRIFT_MAX`].
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub lease_reads: bool,
     /// Number of clients.
@@ -116,23 +117,23 @@ pub struct Shape {
     /// Size of one part of a snapshot, in bytes.
     #[serde(default = "limits::snapshot_part_bytes")]
     pub snapshot_part_bytes: u64,
-    /// Pause of a client before its next command: at least the first value, less than the second.
+    /// A client's pause before its next command, as a half-open range.
     pub think: (u64, u64),
-    /// Time for which a client waits for one command.
+    /// A client's timeout for one command.
     pub patience: u64,
     /// Number of keys that all clients share.
     pub shared_keys: u64,
     /// Maximum length of a value, in bytes.
     pub value_bytes_max: u64,
-    /// Time that a message takes, in microseconds: at least the first value, less than the second.
+    /// Message latency in microseconds, as a half-open range.
     pub message_micros: (u64, u64),
-    /// Time that a write takes, in microseconds: at least the first value, less than the second.
+    /// Write latency in microseconds, as a half-open range.
     pub write_micros: (u64, u64),
-    /// One of this many writes is slow.
+    /// One in this many writes is slow.
     pub slow_write_in: u64,
-    /// Longest time of a slow write.
+    /// Maximum latency of a slow write.
     pub slow_write: u64,
-    /// Kind of the disks.
+    /// The store that the nodes use.
     pub store: Store,
     /// Time by which all faults have ended, except those of a minority of nodes.
     pub faults_until: u64,
@@ -142,13 +143,13 @@ pub struct Shape {
     pub work_until: u64,
     /// End of the run. All nodes must have caught up by then.
     pub ends: u64,
-    /// Whether the phases after the faults end as soon as the cluster serves its clients again. `quorum_until`, `work_until`
-    /// and `ends` are limits then.
+    /// Whether the phases after the faults end as soon as the cluster serves its clients again. If so, `quorum_until`,
+    /// `work_until` and `ends` are upper bounds.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub ends_early: bool,
 }
 
-/// Time of a lookup if one of two name servers is down, in milliseconds. It is longer than any node waits for a connection.
+/// Duration of a DNS lookup while one of two servers is down, in milliseconds. It exceeds a node's connect timeout.
 pub const SLOW_LOOKUP: u64 = 2500;
 
 /// Port for gossip, in both worlds.
@@ -172,13 +173,13 @@ const SUCCESSORS_DELAY: u64 = 1500;
 /// the 10 percent that a lease allows.
 pub const LEASE_DRIFT_MAX: i64 = 40_000;
 
-/// Maximum number of nodes in a drawn shape that is not large.
+/// Maximum number of nodes in a generated shape, except in large runs.
 pub const NODES_MAX: u64 = 8;
 /// Maximum number of nodes in any shape. The keys of some random streams have no space for more.
 pub const NODES_MAX_LARGE: u64 = 60;
 
 impl Shape {
-    /// Draws a shape.
+    /// Generates a random shape.
     pub fn draw(stream: &mut Stream) -> Shape {
         let election_min = stream.between(100, 300);
         let founders = *pick(stream, &[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 5, 6, 7, 7]);
@@ -244,7 +245,7 @@ impl Shape {
         self.ends = self.work_until + 15_000;
     }
 
-    /// Fits the shape to a run of this kind and variant (see [`Kind::of`]).
+    /// Adapts the shape to a run of this kind and variant (see [`Kind::of`]).
     pub fn suit(&mut self, kind: Kind, variant: u64) {
         if kind == Kind::Redb {
             self.store = Store::Redb;
@@ -266,7 +267,7 @@ impl Shape {
         }
     }
 
-    /// Makes each lookup of a name slow. The phases get longer by the time that the cluster then needs to recover.
+    /// Makes DNS lookups slow, and extends the phases by the additional time that the cluster needs to recover.
     pub fn slow_down_names(&mut self) {
         let before = self.service_bound();
         self.slow_names = true;
@@ -326,7 +327,7 @@ impl Shape {
         }
     }
 
-    /// Lets leaders answer reads by a lease in about a third of all shapes.
+    /// Enables read leases in about a third of all shapes.
     pub fn read_by_lease(&mut self, stream: &mut Stream) {
         // Such a leader raises the feature level as soon as all members are upgraded. A newcomer that still has the earlier
         // version could then not join.
@@ -339,12 +340,12 @@ impl Shape {
         self.ends_early && self.faults_until < SHORT_UNTIL
     }
 
-    /// Checks that the shape is one of the few large ones.
+    /// Returns `true` if this is the shape of a large run.
     pub fn is_large(&self) -> bool {
         self.nodes > NODES_MAX + 1 || self.partitions > 0 || self.backlog > 0
     }
 
-    /// Checks that the shape has thousands of partitions.
+    /// Returns `true` if the shape has thousands of partitions.
     pub fn is_crowded(&self) -> bool {
         self.partitions > 0
     }
@@ -430,12 +431,12 @@ impl Shape {
         }
     }
 
-    /// Returns the number of nodes that found the cluster.
+    /// Returns the number of founding nodes.
     pub fn founders(&self) -> u64 {
         self.nodes - self.newcomers
     }
 
-    /// Checks that a node joins the one that remains after a recovery or restore.
+    /// Returns `true` if `node` joins the survivor of a recovery or restore.
     pub fn succeeds(&self, node: u64) -> bool {
         node > self.nodes - self.successors
     }
@@ -461,7 +462,7 @@ impl Shape {
         (1..=founders).filter(|peer| *peer != node).collect()
     }
 
-    /// Checks that a node joins as a voter, and not as a standby learner.
+    /// Returns `true` if `node` joins as a voter rather than as a standby learner.
     pub fn votes(&self, node: u64) -> bool {
         node <= self.founders() || self.replace_after == 0 || node.is_multiple_of(2)
     }
@@ -545,7 +546,7 @@ impl Shape {
         Flow { append_bytes_max: self.append_bytes_max, appends_in_flight_max, ..Flow::default() }
     }
 
-    /// Returns the time in which the cluster must answer again after the faults have ended, in milliseconds.
+    /// Returns the time within which the cluster must serve requests again after the faults end, in milliseconds.
     pub fn service_bound(&self) -> u64 {
         // A process that pauses or restarts takes up to a second, and a split vote a few timeouts. A client may wait
         // its full patience for an answer that never comes, and then once more to find the leader.

@@ -1,12 +1,10 @@
-//! Tries every order of events in a small world, without random draws.
+//! Explores every order of events in a small world.
 //!
-//! Seeds find what is likely. A bug that needs a very rare order of events is found by trying all orders, which is
-//! possible if the world is small: a few nodes, a few records, a crash or two. The machines in it are the production
-//! ones.
+//! Random seeds rarely find a bug that needs one unlikely order of events. Exhaustive search does, but is feasible
+//! only for a few nodes, a few records and one or two crashes. The world runs the production sans-IO protocols.
 //!
-//! The search tries every possible event from each state, depth first. It recognizes visited states by their
-//! fingerprint and does not continue from them. Holzmann (1998) shows how little such hashes miss: with 64 bits and a
-//! few million states, one in a million searches would miss one state.
+//! The search is depth-first and skips states whose fingerprint it has already seen. Hash collisions are unlikely
+//! (Holzmann 1998): with 64 bits and a few million states, about one search in a million misses a state.
 
 use core::fmt::Debug;
 use core::hash::Hasher;

@@ -1,13 +1,12 @@
 //! Finds the time from which a violation was inevitable.
 //!
-//! A run that breaks a rule ends with the event that shows it. The cause is usually earlier: a vote that was not
-//! durable does no harm for seconds, until the wrong node crashes. So the run is replayed up to a time t, and continues
-//! from there with other random draws: other delays, losses and pauses, and other client calls, under the same plan of
-//! faults.
+//! The cause of a violation usually precedes the event that reveals it. For example, a vote that was not durable does
+//! no harm for seconds, until the wrong node crashes. The search replays the run up to a time t, and continues it
+//! under the same fault plan but with different random delays, losses, pauses and client calls.
 //!
-//! This is repeated many times. Some of the runs break the rule and some do not. As t moves from the start to the end,
-//! the share of failing runs rises to all of them. The event at the steepest rise is the likely cause. A rise that
-//! could be chance does not count.
+//! It repeats this many times and measures the share of runs that violate the invariant. As t moves from the start to
+//! the end, the share rises to 100%. The event at the steepest rise is the likely cause. A rise that is not
+//! statistically significant is ignored.
 //!
 //! ```text
 //!   share │                      ┌────────

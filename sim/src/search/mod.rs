@@ -1,4 +1,4 @@
-//! Searches for violations: many seeds, every order of events, the smallest scenario, and the time of the cause.
+//! Tools that find and explain violations: sweeps, exhaustive search, shrinking, and locating the time of the cause.
 
 pub mod explore;
 pub mod inevitable;

@@ -1,8 +1,8 @@
-//! Splits a sweep into shards for several machines, and merges their results.
+//! Splits a sweep into shards for several hosts, and merges their results.
 //!
-//! Seeds are independent, so shard i of n runs every seed with the same remainder modulo n as i. Each shard saves its
-//! result to a file, and [`merge`] adds the files up. It rejects a set in which a shard is missing, is there twice, was
-//! stopped early, or was run with another build, because the sum would not show the mistake.
+//! Seeds are independent, so shard i of n runs the seeds that are congruent to i modulo n. Each shard saves its result
+//! to a file, and [`merge`] combines the files. It fails if a shard is missing, is duplicated, was stopped early, or
+//! comes from another build, because the totals would hide such a mistake.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

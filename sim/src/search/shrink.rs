@@ -1,8 +1,7 @@
-//! Shrinks a failing scenario to the smallest one that still breaks the same rule.
+//! Shrinks a failing scenario to a small one that violates the same invariant.
 //!
-//! It uses delta debugging (Zeller and Hildebrandt 2002) on the plan of faults, then on nodes, clients and times. This
-//! works because the random draws of a fault do not depend on the other faults. A smaller scenario counts only if it
-//! breaks the *same* rule.
+//! The search applies delta debugging (Zeller and Hildebrandt 2002) to the fault plan, and then reduces the nodes,
+//! clients and fault durations. This works because the random choices of one fault do not depend on the other faults.
 
 use core::time::Duration;
 
@@ -19,7 +18,7 @@ const WINDOW_MIN: u64 = 20;
 pub struct Shrunk<S = Scenario, V = Violation> {
     /// The scenario.
     pub scenario: S,
-    /// The rule that it breaks, and how.
+    /// The violation that the scenario causes.
     pub violation: V,
     /// Number of runs that the search took.
     pub runs: u64,
@@ -27,24 +26,24 @@ pub struct Shrunk<S = Scenario, V = Violation> {
 
 /// A scenario that can be shrunk.
 pub trait Shrink: Clone + PartialEq + 'static {
-    /// Ways to make the scenario smaller, apart from its faults. Each is repeated as long as the same rule is broken.
+    /// Reductions other than removing faults. Each is repeated as long as the same invariant is violated.
     const REDUCTIONS: &'static [fn(&Self) -> Option<Self>];
 
-    /// Returns the plan of faults.
+    /// Returns the fault plan.
     fn faults(&self) -> &[Window];
 
-    /// Returns the plan of faults, to change it.
+    /// Returns a mutable reference to the fault plan.
     fn faults_mut(&mut self) -> &mut Vec<Window>;
 
-    /// Checks that the protocol can survive the faults.
+    /// Returns `true` if the protocol is expected to tolerate the faults.
     fn is_within_budget(&self) -> bool;
 }
 
-/// Finds a small scenario that breaks the same rule, in at most `runs_max` runs.
+/// Finds a small scenario that violates the same invariant, in at most `runs_max` runs.
 ///
-/// `run` plays a scenario. [`world::run`](crate::world::run) does so with the built-in application.
+/// `run` runs one scenario. For the built-in application, call [`world::run`](crate::world::run) in it.
 ///
-/// Returns `None` if `scenario` breaks no rule.
+/// Returns `None` if `scenario` violates no invariant.
 pub fn shrink(scenario: &Scenario, runs_max: u64, run: &dyn Fn(&Scenario) -> Report) -> Option<Shrunk> {
     let violation = run(scenario).violation?;
     let rule = violation.rule;
@@ -56,8 +55,9 @@ pub fn shrink(scenario: &Scenario, runs_max: u64, run: &dyn Fn(&Scenario) -> Rep
     Some(shrink_any(scenario, violation, runs_max, &fails))
 }
 
-/// Finds a small scenario of any kind that breaks the same rule as `scenario`. `fails` plays a scenario. If the rule is
-/// broken, it returns the violation and the simulated time until then.
+/// Like [`shrink`], but for any type of scenario.
+///
+/// `fails` runs a scenario. If the invariant is violated, it returns the violation and its simulated time.
 pub fn shrink_any<S: Shrink, V>(
     scenario: &S,
     violation: V,
@@ -74,7 +74,7 @@ pub fn shrink_any<S: Shrink, V>(
     search.best
 }
 
-/// Runs a failing scenario without each of its faults. Returns each fault with the violation that remains without it.
+/// Reruns a failing scenario once per fault, without that fault. Returns each fault with the remaining violation.
 pub fn blame(scenario: &Scenario, run: &dyn Fn(&Scenario) -> Report) -> Vec<(Window, Option<Violation>)> {
     let each = scenario.faults.iter().map(|window| {
         let mut without = scenario.clone();

@@ -1,4 +1,4 @@
-//! Runs many seeds on several threads. Reports which fail, and whether all faults and rare branches were covered.
+//! Runs many seeds in parallel, and reports the violations and the coverage of faults and rare branches.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -16,28 +16,28 @@ use crate::scenario::{Scenario, WorldKind};
 use crate::workload::history::Counts;
 use crate::world::{Options, Report, run};
 
-/// Number of seeds from which a sweep must cover every kind of fault and every coverage mark.
+/// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
 pub const COVERING_SEEDS: u64 = 500;
 
-/// The seeds of a sweep, and how they are run.
+/// The configuration of a sweep.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Order {
-    /// World in which they are played.
+    /// The world that runs the seeds.
     pub world: WorldKind,
     /// First seed.
     pub from: u64,
     /// Number of seeds in the range. Each shard runs its part of them.
     pub seeds: u64,
-    /// Number of this shard, from 1, and number of all shards.
+    /// The number of this shard, starting at 1, and the total number of shards.
     pub shard: (u64, u64),
     /// Number of runs in parallel.
     pub jobs: usize,
-    /// Kinds of faults that are left out.
+    /// Kinds of faults to exclude.
     pub without: BTreeSet<FaultKind>,
-    /// Kinds of faults of which a seed must have at least one, or it is skipped. If empty, all seeds are run.
+    /// If not empty, a seed is skipped unless its plan has at least one of these kinds of faults.
     #[serde(default)]
     pub only: BTreeSet<FaultKind>,
-    /// Rules that are not checked.
+    /// Invariants that are not checked.
     pub ignored: BTreeSet<Rule>,
     /// Whether the sweep stops after the first violation.
     pub stops_at_violation: bool,
@@ -46,7 +46,7 @@ pub struct Order {
     pub has_hashes: bool,
 }
 
-/// Sum of many runs.
+/// The aggregated results of many runs.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Summary {
     /// Number of seeds that were run.
@@ -59,13 +59,13 @@ pub struct Summary {
     pub effective_faults: u64,
     /// Number of elections that were won.
     pub elections: u64,
-    /// Number of processes that were started after the first one of each node.
+    /// Number of process starts, excluding the first start of each node.
     pub restarts: u64,
     /// Number of events in the pure world.
     pub events: u64,
     /// Number of runs with an event that Raft cannot survive, such as a disk that lost durable data.
     pub forgiven: u64,
-    /// Number of runs in which the search for a linearization was given up.
+    /// Number of runs in which the linearizability search reached its step limit.
     pub undecided: u64,
     /// Effects of all faults.
     pub effects: Effects,
@@ -73,10 +73,10 @@ pub struct Summary {
     pub marks: Coverage,
     /// Kinds of faults in any of the plans.
     pub planned: BTreeSet<FaultKind>,
-    /// Whether seeds without certain faults were skipped ([`Order::only`]). Then the sweep does not judge its coverage.
+    /// Whether [`Order::only`] filtered the seeds. If so, the sweep does not check its coverage.
     #[serde(default)]
     pub is_selection: bool,
-    /// Seeds that broke a rule, in ascending order.
+    /// Seeds that violated an invariant, in ascending order.
     pub violations: Vec<(u64, Violation)>,
 }
 
@@ -103,7 +103,7 @@ impl Summary {
         }
     }
 
-    /// Adds the sum of other runs. The effects stay separate by kind of fault, but not by single fault.
+    /// Merges another summary into this one. Effects are kept per kind of fault, not per individual fault.
     pub fn merge(&mut self, other: Summary) {
         self.seeds += other.seeds;
         self.simulated += other.simulated;
@@ -135,19 +135,19 @@ impl Summary {
         marks.filter(|mark| self.marks.of(*mark) == 0).collect()
     }
 
-    /// Checks that the sweep is long enough to judge its coverage.
+    /// Returns `true` if the sweep is required to reach full coverage.
     pub fn is_covering(&self) -> bool {
         self.seeds >= COVERING_SEEDS && !self.is_selection
     }
 
-    /// Checks that no rule was broken and, if the sweep is long enough, that everything was covered.
+    /// Returns `true` if no invariant was violated and the sweep reached full coverage where that is required.
     pub fn is_clean(&self, world: WorldKind) -> bool {
         let covers = self.idle_faults().is_empty() && self.idle_marks(world).is_empty();
         self.violations.is_empty() && (covers || !self.is_covering())
     }
 }
 
-/// Runs the seeds of an order. Calls `each` after every run, and stops if that returns `false`.
+/// Runs a sweep. Calls `each` after every run, and stops if it returns `false`.
 pub fn sweep(order: &Order, each: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
     let is_selection = !order.only.is_empty();
     let summary = Mutex::new(Summary { is_selection, ..Summary::default() });

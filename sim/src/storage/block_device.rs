@@ -1,10 +1,9 @@
-//! A simulated block device with faults, below the real storage engine.
+//! A simulated block device with fault injection.
 //!
-//! redb runs on it unchanged, as on a Linux file. Its writes are visible at once, stay [in memory](crate::storage::page_cache)
-//! until they are synced, and take [time](crate::storage::busy_disk).
+//! redb runs on it unchanged, as on a Linux file. Writes are visible immediately, stay in the
+//! [page cache](crate::storage::page_cache) until they are synced, and take [time](crate::storage::busy_disk).
 //!
-//! The other faults are: a failed sync, a disk that is full or cannot be read, a write to the wrong place, and bits
-//! that change by themselves.
+//! The device can also simulate failed syncs, a full disk, read errors, misdirected writes and bit rot.
 
 use core::fmt;
 use std::io;

@@ -1,10 +1,9 @@
-//! A folder on a simulated disk, for stores that keep plain files.
+//! A directory on a simulated disk, for stores that use plain files.
 //!
-//! Unsynced writes stay [in memory](crate::storage::page_cache) when a process ends. In a power loss they may be lost, kept or
-//! torn. The same applies to file names: a creation, rename or removal may be lost until the folder is synced, and all
-//! later ones are lost with it. Journalling file systems behave this way, so a store that relies on more is wrong on
-//! all of them. The name of the folder itself may also be lost, with everything in it, until the parent folder is
-//! synced.
+//! Unsynced writes stay in the [page cache](crate::storage::page_cache) when a process ends. A power loss may lose,
+//! keep or tear them. Until the directory is synced, a power loss may also undo the creation, renaming or removal of a
+//! file, together with all later such operations, as on a journaling file system. The directory itself may be lost,
+//! with everything in it, until its parent is synced.
 
 use std::collections::BTreeMap;
 use std::io;

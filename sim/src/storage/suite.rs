@@ -1,11 +1,11 @@
-//! A test suite for the contract of [`Storage`], for any implementation.
+//! A conformance test suite for implementations of [`Storage`].
 //!
-//! A [`Rig`] is a store together with the simulated disk below it. `storage_suite!` creates one test for each rule. The
-//! expected contents come from the contract alone, in the form of [`Durable::apply`].
+//! Implement [`Rig`] for your store and its simulated disk. `storage_suite!` then generates one test for each part of
+//! the contract. The tests compare the store with the reference model, [`Durable::apply`].
 //!
-//! The batches are drawn from a seed. They contain all that a node writes: the first snapshot, votes, entries, replaced
-//! ends of the log, and snapshots of its own or from a leader. They also change the logs of partitions: they append,
-//! truncate, trim, restart and remove them.
+//! The write batches are generated from a seed and cover everything that a node writes: the initial snapshot, votes,
+//! entries, overwritten log suffixes, and snapshots that the node took or received from a leader. They also append
+//! to, truncate, trim, restart and remove partition logs.
 //!
 //! ```text
 //! rivven_sim::storage_suite!(my_store, MyRig);
@@ -32,7 +32,7 @@ pub use self::rigs::{RedbRig, SegmentRig};
 
 use crate::storage::busy_disk::below;
 
-/// A store and its simulated disk.
+/// A test fixture that opens a store on a simulated disk and injects faults into that disk.
 pub trait Rig: Sized {
     /// Type of the store.
     type Store: Storage;
@@ -44,22 +44,22 @@ pub trait Rig: Sized {
     ///
     /// # Errors
     ///
-    /// The error of the store.
+    /// Returns the store's error if it cannot be opened.
     fn open(&self) -> Result<Self::Store, StorageError>;
 
     /// Returns a new disk with the durable contents of this one.
     fn copy(&self) -> Self;
 
-    /// Reports all commands as done. Synced data is durable from here on; unsynced data can still be lost.
+    /// Completes all pending disk operations. Synced data becomes durable; unsynced data can still be lost.
     fn settle(&self);
 
-    /// Returns the number of points at which the power can fail. One point may have several outcomes.
+    /// Returns the number of crash points at which the power can fail. One point may have several outcomes.
     fn cuts(&self) -> usize;
 
-    /// Cuts the power at one of these points.
+    /// Cuts the power at crash point `place`, one of those that [`cuts`](Rig::cuts) counts.
     fn cut(&self, place: usize, random: &mut Stream);
 
-    /// Kills the process at one of these points. Its writes stay visible, but unsynced ones can still be lost.
+    /// Kills the process at crash point `place`. Its writes stay visible, but unsynced ones can still be lost.
     ///
     /// A disk without a page cache does not need this method.
     fn kill(&self, place: usize, random: &mut Stream) {
@@ -69,7 +69,7 @@ pub trait Rig: Sized {
     /// Makes the next sync fail. Its data does not reach the disk, but may still be in memory.
     fn fail_next_sync(&self);
 
-    /// Makes failed syncs drop the data from memory as well, as on some file systems.
+    /// Makes a failed sync also evict its data from the page cache, as some file systems do.
     fn drop_pages(&self) {}
 
     /// Flips some stored bits.
@@ -85,7 +85,7 @@ fn node(id: u64) -> NodeId {
     NodeId::new(id).expect("not 0")
 }
 
-/// An operation of a node on its store.
+/// An operation that a node performs on its store.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// Writes a batch.
@@ -94,7 +94,7 @@ pub enum Step {
     Save(Snapshot),
 }
 
-/// Draws the operations of one node, as a real node would: only those that the contract allows.
+/// A generator of random store operations that the contract allows, with a model of the expected state.
 #[derive(Clone)]
 pub struct Life {
     choices: Stream,
@@ -110,18 +110,18 @@ pub struct Life {
 const PARTITIONS: u64 = 3;
 
 impl Life {
-    /// Creates the operations of a seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Life {
         Life::of(Seed::new(seed).stream("storage suite", 0))
     }
 
-    /// Creates operations that are drawn from `choices`.
+    /// Creates a generator that takes its randomness from `choices`.
     pub fn of(choices: Stream) -> Life {
         let (durable, records) = Default::default();
         Life { choices, durable, records, saved: None, batches: 0 }
     }
 
-    /// Draws the next operation.
+    /// Generates the next operation.
     pub fn step(&mut self) -> Step {
         self.batches += 1;
         let mut batch = WriteBatch { id: WriteId::new(self.batches), ..WriteBatch::default() };
@@ -199,11 +199,11 @@ impl Life {
         self.try_records(store).expect("a sound disk");
     }
 
-    /// Does the same on a disk that may fail.
+    /// Like [`check_records`](Life::check_records), but for a disk that may fail.
     ///
     /// # Errors
     ///
-    /// The error of the store.
+    /// Returns the store's error if a read fails.
     pub fn try_records(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
         for (partition, log) in self.records.iter() {
             let from = Offset::new(self.choices.between(log.start().value(), log.end().value() + 1));
@@ -221,7 +221,7 @@ impl Life {
         self.saved.take()
     }
 
-    /// Returns a snapshot that is saved. The next batch refers to it, unless the log has passed it.
+    /// Registers a saved snapshot. The next batch refers to it, unless the log has moved past it.
     pub fn give_saved(&mut self, snapshot: Snapshot) {
         if snapshot.at.index > self.start().index {
             self.saved = Some(snapshot);
@@ -279,11 +279,11 @@ impl Life {
     }
 }
 
-/// Carries out an operation on a store, and a step of its housekeeping.
+/// Performs an operation on a store, followed by one step of the store's housekeeping.
 ///
 /// # Errors
 ///
-/// The error of the store.
+/// Returns any error from the store.
 pub fn carry_out(store: &mut impl Storage, step: &Step) -> Result<(), StorageError> {
     match step {
         Step::Write(batch) => store.write(batch)?,
@@ -292,7 +292,7 @@ pub fn carry_out(store: &mut impl Storage, step: &Step) -> Result<(), StorageErr
     store.tidy().map(|_| ())
 }
 
-/// Checks that a store returns what was written to it, also after it is opened again.
+/// Checks that a store returns what was written to it, including after it is reopened.
 pub fn reads_back<R: Rig>(seed: u64, steps: u64) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
     let mut store = rig.open().expect("an empty disk");
@@ -312,7 +312,7 @@ pub fn reads_back<R: Rig>(seed: u64, steps: u64) {
     }
 }
 
-/// Checks that a power loss at any write leaves all of an operation or none of it, and that the store still works.
+/// Checks that each operation is atomic under a power loss at any write, and that the store works afterward.
 pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
     let mut random = Seed::new(seed).stream("fate", 0);
@@ -379,7 +379,7 @@ fn goes_on<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, mut
     }
 }
 
-/// Checks that what a process finds after the last one was killed survives a power loss right after its start.
+/// Checks that the state recovered after a killed process survives an immediate power loss.
 pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, steps: u64) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
     let mut random = Seed::new(seed).stream("fate", 0);
@@ -407,7 +407,7 @@ pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, steps: u64) {
     }
 }
 
-/// Runs processes one after the other. Each ends at a random moment, and the next one must find what was acknowledged.
+/// Checks that acknowledged writes survive a series of processes, each of which ends at a random point.
 pub fn survives_its_ends<R: Rig>(seed: u64) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
     let mut random = Seed::new(seed).stream("fate", 0);
@@ -463,9 +463,9 @@ fn stays<R: Rig>(rig: &R, random: &mut Stream, what: &str) -> Durable {
     found
 }
 
-/// Checks that a failed sync is reported, and that the next process finds all of the batch or none of it.
+/// Checks that a store reports a failed sync, and that the next process recovers all of the batch or none of it.
 ///
-/// What it finds must also survive a power loss, although every later sync succeeds.
+/// The recovered state must also survive a power loss, even though every later sync succeeds.
 pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
     let mut random = Seed::new(seed).stream("fate", 0);
@@ -498,7 +498,7 @@ pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
     assert!(found == before || found == life.durable, "{found:?}");
 }
 
-/// Checks that a store rejects a damaged disk, or reads it as an earlier state, but never as anything else.
+/// Checks that a store either rejects a corrupt disk or recovers a state that the disk once had.
 pub fn makes_nothing_up<R: Rig>(seed: u64, steps: u64, tries: u64) {
     let (rig, mut life) = (R::empty(), Life::new(seed));
     let mut store = rig.open().expect("an empty disk");
@@ -524,7 +524,7 @@ pub fn makes_nothing_up<R: Rig>(seed: u64, steps: u64, tries: u64) {
     assert!(refused > 0, "{tries} damaged disks, and none was refused");
 }
 
-/// Checks that a store of another node is rejected.
+/// Checks that a store cannot be opened by a node other than its owner.
 pub fn knows_its_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
     open_as(&owner()).expect("an empty disk");
     open_as(&owner()).expect("its own disk");
@@ -532,7 +532,7 @@ pub fn knows_its_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
     assert!(open_as(&other).is_err(), "another node's disk");
 }
 
-/// Checks that two stores contain the same after each of the same operations.
+/// Checks that two stores have the same contents after each operation of the same sequence.
 pub fn agree<A: Rig, B: Rig>(seed: u64, steps: u64) {
     let (a, b, mut life) = (A::empty(), B::empty(), Life::new(seed));
     let (mut store_a, mut store_b) = (a.open().expect("empty"), b.open().expect("empty"));
@@ -551,7 +551,7 @@ pub fn agree<A: Rig, B: Rig>(seed: u64, steps: u64) {
     }
 }
 
-/// Creates a module with one test for each rule, for a [`Rig`].
+/// Generates a module that runs the [storage suite](crate::storage::suite) on a [`Rig`].
 #[macro_export]
 macro_rules! storage_suite {
     ($name:ident, $rig:ty) => {

@@ -1,8 +1,8 @@
-//! Simulation of one node's segment log with all its threads, without a cluster.
+//! Simulates the threads of one node's segment log, without a cluster.
 //!
-//! In production, one thread writes the batches. Another one saves snapshots meanwhile, and removes those that are no longer
-//! needed. A third one creates the files of later segments. Here these threads take [turns], and a seed decides at each
-//! call of the file system which of them goes on. The power may fail at each call, too, or a sync.
+//! In production, one thread writes batches, a second saves snapshots and removes obsolete ones, and a third creates
+//! the files for future segments. Here, the threads take [turns]. At each file system call, the seed decides which
+//! thread continues, and whether the power or a sync fails.
 //!
 //! ```text
 //!   the node's operations ─► writes, reads, tidies ─┐
@@ -10,8 +10,8 @@
 //!   the log itself        ─► creates files ─────────┘
 //! ```
 //!
-//! After each end of a process, the next one must find all that was acknowledged, and the batch in progress whole or not at
-//! all. Every eighth seed plays redb instead, which has one thread.
+//! After a process ends, the next one must recover every acknowledged batch, and the batch in progress either
+//! completely or not at all. One seed in eight tests redb instead, which has one thread.
 //!
 //! [turns]: crate::runtime::turns
 

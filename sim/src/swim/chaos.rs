@@ -1,18 +1,16 @@
-//! A few members, and all faults that can happen to them, from one seed.
+//! Runs a few SWIM members under random faults.
 //!
-//! For a minute, members crash, restart without a memory, are paused, leave, restart after that with a clock that was
-//! set back, join, swap addresses and change their metadata. Meanwhile the network loses datagrams, is partitioned
-//! and, in a quarter of the seeds, corrupts datagrams. Each step of each member is checked, and no member may report
-//! that an ID is used twice. Then all faults end, and within a bounded time all members must agree that exactly the
-//! running members are alive.
+//! For one minute, members crash, restart without state, pause, leave, return with a clock that was set back, join,
+//! swap addresses and change their metadata. The network loses datagrams, is partitioned and, in a quarter of the
+//! seeds, corrupts datagrams. Every step of every member is checked, and no member may report a duplicate ID. After
+//! the faults end, all members must agree within a bounded time that exactly the running members are alive.
 //!
-//! In one seed of eight, a machine is cloned. At least one of the two members must report it, and not both may be
+//! One seed in eight clones a host. At least one of the two members must report the duplicate, and at most one may be
 //! fenced.
 //!
-//! In one seed of eight, some dozens of members are partitioned into two halves for a moment instead. No member may
-//! be declared dead, neither during the partition nor after it. In every fourth of these seeds, the partition lasts
-//! until each half considers the other one dead. Then the halves must find each other again, and no member may be
-//! declared dead because of that.
+//! Another seed in eight instead splits dozens of members into two halves for a short time. No member may be declared
+//! dead, during or after the split. In a quarter of these seeds, the split lasts until each half considers the other
+//! dead. The halves must then merge again, and the merge must not get any member declared dead.
 
 use core::time::Duration;
 

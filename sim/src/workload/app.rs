@@ -1,7 +1,8 @@
-//! The state machine of a simulated cluster, and the workload of its clients: built in, or your own.
+//! The state machine of a simulated cluster and the workload of its clients.
 //!
-//! An [`Application`] is a state machine and a workload. The world puts a unique ticket in front of each command, so
-//! that checkers can tell commands apart. It removes the ticket before the state machine sees the command.
+//! Implement [`Application`] to simulate your own state machine, or use the built-in [`KeyValueApp`]. The world
+//! prefixes each command with a unique [`Ticket`], so that the checkers can tell commands apart. It removes the ticket
+//! before the state machine sees the command.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,66 +23,73 @@ const CLIENTS_END: u64 = 1 << 32;
 
 /// A state machine and its workload. The [guide](crate::guide) has a complete example.
 pub trait Application: Clone {
-    /// State machine of every node.
+    /// The state machine that every node runs.
     type Machine: StateMachine;
-    /// What one client remembers between its commands.
+    /// The state that a client keeps between its calls.
     type Memory: Clone + Default;
 
-    /// Creates the state machine of a node that starts. All are equal.
+    /// Creates the initial state machine of a node. Every call must return the same state.
     fn machine(&self) -> Self::Machine;
 
-    /// Returns the number of releases of the program. If there are several, all nodes begin with the first one, and are upgraded
-    /// step by step, in any order.
+    /// Returns the number of releases of the application. The default is 1.
+    ///
+    /// If there are several, all nodes start with the first release, and are upgraded in random order, one release at
+    /// a time.
     fn releases(&self) -> u16 {
         1
     }
 
-    /// Creates the state machine of a release, from 1. Their [`rules`](StateMachine::rules) should differ.
+    /// Creates the initial state machine of a release. Releases are numbered from 1.
+    ///
+    /// Each release should return different [`rules`](StateMachine::rules).
     fn machine_of(&self, _release: u16) -> Self::Machine {
         self.machine()
     }
 
-    /// Draws the next call of a client. The result depends only on the client's memory and on `choices`.
+    /// Generates a client's next call.
+    ///
+    /// To keep the run deterministic, take all randomness from `choices`.
     fn call(&self, memory: &mut Self::Memory, ticket: Ticket, choices: &mut Stream) -> Call;
 
-    /// Updates the memory of a client with the answer to its last call.
+    /// Updates a client's memory with the result of its last call.
     fn told(&self, _memory: &mut Self::Memory, _call: &Call, _answer: &[u8]) {}
 
-    /// Describes a command in words, for violations and for the [report](crate::report).
+    /// Describes a command for violations and for the [report](crate::report).
     fn describe_command(&self, _command: &[u8]) -> Option<String> {
         None
     }
 
-    /// Describes the answer to a command in words.
+    /// Describes the result of a command.
     fn describe_answer(&self, _command: &[u8], _answer: &[u8]) -> Option<String> {
         None
     }
 
-    /// Checks the rules of the application that must hold after each command, on every node.
+    /// Checks the application's invariants. The simulator calls this on every node after each command.
     ///
     /// # Errors
     ///
-    /// A description of what is wrong.
+    /// Returns a description of the violated invariant.
     fn check(&self, _machine: &Self::Machine) -> Result<(), String> {
         Ok(())
     }
 
-    /// Describes a call as an operation on a register, if it is one.
+    /// Describes a call as an operation on a register, or returns `None` if it is not one.
     ///
-    /// Such histories are checked for linearizability without trusting the order of the log, and are easy to read in a
-    /// file.
+    /// The simulator can check the history of each register for linearizability, without trusting the order of the
+    /// log. These operations are also readable in a history file.
     fn register(&self, _call: &Call, _answer: Option<&[u8]>) -> Option<RegisterCall> {
         None
     }
 
-    /// Returns whether the [coordination workload](super::coordination) may use the state machine beside the clients
-    /// of this application. For that it must be a [`KeyValue`].
+    /// Returns whether the [coordination workload](super::coordination) may run alongside this application's clients.
+    ///
+    /// Return `true` only if the state machine is a [`KeyValue`].
     fn coordinates(&self) -> bool {
         false
     }
 }
 
-/// What a client asks of the state machine.
+/// A client's request to the state machine.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Call {
     /// A command, which goes through the log.
@@ -99,7 +107,7 @@ impl Call {
     }
 }
 
-/// Unique name of a command: the client, and the number of its operation, from 1.
+/// The unique ID of a command: a client number and an operation number, which starts at 1.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Ticket {
     /// Number of the client.
@@ -109,7 +117,7 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// Puts the ticket in front of a command.
+    /// Prefixes a command with this ticket.
     pub fn wrap(self, command: &[u8]) -> Bytes {
         let mut bytes = Vec::with_capacity(TICKET_BYTES + command.len());
         bytes.extend_from_slice(&self.client.to_le_bytes());
@@ -118,8 +126,9 @@ impl Ticket {
         Bytes::from(bytes)
     }
 
-    /// Splits a command into its ticket and the rest. Returns `None` if it has no ticket: commands of the production
-    /// client have none.
+    /// Splits a command into its ticket and its payload.
+    ///
+    /// Returns `None` if there is no ticket, as in the commands of the production client.
     pub fn unwrap(bytes: &[u8]) -> Option<(Ticket, &[u8])> {
         let (client, rest) = bytes.split_first_chunk::<8>()?;
         let (operation, command) = rest.split_first_chunk::<8>()?;
@@ -164,25 +173,25 @@ pub enum RegisterAction {
 /// A state machine that removes tickets, and records its calls for the checkers.
 pub struct Recorded<M> {
     machine: M,
-    /// Executed commands; `None` if nothing is recorded.
+    /// Applied commands, or `None` if recording is off.
     executed: Option<RefCell<Vec<Executed>>>,
     ended: RefCell<Vec<SessionEnd>>,
 }
 
-/// One executed command.
+/// A command that a state machine has applied.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Executed {
     /// Index of the command in the log.
     pub index: LogIndex,
-    /// Version of the rules that was in force.
+    /// The state machine version under which the command was applied.
     pub version: u16,
     /// The command, with its ticket.
     pub command: Bytes,
-    /// Answer of the state machine.
+    /// The result that the state machine returned.
     pub answer: Bytes,
 }
 
-/// The end of a client's session, as a state machine learned of it.
+/// The end of a client session, as reported to a state machine.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct SessionEnd {
     /// ID of the session.
@@ -192,7 +201,7 @@ pub struct SessionEnd {
 }
 
 impl<M> Recorded<M> {
-    /// Wraps a state machine. It records the calls if `is_watched`.
+    /// Wraps a state machine. Calls are recorded only if `is_watched` is true.
     pub fn new(machine: M, is_watched: bool) -> Recorded<M> {
         Recorded { machine, executed: is_watched.then(RefCell::default), ended: RefCell::default() }
     }
@@ -202,13 +211,13 @@ impl<M> Recorded<M> {
         &self.machine
     }
 
-    /// Takes over what another wrapper has recorded and the checkers have not seen yet.
+    /// Copies from `other` the recorded calls that the checkers have not yet taken.
     #[must_use]
     pub fn with_records_of(self, other: &Recorded<M>) -> Recorded<M> {
         Recorded { machine: self.machine, executed: other.executed.clone(), ended: other.ended.clone() }
     }
 
-    /// Returns the commands that were executed since the last call.
+    /// Returns the commands that were applied since the last call.
     pub fn take_executed(&self) -> Vec<Executed> {
         self.executed.as_ref().map(RefCell::take).unwrap_or_default()
     }
@@ -318,7 +327,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 }
 
-/// The built-in application: a key-value map. Each client has a key of its own, and all clients share some.
+/// The built-in application, a key-value store. Each client uses one private key and some shared keys.
 #[derive(Clone, Debug)]
 pub struct KeyValueApp {
     shared_keys: u64,

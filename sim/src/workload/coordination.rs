@@ -1,17 +1,17 @@
-//! Coordination workload: clients that hold locks, execute transactions and watch keys of the built-in map.
+//! The coordination workload: clients that use locks, transactions and watches on the built-in key-value store.
 //!
-//! | client | what it does |
+//! | Client | Behavior |
 //! |---|---|
-//! | locker | takes a lock, holds it for a while, and releases it or goes silent like a crashed program |
-//! | transactor | changes several accounts at once, if they are as it last saw them |
-//! | watcher | asks for the changes of a range of keys, from where it stopped |
+//! | locker | Acquires a lock, holds it for a while, and releases it or goes silent like a crashed process. |
+//! | transactor | Updates several accounts atomically, if they are unchanged since it last read them. |
+//! | watcher | Requests the changes to a key range, resuming where it stopped. |
 //!
-//! In the turmoil world these use the production [`Lease`](rivven_cluster::quic::Lease), client and
-//! [`Watch`](rivven_cluster::quic::Watch). In the pure world a [`Participant`] uses the state machines behind them. It has
-//! several requests in flight, and cancels some.
+//! In the turmoil world, they use the production [`Lease`](rivven_cluster::Lease), client and
+//! [`Watch`](rivven_cluster::Watch). In the pure world, a [`Participant`] drives the underlying sans-IO machines. It
+//! keeps several requests in flight, and cancels some.
 //!
-//! The commands have no tickets, since the production client sends none. The keys are apart from those of the other
-//! clients. Everything that these clients learn is an [`Observation`] for the checkers.
+//! These commands have no tickets, because the production client sends none, and their keys are disjoint from those of
+//! the other clients. Everything that these clients learn becomes an [`Observation`] for the checkers.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

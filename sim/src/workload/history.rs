@@ -1,8 +1,7 @@
-//! The history of a run: what the clients called, in that order, and the outcomes.
+//! The history of a run: the clients' calls in order, with their outcomes.
 //!
-//! A call is acknowledged, failed or unknown, and each outcome promises something else: the command took effect once,
-//! it never will, or the client cannot know. A history can be written as a file of JSON lines, so that other checkers
-//! can judge a run.
+//! An acknowledged command took effect exactly once, a failed command never takes effect, and a command with an
+//! unknown outcome may or may not take effect. A history can be exported as JSON Lines for external checkers.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

@@ -1,8 +1,7 @@
 //! Producers and consumers of a simulated cluster.
 //!
-//! A producer sends numbered batches to one partition, one after the other, by the rules of the production client: it
-//! repeats a batch, to the node that it believes to be the leader, until the outcome is known. A consumer reads on from its
-//! last offset.
+//! A producer sends numbered batches to one partition, one at a time. Like the production client, it retries a batch
+//! at the presumed leader until the outcome is known. A consumer continues from its last offset.
 
 use core::time::Duration;
 use std::collections::BTreeMap;

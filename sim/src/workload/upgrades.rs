@@ -1,4 +1,4 @@
-//! Upgrades of the user's program: when each node gets the next release.
+//! The schedule of application upgrades: when each node gets the next release.
 
 use rivven_cluster::rng::Seed;
 

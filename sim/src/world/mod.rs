@@ -1,4 +1,8 @@
-//! The two simulated worlds that can run a scenario, the options of a run and its report.
+//! The two worlds that run a scenario on a whole cluster.
+//!
+//! The [`pure`] world drives the sans-IO protocols from an event queue. The [`turmoil`](mod@self::turmoil) world also
+//! runs the production driver, QUIC and TLS. [`run`] selects the world that the scenario names and returns a
+//! [`Report`].
 
 mod disk;
 mod names;
@@ -24,11 +28,11 @@ use crate::workload::history::History;
 /// Options of a run.
 #[derive(Default)]
 pub struct Options {
-    /// Rules that are not checked.
+    /// Invariants that are not checked.
     pub ignored: BTreeSet<Rule>,
     /// Receives one line per record of the trace, if set.
     pub trace: Option<Box<dyn Write + Send>>,
-    /// Picture that is drawn from the trace, if set.
+    /// Collects the data for the HTML timeline, if set.
     pub picture: Option<SharedPicture>,
     /// Skips the trace and its hash, which sweeps do not need.
     pub is_untraced: bool,
@@ -41,7 +45,7 @@ pub struct Options {
 /// Result of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// Faults that had an effect, and how often.
+    /// The faults that had an effect, with their counts.
     pub effects: Effects,
     /// Coverage marks: the rare branches that the run reached.
     pub marks: Coverage,
@@ -51,20 +55,20 @@ pub struct Report {
     pub simulated: Duration,
     /// Number of events; 0 in the turmoil world, which does not count them.
     pub events: u64,
-    /// Number of won elections.
+    /// Number of elections won.
     pub elections: u64,
-    /// Number of process starts, without the first start of each node.
+    /// Number of process starts, excluding the first start of each node.
     pub restarts: u64,
     /// Number of records in the trace.
     pub records: u64,
     /// Hash of the trace.
     pub hash: u64,
-    /// Whether the search for a linearization gave up before it had a result.
+    /// Whether the linearizability search reached its step limit without a result.
     pub undecided: bool,
-    /// Whether something happened that Raft cannot survive, such as a disk that lost durable data. From then on only
+    /// Whether a fault occurred that Raft does not tolerate, such as the loss of synced data. After such a fault, only
     /// [`Rule::Invariant`] and [`Rule::Stored`] are checked.
     pub forgiven: bool,
-    /// First violation of a rule, if there is one.
+    /// The first invariant violation, if any.
     pub violation: Option<Violation>,
 }
 
@@ -79,7 +83,7 @@ pub fn run(scenario: &Scenario, options: Options) -> Report {
     }
 }
 
-/// Runs a world and reports a panic as a violation of [`Rule::Invariant`].
+/// Calls `play` to fill in a report, and records a panic as a violation of [`Rule::Invariant`].
 pub fn contain(play: impl FnOnce(&mut Report)) -> Report {
     let mut report = Report::default();
     if let Err(text) = caught(|| play(&mut report)) {

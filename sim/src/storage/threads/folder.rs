@@ -1,4 +1,4 @@
-//! The folder of a store whose threads take turns. Each call may be the last one of the process.
+//! The directory of a store whose threads take turns. The process may end at any call.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

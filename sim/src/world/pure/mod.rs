@@ -1,8 +1,7 @@
-//! The pure world: runs the state machines alone on a queue of events, without async, threads or sockets.
+//! The pure world, which drives the sans-IO protocols from an event queue, without async, threads or sockets.
 //!
-//! It runs much faster than real time, and its network is harsher than a real one. Messages between
-//! nodes are lost, repeated and reordered one by one. QUIC would hide most of this, but the [`Node`] must tolerate
-//! it.
+//! It runs much faster than real time, and its network is harsher than a real one: individual messages between nodes
+//! are lost, duplicated and reordered. QUIC would hide most of this, but the [`Node`] must tolerate it.
 //!
 //! ```text
 //!            ┌────────────── Queue: (time, event) ──────────────┐

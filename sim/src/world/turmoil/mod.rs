@@ -1,8 +1,8 @@
-//! The turmoil world: hosts that run the production code over a simulated socket, disk and clock.
+//! The turmoil world, whose hosts run the production code on a simulated socket, disk and clock.
 //!
-//! The driver, the store, quinn and rustls are the real ones, and turmoil gives each host its own clock. Time
-//! advances in steps of a millisecond. This world is therefore about a hundred times faster than real time, and
-//! thirty times slower than the pure world. It finds the bugs between the state machines and the network.
+//! The driver, the store, quinn and rustls are the real ones, and turmoil gives each host its own clock. Time advances
+//! in steps of one millisecond, which makes this world much slower than the pure world. It finds bugs in the code
+//! between the sans-IO protocols and the network.
 
 mod admin;
 mod clock;
