@@ -39,7 +39,7 @@ use rivven_cluster::proto::{rng::Seed, session::Proposal, time::Instant};
 const QUEUE: usize = 1024;
 /// Interval between keepalives on an idle connection, and between attempts to connect.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Time after which a connection that makes no progress is closed.
+/// Time after which a blocked read or write closes its connection.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The queue through which all other threads pass inputs to the node.
@@ -56,6 +56,9 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let (inbox, inputs) = mpsc::sync_channel(QUEUE);
     listen(TcpListener::bind(address)?, id, inbox.clone());
+    // A second process would replace the file, and this one would keep writing to the unlinked copy.
+    let lock = File::create(format!("{path}.lock"))?;
+    lock.try_lock().map_err(|error| format!("{path} is in use: {error}"))?;
     let (durable, disk) = open_disk(std::path::absolute(path)?, inbox.clone())?;
     // The node emits `Dial` only for addresses that are not in its configuration.
     let mut links: BTreeMap<PeerName, Link> =
@@ -76,6 +79,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                 Output::Send { to, message } => send(&links, &to, message),
                 Output::Dial(name) => _ = links.insert(name.clone(), dial(name, id, inbox.clone())),
                 Output::HangUp(name) => _ = links.remove(&name),
+                // Printing can block. A production driver leaves that to another thread.
                 Output::Reply { reply, .. } => println!("{}", describe(reply)),
                 Output::Event(event) => println!("{event:?}"),
                 // This only announces a job, which `poll_job` returns below.
@@ -180,7 +184,7 @@ fn dial(name: PeerName, own: NodeId, inbox: Inbox) -> Link {
     link
 }
 
-/// Writes messages until the link is dropped. `None` is a keepalive, which detects a dead peer on an idle connection.
+/// Writes messages until the link is dropped. `None` is a keepalive, which resets the receiver's read timeout.
 fn transmit(mut stream: &TcpStream, messages: &Receiver<Message>) -> io::Result<()> {
     loop {
         match messages.recv_timeout(INTERVAL) {
@@ -254,7 +258,8 @@ fn recover(path: &Path) -> io::Result<Durable> {
         durable.apply(&codec::decode_state(&body).map_err(io::Error::other)?);
         offset += HEADER_BYTES + body.len();
     }
-    // A crash can tear only the last batch that was appended. Anything else means that synced data is lost.
+    // A crash can tear only the last batch that was appended. Anything else means that synced data is lost. Damage to the
+    // last batch looks like a torn write here; the built-in store tells them apart by appending an empty record when idle.
     if (offset == 0 && !bytes.is_empty()) || (offset..bytes.len()).any(|later| frame_at(later).is_ok()) {
         return Err(io::Error::other(format!("{} is damaged at byte {offset}", path.display())));
     }

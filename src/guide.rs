@@ -3,9 +3,9 @@
 //! | Reader | Chapters |
 //! |---|---|
 //! | Use | [setting up a cluster](joining), [keys, locks and leases](coordination), [your own state machine](state_machine), [topics and partitions](partitions), [examples] |
-//! | Operate | [operations](operating), [configuration], [metrics](self::metrics), [upgrades](upgrading), [disk damage](damage), [limits], [performance] |
+//! | Operate | [operations](operating), [configuration], [metrics], [upgrades](upgrading), [disk damage](damage), [limits], [performance] |
 //! | Test | [simulation](simulating), [fuzzing], [bugs that the simulator found](found) |
-//! | Internals | [the sans-IO design](idea), [drivers](driving), [the durability gate](gate), [consensus], [membership] |
+//! | Internals | [architecture](idea), [drivers](driving), [the durability gate](gate), [consensus], [membership] |
 //!
 //! # Files in the repository
 //!

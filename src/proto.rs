@@ -1,7 +1,7 @@
 //! The sans-IO protocols, for applications that bring their own event loop, transport and storage.
 //!
-//! Nothing in this module opens a socket, reads a clock, touches a disk or draws from the operating system's random
-//! source. A protocol implements [`Machine`](machine::Machine): you pass in inputs and the current time, and poll for
+//! Nothing in this module opens a socket, reads a clock or touches a disk, and all randomness comes from the seed that you
+//! pass in. A protocol implements [`Machine`](machine::Machine): you pass in inputs and the current time, and poll for
 //! the messages to send and the data to write. The protocols are deterministic, and the production driver, the
 //! simulator and the fuzzer all run the same code. None of it needs a Cargo feature.
 //!

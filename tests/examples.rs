@@ -58,18 +58,32 @@ fn tcp_node_fails_over_when_the_leader_is_killed() {
 #[test]
 fn tcp_node_does_not_start_on_a_damaged_log() {
     let mut nodes = Processes::new("tcp_node");
-    nodes.start_nodes();
+    // Without followers, both commands must be in this node's file.
+    nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
     nodes.request("put tea green", "committed");
-    let leader = nodes.leader.expect("a leader has committed the command");
     nodes.request("put tea black", "committed");
     nodes.kill_all();
 
-    let mut bytes = fs::read(nodes.log(leader)).expect("a log");
+    let mut bytes = fs::read(nodes.log(1)).expect("a log");
     let value = bytes.windows(5).position(|window| window == b"green").expect("the first value");
     bytes[value] ^= 1;
-    fs::write(nodes.log(leader), bytes).expect("a writable log");
-    nodes.start_node(leader);
-    nodes.wait_for(&[(leader, "is damaged")]);
+    fs::write(nodes.log(1), bytes).expect("a writable log");
+    nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
+    nodes.wait_for(&[(1, "is damaged")]);
+}
+
+#[test]
+fn tcp_node_rejects_a_file_that_another_process_uses() {
+    let mut nodes = Processes::new("tcp_node");
+    nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
+    nodes.request("put tea green", "committed");
+    nodes.start(2, ["2".to_owned(), nodes.log(1), nodes.address(2)]);
+    nodes.wait_for(&[(2, "is in use")]);
+    nodes.request("put tea black", "committed");
+    nodes.kill_all();
+
+    nodes.start(1, ["1".to_owned(), nodes.log(1), nodes.address(1)]);
+    assert_eq!(nodes.request("get tea", "value"), "value: black");
 }
 
 #[test]
@@ -119,8 +133,10 @@ struct Processes {
     addresses: BTreeMap<u64, String>,
     running: BTreeMap<u64, Child>,
     lines: (Sender<Line>, Receiver<Line>),
-    /// The `tcp_node` that was last seen to win an election.
+    /// The `tcp_node` that has won the election of `term`.
     leader: Option<u64>,
+    /// The highest term that had a leader. Lines of different processes can arrive in any order.
+    term: u64,
     deadline: Instant,
 }
 
@@ -135,6 +151,7 @@ impl Processes {
             running: BTreeMap::new(),
             lines: mpsc::channel(),
             leader: None,
+            term: 0,
             deadline: Instant::now() + TIMEOUT,
         }
     }
@@ -218,7 +235,12 @@ impl Processes {
             }
             let (id, line) = self.next_line(&format!("the reply to `{command}`"));
             if line.contains("role: Leader") && self.running.contains_key(&id) {
-                self.leader = Some(id);
+                let term =
+                    line.split_once("Term(").and_then(|(_, rest)| rest.split_once(')')?.0.parse().ok());
+                let term = term.expect("the event has a term");
+                if term >= self.term {
+                    (self.leader, self.term) = (Some(id), term);
+                }
             } else if asked == Some(id) && line.starts_with("error") {
                 asked = None;
             } else if asked == Some(id) && line.contains(success) {

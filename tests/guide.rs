@@ -89,10 +89,13 @@ fn links_of_the_guides_have_a_rustdoc_target() {
 fn readme_and_rustdoc_list_every_chapter_and_example() {
     let (readme, index) = (read(&root().join("README.md")), read(&root().join("src/guide.rs")));
     let mut complaints = Vec::new();
-    for (directory, extension) in [("src/guide", "md"), ("examples", "rs")] {
+    // A chapter is both included and listed in the table of contents.
+    for (directory, extension, mentions) in [("src/guide", "md", 2), ("examples", "rs", 1)] {
         for path in files(&root().join(directory), extension) {
             let name = path.file_stem().and_then(|name| name.to_str()).expect("a file name");
-            if !readme.contains(&format!("({directory}/{name}.{extension}")) || !has_word(&index, name) {
+            if !readme.contains(&format!("({directory}/{name}.{extension}"))
+                || words(&index).filter(|word| *word == name).count() < mentions
+            {
                 complaints.push(format!("{}: list it in README.md and src/guide.rs", path.display()));
             }
         }
@@ -195,8 +198,8 @@ fn agree(guide: &Path, relative: &str, rustdoc: &str) -> bool {
         Some(page) => anchor == section && name == if page == "README" { "guide" } else { page },
         None => {
             rustdoc == "crate::guide#files-in-the-repository"
-                || has_word(file, name)
-                || has_word(&read(&guide.join(file)), name)
+                || words(file).any(|word| word == name)
+                || declares(&read(&guide.join(file)), name)
         }
     }
 }
@@ -208,8 +211,17 @@ fn has_anchor(path: &Path, anchor: &str) -> bool {
     anchor.is_empty() || Page::parse(path).headings.iter().any(|(_, title)| slug(title) == anchor)
 }
 
-fn has_word(text: &str, word: &str) -> bool {
-    text.split(|letter| !is_word(letter)).any(|found| found == word)
+/// Checks that a line of code declares an item, a field or a variant with this name.
+fn declares(source: &str, name: &str) -> bool {
+    let is_keyword = |word: &&str| {
+        ["pub", "async", "const", "fn", "struct", "enum", "trait", "type", "mod"].contains(word)
+    };
+    let code = source.lines().filter(|line| !line.trim_start().starts_with("//"));
+    code.map(|line| words(line).find(|word| !is_keyword(word))).any(|declared| declared == Some(name))
+}
+
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|letter| !is_word(letter)).filter(|word| !word.is_empty())
 }
 
 fn is_word(letter: char) -> bool {

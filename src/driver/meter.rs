@@ -1,7 +1,7 @@
-//! Metrics of a node, exported through the [`metrics`] facade.
+//! Metrics of a node, exported through the `metrics` facade.
 //!
 //! An application that embeds a node installs an exporter of its choice for version 0.25 of the
-//! [`metrics`](crate::driver::metrics) crate. Without an exporter, the metrics are discarded. The sans-IO protocols
+//! `metrics` crate. Without an exporter, the metrics are discarded. The sans-IO protocols
 //! count in plain integers and do not depend on this module; [`Meter`] reads their counters once a second. The guide
 //! [lists all metrics](crate::guide::metrics).
 

@@ -1,6 +1,6 @@
 //! Deterministic QUIC on [turmoil]'s simulated network, for any application that uses quinn.
 //!
-//! A [`Network`] opens ordinary [`quinn::Endpoint`]s on the hosts of a simulation. quinn and rustls run unmodified, and
+//! A [`Network`] opens ordinary `quinn::Endpoint`s on the hosts of a simulation. quinn and rustls run unmodified, and
 //! only the socket, the clock and the source of randomness are simulated. The seed therefore determines every key,
 //! every connection ID and every byte of every packet.
 //!
@@ -189,7 +189,7 @@ impl Network {
     /// Opens a client and server endpoint. Call it from the turmoil host named `host`. Port 0 selects a free port.
     ///
     /// All hosts share one certificate, which contains their names, and trust it. To use other certificates, call
-    /// [`Endpoint::set_server_config`] and [`Endpoint::set_default_client_config`].
+    /// `Endpoint::set_server_config` and `Endpoint::set_default_client_config`.
     ///
     /// # Errors
     ///

@@ -308,7 +308,7 @@ impl Shape {
         }
     }
 
-    /// Adds the clients of the [coordination workload](crate::workload::coordination) to about a fifth of all
+    /// Adds the clients of the [coordination workload](crate::workload::coordination) to about a quarter of all
     /// shapes.
     pub fn coordinate(&mut self, stream: &mut Stream) {
         let count = *pick(stream, &[0, 0, 4, 6]);
