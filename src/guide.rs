@@ -1,6 +1,6 @@
 //! The guide: how to use, operate and test a cluster, and how the library works inside.
 //!
-//! | Reader | Chapters |
+//! | Topic | Chapters |
 //! |---|---|
 //! | Use | [setting up a cluster](joining), [keys, locks and leases](coordination), [your own state machine](state_machine), [topics and partitions](partitions), [examples] |
 //! | Operate | [operations](operating), [configuration], [metrics], [upgrades](upgrading), [disk damage](damage), [limits], [performance] |
@@ -46,7 +46,7 @@ pub mod examples {
 
     examples! {
         counter, "no_run", "The shortest service with its own state machine.";
-        store, "rust", "A replicated store whose state machine is in its second version.";
+        store, "rust", "A replicated store with a versioned state machine.";
         jobs, "rust", "A job queue that survives worker crashes.";
         one_active, "rust", "A service with one active instance, and its failover.";
         swim_node, "no_run", "Membership between processes, over QUIC.";

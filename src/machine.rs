@@ -30,7 +30,7 @@ use crate::time::Instant;
 
 /// A sans-IO protocol, which deterministically turns inputs and the passage of time into outputs.
 ///
-/// Every implementation upholds the [laws](crate::guide::idea#the-laws). To replicate application state,
+/// Every implementation upholds the [laws](crate::guide::idea#the-contract). To replicate application state,
 /// implement [`StateMachine`](crate::StateMachine) instead.
 pub trait Machine {
     /// An event that the driver passes to the protocol.

@@ -203,7 +203,7 @@ impl Call {
         // An attempt that the deadline cuts short says less than the one before.
         let why = match self.attempts.reason.take().filter(|_| is_cut_short) {
             Some(before) => before,
-            None => format!("{address}: {why}"),
+            None => reason_at(address, &why),
         };
         if self.attempts.failed(why, may_have_happened) && self.refusals < nodes.count() {
             Next::Pause
@@ -273,6 +273,12 @@ impl Call {
     pub fn pause(choices: &mut Stream) -> Duration {
         Duration::from_millis(choices.between(PAUSE.0, PAUSE.1))
     }
+}
+
+/// Prefixes the reason for a failure with the node's address, unless the reason already starts with it.
+pub(super) fn reason_at(address: &PeerName, why: &str) -> String {
+    let has_address = why.strip_prefix(address.as_str()).is_some_and(|rest| rest.starts_with([' ', ':']));
+    if has_address { why.to_owned() } else { format!("{address}: {why}") }
 }
 
 #[cfg(test)]

@@ -132,7 +132,7 @@ impl PartitionCall {
         if may_have_happened && !self.attempts.may_have_happened {
             self.until = self.until.min(self.began + self.repeats_for);
         }
-        let goes_on = self.attempts.failed(format!("{address}: {why}"), may_have_happened);
+        let goes_on = self.attempts.failed(super::call::reason_at(address, &why), may_have_happened);
         (!goes_on).then(|| Err(Unanswered::Unknown(self.attempts.reason())))
     }
 

@@ -67,7 +67,7 @@ pub(super) fn write(
         lines.extend(["  gossip:".to_owned(), format!("    bind_port: {port}")]);
     }
     if let Some(keys) = &shared.partitioning {
-        lines.push("  partitioning:".to_owned());
+        lines.push("  partitioning: # enables partitions, even without any keys".to_owned());
         lines.extend(keys.iter().map(inner));
     }
     lines.join("\n") + "\n"

@@ -285,7 +285,7 @@ fn print<P: Protocol>(protocol: &P, summary: &Summary) {
     let failing: Vec<String> = summary.violations.iter().map(|(seed, _)| seed.to_string()).collect();
     match failing.len() {
         0 => println!("no violation"),
-        count => println!("{count} seeds break a rule: {}", failing.join(", ")),
+        count => println!("{count} seeds violate an invariant: {}", failing.join(", ")),
     }
 }
 

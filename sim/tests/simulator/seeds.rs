@@ -43,8 +43,8 @@ fn pure_seed_4457_keeps_one_cluster() {
     );
 }
 
-/// A node whose disk was damaged twice within a second started from the snapshot that was meant for its first disk.
-/// The cluster suspended the node at the same time and never readmitted it.
+/// A node whose disk was damaged twice within a second started from the snapshot that was sent to repair the first
+/// damage. The cluster suspended the node at the same time and never readmitted it.
 ///
 /// Detected by `liveness`.
 #[test]
@@ -65,7 +65,7 @@ fn turmoil_seed_94_forms_a_cluster() {
     );
 }
 
-/// A misdirected write overwrote the two preceding batches. No valid record followed them, so recovery mistook the
+/// A misdirected write overwrote the two preceding batches. No valid batch followed them, so recovery mistook the
 /// damage for the end of the log.
 ///
 /// Detected by `stored`.
@@ -76,7 +76,7 @@ fn pure_seed_30645_keeps_stored() {
     );
 }
 
-/// With slow disks and one entry per append, the controller proposed commands again that were still waiting in the
+/// With slow disks and one entry per append, the controller re-proposed commands that were still waiting in the
 /// log. The log grew faster than the followers could write it.
 ///
 /// Detected by `liveness`.
@@ -99,8 +99,8 @@ fn pure_seed_807_keeps_records() {
     );
 }
 
-/// Three of five members were removed and shut down. The other two had announced the removal to them, lost it in a
-/// crash, and then could not elect a leader without them.
+/// Three of five members were removed and shut down. The other two had announced the removal, lost the commit index in
+/// a crash, and then could not elect a leader without them.
 ///
 /// Detected by `liveness`.
 #[test]

@@ -104,6 +104,7 @@ pub fn init(options: &InitOptions) -> Result<(), Failure> {
     let (InitOptions { cluster, address, target }, (folder, node)) = (options, options.target.open()?);
     let token = folder.found(cluster, address, &node)?;
     println!("this is node 1 of cluster {cluster}. Start it:\n\n  {}\n", run_command(&folder));
+    println!("If your application embeds the node, start it with {} instead.\n", folder.file().display());
     println!(
         "On up to 10 other hosts, within an hour:\n\n  rivven-cluster join {address} --token {token}\n  rivven-cluster run\n"
     );
@@ -133,6 +134,7 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
         earlier().unwrap_or(config.address),
         run_command(&folder)
     );
+    println!("\nIf your application embeds the node, start it with {} instead.", folder.file().display());
     Ok(())
 }
 

@@ -158,7 +158,7 @@ fn steps(nodes: &[u64], step: impl Fn(NodeId) -> Step) -> Result<Vec<Step>, Fail
 }
 
 fn print(members: &Members) {
-    println!("{:>6}  {:<9} {:<24} {:>12} {:>10}", "node", "role", "address", "log up to", "silent");
+    println!("{:>6}  {:<9} {:<24} {:>12} {:>14}", "node", "role", "address", "log index", "last heard");
     for MemberStatus { node, part, address, matched, silent } in &members.members {
         let part = match part {
             Part::Voter if members.leader == Some(*node) => "leader",
@@ -167,9 +167,11 @@ fn print(members: &Members) {
             Part::Outgoing => "outgoing",
         };
         let address = address.as_ref().map_or("unknown".to_owned(), ToString::to_string);
+        // A leader starts at 0 for each member, until that member has answered.
+        let matched = matched.filter(|matched| matched.value() > 0);
         let matched = matched.map_or("-".to_owned(), |matched| matched.to_string());
-        let silent = silent.map_or("-".to_owned(), |silent| format!("{} ms", silent.as_millis()));
-        println!("{node:>6}  {part:<9} {address:<24} {matched:>12} {silent:>10}");
+        let silent = silent.map_or("-".to_owned(), |silent| format!("{} ms ago", silent.as_millis()));
+        println!("{node:>6}  {part:<9} {address:<24} {matched:>12} {silent:>14}");
     }
     if members.is_joint {
         println!("a joint membership change is in progress");

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rivven_cluster::driver::StartReport;
-use rivven_cluster::formation::FormationState;
+use rivven_cluster::formation::{FormationState, VoterSet};
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::node::{GossipMember, Health, LinkState, MachineStatus, NotReady, Status};
 use rivven_cluster::quic::{Client, ClientConfig, Environment};
@@ -141,7 +141,7 @@ fn print_machine(machine: &MachineStatus) {
     };
     if let Some(name) = machine.rules.name() {
         let in_force = machine.in_force.as_ref().map_or(1, |in_force| in_force.version);
-        println!("machine    {name:?}, version {in_force} in force; this binary supports {supported}");
+        println!("version    {in_force} of state machine {name:?} is active; this binary supports {supported}");
     }
     if !machine.waits_for.is_empty() {
         let nodes: Vec<String> = machine.waits_for.iter().map(ToString::to_string).collect();
@@ -156,22 +156,28 @@ fn print_machine(machine: &MachineStatus) {
     }
 }
 
+/// Formats the initial members of a cluster as `1, 2, 3`.
+fn ids(voters: &VoterSet) -> String {
+    let ids: Vec<String> = voters.voters().iter().map(ToString::to_string).collect();
+    ids.join(", ")
+}
+
 fn print(status: &Status) {
-    println!("node {} at {}, started {} times", status.node, status.address, status.boot);
+    println!("node {} at {}, start count {}", status.node, status.address, status.boot);
     match &status.formation {
         FormationState::Fresh => println!("cluster    not formed: waiting for all peers"),
         FormationState::Pledged(voters) => {
-            println!("cluster    not formed: waiting for all of {voters} to agree")
+            println!("cluster    not formed: waiting for the initial members ({}) to agree", ids(voters))
         }
-        FormationState::Formed(voters) => println!("cluster    formed by {voters}"),
+        FormationState::Formed(voters) => println!("cluster    formed (initial members: {})", ids(voters)),
         FormationState::Joined { cluster, .. } => {
-            println!("cluster    formed by {cluster}; this node joined later")
+            println!("cluster    formed (initial members: {}); this node joined later", ids(cluster))
         }
         FormationState::Joining { cluster, repairs: false, .. } => {
-            println!("cluster    joining: waiting for the cluster that {cluster} formed");
+            println!("cluster    joining: waiting to be admitted (initial members: {})", ids(cluster));
         }
         FormationState::Joining { cluster, repairs: true, .. } => {
-            println!("cluster    disk damaged: waiting to rejoin the cluster that {cluster} formed");
+            println!("cluster    disk damaged: waiting to rejoin (initial members: {})", ids(cluster));
         }
         FormationState::Damaged => {
             println!("cluster    disk damaged: waiting for a member of its cluster")

@@ -74,9 +74,11 @@ pub async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, F
             Place { holds: true, shared: true, .. } => "shared",
             Place { holds: false, .. } => "waits",
         };
-        let (since, program) = (place.since.as_deref(), place.program.as_deref());
-        let (since, program) = (since.unwrap_or("?"), program.unwrap_or("no description"));
-        println!("{state}\tsince {since}\t{}", program.escape_debug());
+        let program = place.program.as_deref().unwrap_or("(the client has set no description)");
+        match &place.since {
+            Some(since) => println!("{state}\tsince {since}\t{}", program.escape_debug()),
+            None => println!("{state}\ttoken {}\t{}", place.token, program.escape_debug()),
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
