@@ -17,7 +17,7 @@
 //!
 //! 1. A protocol is deterministic: the same seed and inputs produce the same outputs, in any process and on any
 //!    platform.
-//! 2. The driver never passes an earlier `now` than before. The protocol asserts this.
+//! 2. The driver never passes an earlier `now` than before. All protocols except `Group` assert this.
 //! 3. Draining, which means calling `poll` until it returns `None`, terminates: the number of outputs after one input
 //!    has a documented bound.
 //! 4. After `handle_timeout(now)` and a drain, `deadline()` is `None` or later than `now`. The only exception is a node
@@ -44,14 +44,14 @@ pub trait Machine {
     ///
     /// # Panics
     ///
-    /// Panics if `now` is earlier than in a previous call. The driver's clock must be monotonic.
+    /// May panic if `now` is earlier than in a previous call. The driver's clock must be monotonic.
     fn handle(&mut self, now: Instant, input: Self::Input);
 
     /// Handles all timers that are due at `now`. Does nothing if none is.
     ///
     /// # Panics
     ///
-    /// Panics if `now` is earlier than in a previous call. The driver's clock must be monotonic.
+    /// May panic if `now` is earlier than in a previous call. The driver's clock must be monotonic.
     fn handle_timeout(&mut self, now: Instant);
 
     /// Returns the next output. Before the driver sleeps, it must call this method until it returns `None`.

@@ -57,6 +57,9 @@ enum Step<I> {
 
 /// A state machine under test.
 trait Subject: Machine<Input: Clone + Debug, Output: Debug + PartialEq> + Sized {
+    /// Whether the machine panics if its driver's clock goes backward.
+    const CHECKS_TIME: bool = true;
+
     fn start(seed: u64) -> Self;
     fn any_input() -> BoxedStrategy<Self::Input>;
     /// Returns the input with which a correct driver answers an output.
@@ -170,7 +173,7 @@ fn time_must_not_go_back<S: Subject>() {
     let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         machine.handle_timeout(Instant::from_nanos(999));
     }));
-    assert!(result.is_err(), "law 2: time went back");
+    assert_eq!(result.is_err(), S::CHECKS_TIME, "law 2: time went back");
 }
 
 macro_rules! laws {

@@ -544,7 +544,6 @@ impl Machine for Group {
     type Output = GroupOutput;
 
     fn handle(&mut self, now: Instant, input: GroupInput) {
-        assert!(now >= self.now, "time goes forward");
         self.now = now;
         if matches!(self.step, Step::Ended) {
             return;
@@ -555,7 +554,6 @@ impl Machine for Group {
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        assert!(now >= self.now, "time goes forward");
         self.now = now;
         if let Err(error) = self.proceed() {
             self.end(Err(error));

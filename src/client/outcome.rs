@@ -91,7 +91,7 @@ pub enum ClientError {
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The request needs a feature level or a release that not all nodes are known to support. Upgrade all nodes.
-    #[error("the cluster does not support this request yet; upgrade all nodes: {0}")]
+    #[error("the cluster does not support this request yet: {0}")]
     NotUpgraded(String),
     /// The lease could not be renewed in time, or the key of a lock was deleted. Stop the work that it protects.
     #[error(

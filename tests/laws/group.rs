@@ -109,6 +109,9 @@ impl Machine for Member {
 }
 
 impl Subject for Member {
+    /// Released drivers of a `Group` may rely on its tolerance.
+    const CHECKS_TIME: bool = false;
+
     /// Starts with a member that owns its partitions, because random steps would rarely get that far.
     fn start(seed: u64) -> Member {
         let (keys, partitions) = (GroupKeys::new("workers", "jobs"), u32::try_from(seed % 4).unwrap() + 1);

@@ -197,7 +197,7 @@ async fn peer_that_sends_a_frame_byte_by_byte_is_disconnected() {
             connection.closed().await
         });
         let closed = closed.await.expect("it is hung up on");
-        assert!(closed.to_string().contains("did not end within 300ms"), "{closed}");
+        assert!(closed.to_string().contains("was not completed within 300ms"), "{closed}");
         assert_eq!(cluster.turned_away("stalled"), before + 1);
     }
     cluster.goes_on().await;

@@ -141,7 +141,9 @@ fn print_machine(machine: &MachineStatus) {
     };
     if let Some(name) = machine.rules.name() {
         let in_force = machine.in_force.as_ref().map_or(1, |in_force| in_force.version);
-        println!("version    {in_force} of state machine {name:?} is active; this binary supports {supported}");
+        println!(
+            "version    {in_force} of state machine {name:?} is active; this binary supports {supported}"
+        );
     }
     if !machine.waits_for.is_empty() {
         let nodes: Vec<String> = machine.waits_for.iter().map(ToString::to_string).collect();
@@ -163,7 +165,7 @@ fn ids(voters: &VoterSet) -> String {
 }
 
 fn print(status: &Status) {
-    println!("node {} at {}, start count {}", status.node, status.address, status.boot);
+    println!("node {} at {}, boot ID {}", status.node, status.address, status.boot);
     match &status.formation {
         FormationState::Fresh => println!("cluster    not formed: waiting for all peers"),
         FormationState::Pledged(voters) => {

@@ -275,7 +275,9 @@ pub enum Rejection {
     #[error("the read was not confirmed by a quorum in time; retry the read")]
     Unconfirmed,
     /// The caller's certificate does not allow this request. Use an operator's certificate.
-    #[error("this certificate does not allow the request; use an operator's certificate (`--operator` in the CLI)")]
+    #[error(
+        "this certificate does not allow the request; use an operator's certificate (`--operator` in the CLI)"
+    )]
     Forbidden,
     /// The membership change is invalid, or another one is in progress.
     #[error("{0}")]

@@ -53,7 +53,7 @@ pub enum NotReady {
     #[error("the cluster has no leader, or this node cannot reach it")]
     NoLeader,
     /// The node has not yet applied this many committed entries.
-    #[error("the node is {0} log entries behind the leader")]
+    #[error("the node has yet to apply {0} log entries")]
     Behind(u64),
     /// The leader has not reported its commit index recently, so the node does not know whether it is behind.
     #[error("the leader has not confirmed that this node has caught up")]

@@ -183,7 +183,9 @@ impl Client {
                     continue;
                 }
                 Err(ClientError::Rejected(reason @ (Rejection::Forbidden | Rejection::Unregistered(_)))) => {
-                    return Err(ClientError::NotUpgraded(reason.to_string()));
+                    return Err(ClientError::NotUpgraded(format!(
+                        "cannot raise the feature level: {reason}"
+                    )));
                 }
                 Err(error) => return Err(error),
             };

@@ -74,7 +74,8 @@ impl Client {
     /// [`ClientError::StateUnreadable`] if its state machine cannot decode the snapshot. Otherwise fails like
     /// [`Client::status`].
     pub async fn snapshot(&self, address: &PeerName) -> Result<LogIndex, ClientError> {
-        let outdated = || ClientError::NotUpgraded(format!("{address} does not support snapshot requests"));
+        let outdated =
+            || ClientError::NotUpgraded(format!("{address} does not support snapshot requests; upgrade it"));
         let (mut request, mut wanted) = (NodeRequest::Snapshot, None);
         loop {
             let reply = self.request(address, request.into()).await?;

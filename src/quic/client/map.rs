@@ -224,5 +224,9 @@ fn transacted(committed: Committed) -> Result<Option<Transacted>, ClientError> {
 }
 
 fn must_be_supported(done: Option<Transacted>) -> Result<Transacted, ClientError> {
-    done.ok_or_else(|| ClientError::NotUpgraded("the leader runs a release without transactions".to_owned()))
+    done.ok_or_else(|| {
+        ClientError::NotUpgraded(
+            "the leader runs a release without transactions; upgrade all nodes".to_owned(),
+        )
+    })
 }

@@ -30,7 +30,7 @@ pub struct SalvageOptions {
     /// Read the live files even if quarantined files exist.
     #[arg(long, conflicts_with = "damaged")]
     present: bool,
-    /// Print this topic's intact records for `produce --base64`. The last ones may be unacknowledged.
+    /// Print the intact records of this topic (name or ID) for `produce --base64`. The last ones may be unacknowledged.
     #[arg(long)]
     topic: Option<String>,
     /// Write a backup for `restore`, with keys, topics and records, each up to its first gap.
