@@ -1,7 +1,7 @@
 //! One node in a process of its own, for `rivven-sim releases`.
 //!
 //! The simulator compiles this program with the library of an earlier release, and lets it take part in simulated clusters.
-//! So it uses only names that all releases have. `first_release` is set for the first one, which has fewer.
+//! The flags `first_release` (0.1.0) and `unversioned` (before 0.1.2) exclude the methods that those releases lack.
 
 #[path = "../../src/releases/protocol.rs"]
 mod protocol;
@@ -23,6 +23,8 @@ use rivven_cluster::partition::replicas::Replicas;
 use rivven_cluster::rng::Seed;
 #[cfg(not(first_release))]
 use rivven_cluster::state_machine::Context;
+#[cfg(not(unversioned))]
+use rivven_cluster::state_machine::Rules;
 use rivven_cluster::state_machine::{Frozen, RestoreError, StateMachine};
 
 use self::protocol::{Call, Executed, Files, Refusal, Replica, Start, Turn, read, write};
@@ -186,6 +188,16 @@ impl Recorded {
 }
 
 impl StateMachine for Recorded {
+    #[cfg(not(unversioned))]
+    fn rules(&self) -> Rules {
+        self.machine.rules()
+    }
+
+    #[cfg(not(unversioned))]
+    fn raised(&mut self, context: &Context) {
+        self.machine.raised(context);
+    }
+
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
         self.execute(index, command, |machine, command| machine.apply(index, command))
     }

@@ -115,6 +115,9 @@ fn build(commit: &str) -> Result<Release, String> {
     if !machine.contains("fn apply_in") {
         cargo.args(["--cfg", "first_release"]);
     }
+    if !machine.contains("fn rules") {
+        cargo.args(["--cfg", "unversioned"]);
+    }
     eprintln!("building a node of {commit}");
     succeed(&mut cargo)?;
     let program = folder.join("released_node");
