@@ -319,6 +319,7 @@ impl<T> Logs<T> {
         self.damage.as_deref()
     }
 
+    #[cfg(any(test, feature = "driver-core"))]
     pub(crate) fn with_damage(self, damage: Option<String>) -> Logs<T> {
         Logs { damage, ..self }
     }
