@@ -205,7 +205,7 @@ fn branching_can_drop_some_inputs_but_not_a_completed_write() {
     let written = inputs.iter().position(|input| matches!(input, Input::Written(_))).expect("it writes") + 1;
     let (code, told) = command_line(written);
     assert_eq!(code, Some(0), "{told}");
-    assert!(told.contains("the outputs first differ"), "nothing goes on without the disk: {told}");
+    assert!(told.contains("the outputs first differ"), "the node cannot progress without the disk: {told}");
     let makes_no_difference = |number: &usize| {
         let turn = Turn { input: *number, then: Duration::from_secs(1) };
         let branched = branch(&flight, turn, &mut Trace::off()).expect("there is such an input");

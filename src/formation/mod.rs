@@ -27,7 +27,7 @@
 //! node therefore knows that every voter once persisted a pledge. If a `Fresh` node finds a cluster that counts it
 //! among its founding nodes, it must have lost its disk, and it is rejected.
 //!
-//! A wiped node always detects this, because a node pledges only after *every* listed peer has told the current process
+//! A wiped node always detects this, because a node pledges only after *every* listed peer has informed this process
 //! that it is not `Formed`. If the node voted before it lost its disk, it voted for or together with a `Formed` peer,
 //! and that peer reports its state. The rejection is durable: the node stays `Joining`, and the cluster accepts no
 //! other disk under the ID of a member.

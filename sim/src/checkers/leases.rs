@@ -1,7 +1,7 @@
 //! (Ours, session) A session expires after its lifetime without use, in cluster time: not earlier, nor much later.
 //!
 //! The checker reads the times, sessions and commands from the committed log to compute the entry that ends each
-//! session. It compares that entry with the one at which the state machines were told of the end.
+//! session. It compares that entry with the one at which the state machines were notified of the end.
 //!
 //! A session may expire late while there is no leader or the leader is paused. Once the cluster is healthy again, the
 //! leader must append an entry in time, even if no client sends a command.

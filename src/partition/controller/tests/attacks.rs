@@ -36,7 +36,7 @@ fn incomplete_plan_is_canceled_after_timeout() {
     world.pass(SECOND * 120);
     assert_eq!(world.metadata.plan(), None);
     assert_eq!(world.count(|command| matches!(command, Command::StartReassignment { .. })), 40);
-    // An author that does not go on has lost its chance, and cannot complete what is canceled.
+    // An upload that stalls is canceled, and its author cannot complete it afterwards.
     let changes = moves(&world);
     let Outcome::Planned(plan) = submit(&mut world, &changes[..20]) else { panic!() };
     world.pass(SECOND * 59);
