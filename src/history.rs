@@ -14,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::id::LogIndex;
+use crate::knobs::Knob;
 
 /// Maximum number of changes that a history retains.
 pub const CHANGES_MAX: usize = 16_384;
@@ -82,7 +83,7 @@ impl<V> History<V> {
     ///
     /// The changes of one command are dropped together. Those of the last command are retained, even beyond the limits.
     pub fn trim(&mut self) {
-        while self.changes.len() > CHANGES_MAX || self.bytes > CHANGE_BYTES_MAX {
+        while self.changes.len() > Knob::HistoryChanges.or(CHANGES_MAX) || self.bytes > CHANGE_BYTES_MAX {
             let (Some((first, _)), Some((last, _))) = (self.changes.front(), self.changes.back()) else {
                 return;
             };
@@ -97,7 +98,7 @@ impl<V> History<V> {
     /// Drops the oldest changes, even those of the last command, until at most `bytes_max` bytes remain. Passes each
     /// one to `deleted`, in order.
     pub(crate) fn trim_to(&mut self, bytes_max: usize, mut deleted: impl FnMut(&Change<V>)) {
-        while self.changes.len() > CHANGES_MAX || self.bytes > bytes_max {
+        while self.changes.len() > Knob::HistoryChanges.or(CHANGES_MAX) || self.bytes > bytes_max {
             let Some((first, _)) = self.changes.front() else { return };
             let index = first.at;
             self.delete(index, &mut deleted);

@@ -56,6 +56,7 @@ pub use self::transaction::{
 };
 use crate::history::{CHANGE_BYTES_MAX, Change, History};
 use crate::id::LogIndex;
+use crate::knobs::Knob;
 use crate::shared_map::SharedMap;
 use crate::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
 use crate::wire::codec;
@@ -372,7 +373,7 @@ impl KeyValue {
         // Nothing may fail after the first change.
         self.check(context, &operations)?;
         self.track(context.index);
-        let mut bytes_left = SCANNED_BYTES_MAX;
+        let mut bytes_left = Knob::ScanBytes.or(SCANNED_BYTES_MAX);
         let mut outcomes = Vec::new();
         for operation in operations {
             outcomes.push(match operation {
@@ -421,7 +422,7 @@ impl KeyValue {
                 Operation::Put { .. } => {}
                 Operation::Delete(range) => {
                     deleted += self.entries(range).take(DELETED_MAX + 1).count();
-                    if deleted > DELETED_MAX {
+                    if deleted > Knob::DeletedKeys.or(DELETED_MAX) {
                         return Err(Refusal::TooManyKeys);
                     }
                 }
@@ -433,7 +434,7 @@ impl KeyValue {
         }
         let Some(session) = context.session.filter(|_| held > 0) else { return Ok(()) };
         let before = self.tracked.iter().flat_map(|tracked| tracked.held_by(session)).count();
-        if before + held > HELD_MAX { Err(Refusal::SessionFull) } else { Ok(()) }
+        if before + held > Knob::SessionKeys.or(HELD_MAX) { Err(Refusal::SessionFull) } else { Ok(()) }
     }
 
     /// Records the index of a command, and starts the history on the first call.
@@ -522,7 +523,7 @@ impl KeyValue {
             (Some(_), _) => unchanged.next(),
             (None, _) => earlier.next(),
         });
-        let limit = scan.limit.clamp(1, SCANNED_MAX);
+        let limit = scan.limit.clamp(1, Knob::ScanKeys.or(SCANNED_MAX));
         let mut page = Page { entries: Vec::new(), at, next: None };
         for (key, entry) in merged {
             if page.entries.len() == limit || *bytes_left == 0 {
@@ -559,7 +560,7 @@ impl KeyValue {
         let (mut changes, mut bytes) = (Vec::<Change<Entry>>::new(), 0);
         for change in self.changes_after(range, after)? {
             let mut change = change.clone();
-            if bytes > SCANNED_BYTES_MAX {
+            if bytes > Knob::ScanBytes.or(SCANNED_BYTES_MAX) {
                 // All changes of a command are in one answer, but the earlier values may not fit into it.
                 match changes.last() {
                     Some(last) if last.at < change.at => return Ok(Changes { until: last.at, changes }),
@@ -596,7 +597,7 @@ impl KeyValue {
 
     fn answer(&self, query: &Query, seen: LogIndex) -> Bytes {
         match query {
-            Query::Scan(scan) => encode_answer(&self.scan(scan, &mut { SCANNED_BYTES_MAX })),
+            Query::Scan(scan) => encode_answer(&self.scan(scan, &mut Knob::ScanBytes.or(SCANNED_BYTES_MAX))),
             Query::Count(range) => {
                 let count = self.count(range);
                 encode_answer(&Ok(u64::try_from(count).unwrap_or(u64::MAX)))

@@ -128,6 +128,8 @@ pub mod description;
 #[cfg_attr(doc, doc(hidden))]
 pub mod effort;
 #[cfg_attr(doc, doc(hidden))]
+pub mod knobs;
+#[cfg_attr(doc, doc(hidden))]
 pub mod payload;
 
 #[cfg(feature = "quic-core")]

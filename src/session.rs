@@ -70,6 +70,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::note::Note;
 use crate::directory::Listing;
 use crate::id::{LogIndex, NodeId};
+use crate::knobs::Knob;
 use crate::partition::metadata::{self, Delta, Outcome, Refusal};
 use crate::payload;
 use crate::raft::Position;
@@ -492,7 +493,7 @@ impl Sessions {
         level: u16,
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
     ) -> Applied {
-        let most = if level < LEASES { SESSIONS_MAX } else { LEASES_MAX };
+        let most = Knob::Sessions.or(if level < LEASES { SESSIONS_MAX } else { LEASES_MAX });
         if self.open.len() >= most {
             if level >= SESSIONS_END {
                 return Applied::Expired;
@@ -509,7 +510,7 @@ impl Sessions {
     /// Advances the cluster time and removes expired sessions.
     fn pass(&mut self, time: ClusterTime, level: u16, call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes) {
         self.time = self.time.max(time);
-        let most = if level < LEASES { usize::MAX } else { ENDED_AT_ONCE };
+        let most = if level < LEASES { usize::MAX } else { Knob::SessionsPerEntry.or(ENDED_AT_ONCE) };
         for _ in 0..most {
             if self.next_end().is_none_or(|ends| ends > self.time) {
                 return;
@@ -562,7 +563,9 @@ impl Session {
     fn remember(&mut self, number: u64, at: Position, answer: Bytes) {
         self.bytes += answer.len();
         self.answers.insert(number, StoredAnswer { at, answer });
-        while self.answers.len() > ANSWERS_MAX || (self.bytes > ANSWER_BYTES_MAX && self.answers.len() > 1) {
+        while self.answers.len() > Knob::SessionAnswers.or(ANSWERS_MAX)
+            || (self.bytes > ANSWER_BYTES_MAX && self.answers.len() > 1)
+        {
             let Some((oldest, _)) = self.answers.first_key_value() else { return };
             self.forget_below(oldest.saturating_add(1));
         }

@@ -11,6 +11,7 @@
 //! is roughly a hundred times shorter than the list of entries. A write first copies the affected chunk if another
 //! clone still shares it.
 
+use crate::knobs::Knob;
 use core::borrow::Borrow;
 use core::ops::Bound;
 use std::collections::BTreeMap;
@@ -182,7 +183,8 @@ impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
     fn merge(&mut self, bound: &K) {
         let Some(chunk) = self.chunks.get(bound) else { return };
         let before = self.chunks.range::<K, _>(..bound).next_back();
-        let fits = before.is_some_and(|(_, before)| before.len() + chunk.len() <= CHUNK_MAX / 2);
+        let fits =
+            before.is_some_and(|(_, before)| before.len() + chunk.len() <= Knob::MapChunk.or(CHUNK_MAX) / 2);
         if !fits && !chunk.is_empty() {
             return;
         }
@@ -208,10 +210,10 @@ fn chunk_for<'a, K: Clone + Ord, V: Clone>(chunks: &'a mut Chunks<K, V>, key: &K
 
 /// Removes the upper half of a chunk that is too long, and returns it with its lower bound.
 fn split<K: Clone + Ord, V>(chunk: &mut BTreeMap<K, V>) -> Option<(K, Arc<BTreeMap<K, V>>)> {
-    if chunk.len() <= CHUNK_MAX {
+    if chunk.len() <= Knob::MapChunk.or(CHUNK_MAX) {
         return None;
     }
-    let middle = chunk.keys().nth(CHUNK_MAX / 2).cloned()?;
+    let middle = chunk.keys().nth(chunk.len() / 2).cloned()?;
     let upper = chunk.split_off(&middle);
     Some((middle, Arc::new(upper)))
 }

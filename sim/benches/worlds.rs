@@ -9,13 +9,13 @@ use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use rivven_sim::scenario::shape::Shape;
 use rivven_sim::scenario::{Scenario, WorldKind};
-use rivven_sim::workload::app::KeyValueApp;
+use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::pure::World;
 use rivven_sim::world::{Options, Report, turmoil};
 
 fn pure(shape: Shape, is_watched: bool) -> Report {
     let scenario = Scenario::calm(1, WorldKind::Pure, shape);
-    let app = KeyValueApp::new(&scenario.shape);
+    let app = DefaultApp::new(&scenario.shape);
     let world = World::new(scenario, app, Options::default());
     if is_watched { world.run() } else { world.unwatched().run() }
 }

@@ -40,6 +40,7 @@ pub mod faults;
 pub mod flight;
 pub mod groups;
 pub mod guide;
+pub mod known;
 pub mod load;
 pub mod observe;
 pub mod protocol;

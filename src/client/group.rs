@@ -38,6 +38,7 @@ use super::outcome::ClientError;
 use super::position::RecordPosition;
 use super::reader::Consumed;
 use crate::id::LogIndex;
+use crate::knobs::Knob;
 use crate::kv::{
     Changes, Entry, OPERATIONS_MAX, Operation, Outcome, Page, Range, Scan, Test, Transacted, Transaction,
 };
@@ -46,8 +47,10 @@ use crate::time::Instant;
 
 pub use self::keys::{GroupKeys, GroupMember};
 
-/// Maximum number of positions in one transaction, beside the key of the member.
-const POSITIONS_MAX: usize = OPERATIONS_MAX - 1;
+/// Returns the maximum number of positions in one transaction, beside the key of the member.
+fn positions_max() -> usize {
+    Knob::GroupPositions.or(OPERATIONS_MAX - 1)
+}
 
 /// The configuration of a member of a consumer group.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -209,8 +212,8 @@ enum Watch {
 enum Step {
     Idle,
     ReadingPositions(Vec<u32>),
-    /// With the keys of the positions that were read before.
-    ReadingMembers(Vec<(u32, Option<Entry>)>),
+    /// With the keys of the positions that were read before, and the earlier pages of members.
+    ReadingMembers(Vec<(u32, Option<Entry>)>, Option<Page>),
     Taking(Vec<(u32, Option<RecordPosition>)>),
     /// Any transaction of which only the success matters.
     Writing,
@@ -342,14 +345,23 @@ impl Group {
         Ok(())
     }
 
-    fn on_page(&mut self, page: Page) -> Result<(), ClientError> {
+    fn on_page(&mut self, mut page: Page) -> Result<(), ClientError> {
         if let Step::ReadingPositions(numbers) = &self.step {
             let mut entries: BTreeMap<Bytes, Entry> = page.entries.into_iter().collect();
             let keys = numbers.iter().map(|number| (*number, self.keys.position(*number)));
             let read = keys.filter(|(_, key)| page.next.as_ref().is_none_or(|next| key < next));
             let read = read.map(|(number, key)| (number, entries.remove(&key))).collect();
-            self.scan(self.keys.members(), Step::ReadingMembers(read));
-        } else if let Step::ReadingMembers(read) = core::mem::replace(&mut self.step, Step::Idle) {
+            self.scan(self.keys.members(), Step::ReadingMembers(read, None));
+        } else if let Step::ReadingMembers(read, earlier) = core::mem::replace(&mut self.step, Step::Idle) {
+            if let Some(earlier) = earlier {
+                // The watch continues after the first page, so it also reports what has changed between the pages.
+                page.at = earlier.at;
+                page.entries.extend(earlier.entries);
+            }
+            if let Some(next) = page.next.take() {
+                self.scan(self.keys.members().starting_at(next), Step::ReadingMembers(read, Some(page)));
+                return Ok(());
+            }
             if self.seen <= page.at {
                 (self.members, self.seen, self.share) = (BTreeMap::new(), page.at, None);
                 page.entries.into_iter().try_for_each(|(key, entry)| self.note_member(key, Some(entry)))?;
@@ -406,7 +418,7 @@ impl Group {
             Step::Leaving => self.end(Ok(())),
             Step::Idle
             | Step::ReadingPositions(_)
-            | Step::ReadingMembers(_)
+            | Step::ReadingMembers(..)
             | Step::Taking(_)
             | Step::Writing
             | Step::Ended => {}
@@ -444,18 +456,18 @@ impl Group {
         }
         match self.watch {
             Watch::NeedsScan => {
-                self.scan(self.keys.members(), Step::ReadingMembers(Vec::new()));
+                self.scan(self.keys.members(), Step::ReadingMembers(Vec::new(), None));
                 return Ok(());
             }
             Watch::Idle => self.outputs.push_back(GroupOutput::Watch(self.keys.members(), self.seen)),
             Watch::Waiting => {}
         }
         self.watch = Watch::Waiting;
-        let free: Vec<u32> = self.plan()?.free.iter().take(POSITIONS_MAX).copied().collect();
+        let free: Vec<u32> = self.plan()?.free.iter().take(positions_max()).copied().collect();
         let busy = self.in_work.as_ref().map(|position| position.partition().number);
         let done =
             self.revoked.iter().filter(|(number, until)| Some(**number) != busy || **until <= self.now);
-        let done: Vec<u32> = done.take(POSITIONS_MAX).map(|(number, _)| *number).collect();
+        let done: Vec<u32> = done.take(positions_max()).map(|(number, _)| *number).collect();
         if let Some((changes, position)) = self.ordered.take() {
             self.commit_with(changes, position);
         } else if !done.is_empty() {
@@ -478,7 +490,7 @@ impl Group {
         let mut positions: Vec<RecordPosition> =
             others.take(OPERATIONS_MAX).map(|(_, other)| other.clone()).collect();
         let operations = changes.then.len();
-        if !positions.is_empty() && operations + positions.len() > POSITIONS_MAX {
+        if !positions.is_empty() && operations + positions.len() > positions_max() {
             self.ordered = Some((changes, position));
             return self.commit_finished(own);
         }
@@ -489,8 +501,9 @@ impl Group {
 
     fn commit_finished(&mut self, except: Option<u32>) {
         let is_due = |number: &u32, _: &mut RecordPosition| Some(*number) != except;
-        let due: Vec<_> = self.finished.extract_if(self.commit_from.., is_due).take(POSITIONS_MAX).collect();
-        match due.get(POSITIONS_MAX - 1) {
+        let due: Vec<_> =
+            self.finished.extract_if(self.commit_from.., is_due).take(positions_max()).collect();
+        match due.get(positions_max() - 1) {
             Some((last, _)) => self.commit_from = last + 1,
             None => (self.commit_from, self.commit_at) = (0, self.now + self.settings.commit_interval),
         }

@@ -23,6 +23,7 @@ use super::call::Call;
 use super::lease::LeaseTime;
 use super::outcome::ClientError;
 use crate::id::LogIndex;
+use crate::knobs::Knob;
 use crate::node::Reply;
 use crate::session::{ANSWER_BYTES_MAX, ANSWERS_MAX, Ticket};
 use crate::time::Instant;
@@ -177,7 +178,7 @@ impl Numbers {
     /// Returns how many answers the session remembers if none is longer than the longest so far.
     fn span(&self) -> u64 {
         let fit = ANSWER_BYTES_MAX / self.answer_bytes.max(1);
-        u64::try_from(fit.clamp(1, ANSWERS_MAX)).unwrap_or(u64::MAX)
+        u64::try_from(fit.clamp(1, Knob::SessionAnswers.or(ANSWERS_MAX))).unwrap_or(u64::MAX)
     }
 }
 

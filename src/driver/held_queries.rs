@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use crate::id::{LogIndex, RequestId};
+use crate::knobs::Knob;
 use crate::node::{Rejection, Reply, Request};
 use crate::state_machine::{StateMachine, catch_panic};
 use crate::time::Instant;
@@ -32,33 +33,43 @@ const ANSWERED_AT_ONCE: usize = 1000;
 /// Maximum time for which a query waits. Its answer then tells the client how far it has seen all changes.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Queries that wait, and those that the node is answering.
-#[derive(Default)]
-pub(super) struct HeldQueries {
+/// Queries that wait, and those that the node is answering. `C` identifies the caller of a query.
+#[derive(Clone)]
+#[doc(hidden)]
+pub struct HeldQueries<C> {
     /// Queries that will wait if nothing happens before the node answers.
     asked: BTreeMap<RequestId, Bytes>,
     /// Queries that wait, in the order of their deadlines.
-    waiting: BTreeMap<u64, WaitingQuery>,
+    waiting: BTreeMap<u64, WaitingQuery<C>>,
     by_prefix: BTreeMap<Bytes, BTreeSet<u64>>,
     /// Number of prefixes of each length.
     lengths: BTreeMap<usize, usize>,
     last: u64,
     /// Queries that wait only for their turn, each with the index up to which it has missed no change.
-    due: VecDeque<(WaitingQuery, LogIndex)>,
+    due: VecDeque<(WaitingQuery<C>, LogIndex)>,
     /// Index up to which no query that waits has missed a change.
     seen: LogIndex,
 }
 
-struct WaitingQuery {
+#[derive(Clone)]
+struct WaitingQuery<C> {
     query: Bytes,
     prefix: Bytes,
     until: Instant,
-    reply_to: ReplyTo,
+    caller: C,
 }
 
-impl HeldQueries {
+impl<C> Default for HeldQueries<C> {
+    fn default() -> HeldQueries<C> {
+        let (asked, waiting, by_prefix, lengths, last, due, seen) = Default::default();
+        HeldQueries { asked, waiting, by_prefix, lengths, last, due, seen }
+    }
+}
+
+impl<C> HeldQueries<C> {
     /// Returns the time at which the next query is answered, unless a key changes before.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    #[must_use]
+    pub fn deadline(&self) -> Option<Instant> {
         if !self.due.is_empty() {
             return Some(Instant::ORIGIN);
         }
@@ -66,7 +77,7 @@ impl HeldQueries {
     }
 
     /// Notes a request, if it is a query that has nothing to report yet.
-    pub(super) fn note(&mut self, id: RequestId, request: &Request, machine: &impl StateMachine) {
+    pub fn note(&mut self, id: RequestId, request: &Request, machine: &impl StateMachine) {
         if let Request::Query { query } | Request::QueryStale { query } = request
             && catch_panic(|| machine.waits_for(query)) != Ok(None)
         {
@@ -74,36 +85,31 @@ impl HeldQueries {
         }
     }
 
-    /// Returns the query whose answer may have to wait, if the request was one.
-    pub(super) fn take_asked(&mut self, id: RequestId) -> Option<Bytes> {
-        self.asked.remove(&id)
-    }
-
-    /// Handles the node's reply to such a query: passes it on, or holds it back. `applied` is the last index in the state
-    /// machine.
-    pub(super) fn reply(
+    /// Handles the node's reply to a request: returns it for its caller, or holds it back. `applied` is the last index in
+    /// the state machine.
+    pub fn reply(
         &mut self,
-        (query, reply): (Bytes, Reply),
-        reply_to: ReplyTo,
+        (id, reply): (RequestId, Reply),
+        caller: C,
         (applied, machine): (LogIndex, &impl StateMachine),
         now: Instant,
-    ) {
-        if !matches!(reply, Reply::Answer { .. }) || self.waiting.len() >= WAITING_MAX {
-            return reply_to(reply);
-        }
+    ) -> Option<(C, Reply)> {
+        let may_wait = matches!(reply, Reply::Answer { .. }) && self.waiting.len() < WAITING_MAX;
+        let Some(query) = self.asked.remove(&id).filter(|_| may_wait) else { return Some((caller, reply)) };
         let prefix = match catch_panic(|| machine.waits_for(&query)) {
             Ok(Some(prefix)) => prefix,
             // Something has changed since the node answered.
-            Ok(None) => return reply_to(answer(applied, || machine.query(&query))),
-            Err(reason) => return reply_to(rejected(reason)),
+            Ok(None) => return Some((caller, answer(applied, || machine.query(&query)))),
+            Err(reason) => return Some((caller, rejected(reason))),
         };
         if self.waiting.is_empty() {
             self.seen = applied;
         }
-        self.hold(WaitingQuery { query, prefix, until: now + PATIENCE, reply_to });
+        self.hold(WaitingQuery { query, prefix, until: now + PATIENCE, caller });
+        None
     }
 
-    fn hold(&mut self, waiting: WaitingQuery) {
+    fn hold(&mut self, waiting: WaitingQuery<C>) {
         self.last += 1;
         let same = self.by_prefix.entry(waiting.prefix.clone()).or_default();
         if same.is_empty() {
@@ -113,7 +119,7 @@ impl HeldQueries {
         self.waiting.insert(self.last, waiting);
     }
 
-    fn release(&mut self, number: u64) -> Option<WaitingQuery> {
+    fn release(&mut self, number: u64) -> Option<WaitingQuery<C>> {
         let waiting = self.waiting.remove(&number)?;
         let same = self.by_prefix.get_mut(&waiting.prefix)?;
         same.remove(&number);
@@ -130,9 +136,14 @@ impl HeldQueries {
     }
 
     /// Answers the queries that wait for a key that has changed, and those that have waited long enough.
-    pub(super) fn settle(&mut self, applied: LogIndex, machine: &impl StateMachine, now: Instant) {
+    pub fn settle(
+        &mut self,
+        applied: LogIndex,
+        machine: &impl StateMachine,
+        now: Instant,
+    ) -> Vec<(C, Reply)> {
         if self.waiting.is_empty() && self.due.is_empty() {
-            return;
+            return Vec::new();
         }
         let seen = self.seen;
         if applied > seen {
@@ -143,13 +154,19 @@ impl HeldQueries {
             self.make_due(due);
             self.seen = applied;
         }
-        let is_late = |(_, waiting): &(&u64, &WaitingQuery)| waiting.until <= now;
+        let is_late = |(_, waiting): &(&u64, &WaitingQuery<C>)| waiting.until <= now;
         let late = self.waiting.iter().take_while(is_late).map(|(number, _)| *number).collect();
         self.make_due(late);
-        let turn = self.due.len().min(ANSWERED_AT_ONCE);
-        for (WaitingQuery { query, reply_to, .. }, seen) in self.due.drain(..turn) {
-            reply_to(answer(applied, || machine.query_again(&query, seen)));
-        }
+        let turn = self.due.len().min(Knob::WatchesPerStep.or(ANSWERED_AT_ONCE));
+        let reply = |(WaitingQuery { query, caller, .. }, seen)| {
+            (caller, answer(applied, || machine.query_again(&query, seen)))
+        };
+        self.due.drain(..turn).map(reply).collect()
+    }
+
+    /// Iterates over the callers whose queries wait.
+    pub fn callers(&self) -> impl Iterator<Item = &C> {
+        self.waiting.values().chain(self.due.iter().map(|(due, _)| due)).map(|waiting| &waiting.caller)
     }
 
     fn waiting_for(&self, key: &[u8]) -> impl Iterator<Item = u64> {
@@ -177,8 +194,6 @@ fn rejected(reason: String) -> Reply {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
-
     use super::*;
     use crate::kv::{Changes, KeyValue, Operation, Query, Range, Transaction, decode_answer};
     use crate::state_machine::Context;
@@ -187,10 +202,9 @@ mod tests {
     #[derive(Default)]
     struct Watched {
         map: KeyValue,
-        held: HeldQueries,
+        held: HeldQueries<&'static str>,
         index: u64,
-        /// Names of the clients that were answered, with the number of changes that they got.
-        answered: Arc<Mutex<Vec<(&'static str, usize)>>>,
+        answered: Vec<(&'static str, Reply)>,
     }
 
     impl Watched {
@@ -205,26 +219,21 @@ mod tests {
             let query = Query::Watch { range, after: LogIndex::new(after) }.encode();
             let id = RequestId::new(after);
             self.held.note(id, &Request::Query { query: query.clone() }, &self.map);
-            let answered = Arc::clone(&self.answered);
-            let reply_to: ReplyTo = Box::new(move |reply| {
-                let Reply::Answer { answer, .. } = reply else { panic!("{reply:?}") };
-                let changes: Changes = decode_answer(&answer).unwrap().unwrap();
-                answered.lock().unwrap().push((name, changes.changes.len()));
-            });
             let reply = Reply::Answer { applied: LogIndex::new(self.index), answer: self.map.query(&query) };
-            match self.held.take_asked(id) {
-                Some(query) => {
-                    let state = (LogIndex::new(self.index), &self.map);
-                    self.held.reply((query, reply), reply_to, state, Instant::ORIGIN);
-                }
-                None => reply_to(reply),
-            }
+            let state = (LogIndex::new(self.index), &self.map);
+            self.answered.extend(self.held.reply((id, reply), name, state, Instant::ORIGIN));
         }
 
+        /// Returns the names of the clients that were answered, with the number of changes that they got.
         fn settle(&mut self, seconds: u64) -> Vec<(&'static str, usize)> {
             let now = Instant::ORIGIN + Duration::from_secs(seconds);
-            self.held.settle(LogIndex::new(self.index), &self.map, now);
-            core::mem::take(&mut self.answered.lock().unwrap())
+            self.answered.extend(self.held.settle(LogIndex::new(self.index), &self.map, now));
+            let count = |(name, reply)| {
+                let Reply::Answer { answer, .. } = reply else { panic!("{reply:?}") };
+                let changes: Changes = decode_answer(&answer).unwrap().unwrap();
+                (name, changes.changes.len())
+            };
+            self.answered.drain(..).map(count).collect()
         }
     }
 

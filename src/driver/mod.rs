@@ -40,7 +40,6 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant as TokioInstant, sleep_until};
 
-use self::held_queries::HeldQueries;
 use crate::id::{LogIndex, NodeId, PeerName, RequestId};
 use crate::machine::Machine;
 use crate::node::{Caller, Halt, Input, Job, Lane, Message, Node, Output, Peer, Reply, Request};
@@ -51,7 +50,7 @@ use crate::time::Instant;
 pub use self::clock::{Clock, TokioClock};
 pub use self::disk::{Completion, Disk, PendingInput, ThreadDisk};
 pub use self::folder::{Bytes as FileBytes, Folder, SystemFolder};
-pub use self::held_queries::ReplyTo;
+pub use self::held_queries::{HeldQueries, ReplyTo};
 pub use self::meter::Meter;
 pub use self::quarantine::{is_being_quarantined, open_or_quarantine, quarantine_store};
 #[doc(hidden)]
@@ -341,7 +340,7 @@ pub struct Driver<S, C, T, D, O> {
     clock: C,
     callers: BTreeMap<RequestId, ReplyTo>,
     last_request: RequestId,
-    held_queries: HeldQueries,
+    held_queries: HeldQueries<ReplyTo>,
     /// Background jobs of the node that are running.
     jobs: Vec<PendingInput>,
 }
@@ -528,7 +527,9 @@ where
         catch_panic(|| observer.settled(now, node))?;
         let applied = applied(node);
         let held_queries = &mut self.held_queries;
-        catch_panic(|| held_queries.settle(applied, node.state_machine(), now))?;
+        catch_panic(|| {
+            held_queries.settle(applied, node.state_machine(), now).into_iter().for_each(send_reply)
+        })?;
         match self.node.halted() {
             Some(halt) => Err(DriverError::Halted(halt.clone())),
             None => Ok(()),
@@ -559,13 +560,9 @@ where
                 Output::Gossip(output) => self.transport.gossip(output),
                 Output::Reply { id, reply } => {
                     let Some(reply_to) = self.callers.remove(&id) else { continue };
-                    let Some(query) = self.held_queries.take_asked(id) else {
-                        reply_to(reply);
-                        continue;
-                    };
-                    let held_queries = &mut self.held_queries;
-                    let state = (applied(node), node.state_machine());
-                    catch_panic(|| held_queries.reply((query, reply), reply_to, state, now))?;
+                    let (held_queries, state) =
+                        (&mut self.held_queries, (applied(node), node.state_machine()));
+                    catch_panic(|| held_queries.reply((id, reply), reply_to, state, now).map(send_reply))?;
                 }
                 Output::Event(event) => log::event(&event, node),
             }
@@ -581,6 +578,10 @@ async fn next(inputs: &mut mpsc::Receiver<Inbound>, inbox: &mut mpsc::Receiver<I
         Some(input) = inputs.recv() => Some(input),
         inbound = inbox.recv() => inbound,
     }
+}
+
+fn send_reply((reply_to, reply): (ReplyTo, Reply)) {
+    reply_to(reply);
 }
 
 /// Returns the last index that the node has applied.

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Range;
 use crate::id::LogIndex;
+use crate::knobs::Knob;
 use crate::shared_map::SharedMap;
 
 /// Maximum number of groups.
@@ -52,7 +53,7 @@ impl LastChanges {
         }
         let group = &key[..key.len().min(self.depth)];
         self.groups.insert(Bytes::copy_from_slice(group), at);
-        if self.groups.len() > GROUPS_MAX {
+        if self.groups.len() > Knob::ChangeGroups.or(GROUPS_MAX) {
             self.shrink(at);
         }
     }
@@ -67,7 +68,7 @@ impl LastChanges {
                 self.groups.insert(group.clone(), *at);
             }
         }
-        while self.groups.len() > GROUPS_MAX / 2 {
+        while self.groups.len() > Knob::ChangeGroups.or(GROUPS_MAX) / 2 {
             (self.depth, self.changed) = (self.depth * 3 / 4, now);
             let groups = core::mem::take(&mut self.groups);
             for (group, at) in groups.iter() {

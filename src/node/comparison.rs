@@ -32,6 +32,7 @@ use super::snapshots::read_back;
 use super::{Difference, Event};
 use crate::effort;
 use crate::id::{LogIndex, NodeId};
+use crate::knobs::Knob;
 use crate::ledger::ClusterState;
 use crate::raft::{self, SoftState};
 use crate::session::{Note, SESSIONS_END};
@@ -42,12 +43,16 @@ use crate::time::Instant;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Size up to which the state is compared, in bytes. A longer one would keep the node's task busy.
 const STATE_BYTES_MAX: usize = 256 * 1024;
-/// Size up to which a state that is too large is encoded at a later mark, to find out whether it has shrunk.
-const MEASURED_BYTES_MAX: usize = 16 * STATE_BYTES_MAX;
-/// Number of bytes that this may cost for each mark, on average.
-const MEASURED_BYTES_PER_MARK: usize = STATE_BYTES_MAX / 4;
+/// Multiple of that size up to which a larger state is encoded at a later mark, to find out whether it has shrunk.
+const MEASURED_STATES_MAX: usize = 16;
+/// Number of marks that may cost as much as encoding one state of that size, on average.
+const MARKS_PER_STATE: usize = 4;
 /// Number of marks that wait for the leader's hashes.
 const MARKS_MAX: usize = 8;
+
+fn state_bytes_max() -> usize {
+    Knob::ComparedBytes.or(STATE_BYTES_MAX)
+}
 
 /// What this node has computed for comparisons.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -99,13 +104,13 @@ impl Comparison {
     ) -> (Hashes, Result<(), RestoreError>) {
         let mut hashes = Hashes { answers: self.answers, state: None };
         self.skipped += 1;
-        if !self.may_encode(cx, machine.is_larger_than(STATE_BYTES_MAX)) {
+        if !self.may_encode(cx, machine.is_larger_than(state_bytes_max())) {
             return (hashes, Ok(()));
         }
         let readable = read_back::encode(|| machine.snapshot()).and_then(|state| {
             effort::spend(u64::try_from(state.len() / 1024).unwrap_or(u64::MAX));
             (self.measured, self.skipped) = ((mark.index, state.len()), 0);
-            if state.len() > STATE_BYTES_MAX {
+            if state.len() > state_bytes_max() {
                 return Ok(());
             }
             read_back::verify(machine.verifier(), mark.version, &state)?;
@@ -125,10 +130,9 @@ impl Comparison {
             (None, Some(latest)) => ClusterState::state_in(&latest.state).map_or(0, <[u8]>::len),
             (Some(false) | None, None) => measured,
         };
+        let most = state_bytes_max();
         length
-            <= STATE_BYTES_MAX
-                .max(MEASURED_BYTES_PER_MARK.saturating_mul(self.skipped))
-                .min(MEASURED_BYTES_MAX)
+            <= (most / MARKS_PER_STATE).saturating_mul(self.skipped).clamp(most, most * MEASURED_STATES_MAX)
     }
 
     /// Notes the hashes at a mark. The leader puts its own into the log.

@@ -315,7 +315,9 @@ impl<T> Logs<T> {
     }
 
     /// Returns the description of damaged records that the disk has found at the start.
-    pub(crate) fn damage(&self) -> Option<&str> {
+    #[must_use]
+    #[doc(hidden)]
+    pub fn damage(&self) -> Option<&str> {
         self.damage.as_deref()
     }
 

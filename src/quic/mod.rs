@@ -45,6 +45,7 @@ mod join;
 mod node;
 mod renamed;
 mod server;
+mod signal;
 mod tls;
 
 #[doc(hidden)]
@@ -67,6 +68,8 @@ pub use self::client::producer::{ProduceFailure, Producer, ProducerSettings, Wri
 pub use self::client::recipes::{LockGuard, LockPlace};
 #[doc(hidden)]
 pub use self::client::session::ClientSession;
+#[doc(hidden)]
+pub use self::client::simulated::SimulatedTransport;
 #[doc(hidden)]
 pub use self::client::tokens::TokenError;
 #[doc(hidden)]

@@ -21,6 +21,7 @@ use super::membership::Membership;
 use super::message::{Entry, HardState, Position, Snapshot};
 use super::{Recovered, RecoveryError};
 use crate::id::{LogIndex, NodeId, Term};
+use crate::knobs::Knob;
 
 /// Maximum number of entries that appends read in one step. With many followers it can be exceeded.
 const ENTRIES_PER_STEP: usize = 4096;
@@ -43,7 +44,7 @@ struct Taken {
 
 impl Taken {
     fn is_all(&self) -> bool {
-        self.entries.get() >= ENTRIES_PER_STEP || self.bytes.get() >= BYTES_PER_STEP
+        self.entries.get() >= Knob::SentPerStep.or(ENTRIES_PER_STEP) || self.bytes.get() >= BYTES_PER_STEP
     }
 
     fn note(&self, entries: usize, bytes: u64, end: u64) {

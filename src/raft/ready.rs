@@ -29,6 +29,7 @@ use raft::eraftpb::{self, MessageType};
 use super::message::{Content, Entry, HardState, Message};
 use super::{Output, Persist, Raft, ReadyNumber};
 use crate::id::{LogIndex, NodeId, Term};
+use crate::knobs::Knob;
 
 /// Maximum size of the committed entries that are taken from raft-rs at a time, in bytes. A single entry may be larger.
 pub(super) const COMMITTED_BYTES_AT_ONCE: u64 = 16 * 1024;
@@ -105,7 +106,7 @@ impl Raft {
 
     /// Outputs the next committed entries, at most as many as fit into this step.
     pub(super) fn commit_next(&mut self) {
-        let count = self.committed.len().min(WORK_PER_STEP - self.work);
+        let count = self.committed.len().min(Knob::AppliedPerStep.or(WORK_PER_STEP) - self.work);
         self.work += count;
         self.outputs.push_back(Output::Commit(self.committed.drain(..count).collect()));
     }
@@ -127,7 +128,7 @@ impl Raft {
 
     /// Returns whether the committed entries that are not applied yet have to wait for the next step.
     pub(crate) fn is_step_full(&self) -> bool {
-        self.work > WORK_PER_STEP
+        self.work > Knob::AppliedPerStep.or(WORK_PER_STEP)
     }
 
     /// Returns whether anything but committed entries is ready.
@@ -144,7 +145,7 @@ impl Raft {
     /// Returns whether this step has done enough work for committed entries, and more of them are left.
     pub(super) fn has_enough(&self) -> bool {
         let has_next = || self.raw.raft.raft_log.has_next_entries_since(self.handed_out);
-        self.work >= WORK_PER_STEP && (!self.committed.is_empty() || has_next())
+        self.work >= Knob::AppliedPerStep.or(WORK_PER_STEP) && (!self.committed.is_empty() || has_next())
     }
 
     /// Remembers committed changes of the membership until they are applied.

@@ -78,7 +78,8 @@ pub(crate) fn encode_exactly<T: Serialize>(value: &T) -> Bytes {
 /// # Panics
 ///
 /// As [`encode`].
-pub(crate) fn encoded_length<T: Serialize>(value: &T) -> usize {
+#[doc(hidden)]
+pub fn encoded_length<T: Serialize>(value: &T) -> usize {
     let mut measured = SizeWriter::default();
     bincode::serde::encode_into_writer(value, &mut measured, FORMAT)
         .expect("the types of this crate can be encoded");

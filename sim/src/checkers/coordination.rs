@@ -6,20 +6,22 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::{Page, Range, Transacted};
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::kv::{Page, Range, SYSTEM_KEYS, Transacted};
 use rivven_cluster::raft::{BIRTH, Content};
 use rivven_cluster::session::{LEASES, command_in};
+use rivven_cluster::wire::codec;
 
 use super::Verdict;
+use super::groups;
 use super::leases::{Leases, Renewed};
 use super::mutual_exclusion::{MutualExclusion, Tenure};
-use super::transactions::{Times, Transactions};
+use super::transactions::{Applied, Found, Times, Transactions};
 use super::watches::{Watched, Watches};
 use crate::observe::coverage::Mark;
 use crate::scenario::shape::Shape;
-use crate::workload::app::{Executed, SessionEnd};
+use crate::workload::app::{Executed, SessionEnd, Ticket};
 use crate::workload::coordination::{LIFETIME_MAX, is_transaction, transaction_in};
 
 /// Longest time for which the end of a session may be late in a healthy cluster, beside two election timeouts: a slow
@@ -51,22 +53,42 @@ pub enum Observation {
     },
     /// A watch was answered.
     Watched(Watched),
-    /// A command of a session was executed, or renewed it.
+    /// A watch could not continue, because the history lacks its position.
+    Compacted {
+        /// The keys.
+        range: Range,
+        /// Its position.
+        after: LogIndex,
+        /// Last index of the longest log by then.
+        until: LogIndex,
+    },
+    /// Keys were read by a request whose result has no index.
+    Read {
+        /// The keys.
+        range: Range,
+        /// The result.
+        found: Found,
+        /// Highest commit index when the client sent the request.
+        from: LogIndex,
+        /// Last index of the longest log when it got the result.
+        until: LogIndex,
+    },
+    /// A command of a session was executed.
     Executed {
         /// ID of the session.
         session: LogIndex,
         /// Index of the command.
         at: LogIndex,
     },
-    /// A lock was held until now.
-    Held(Tenure),
-    /// A client has left the queue of a lock.
-    Left {
-        /// Key of its place.
-        key: Bytes,
-        /// Index of the command that deleted it for good.
-        at: LogIndex,
+    /// A client may rely on its lease until some time.
+    Relies {
+        /// ID of the session.
+        session: LogIndex,
+        /// That time.
+        until: u64,
     },
+    /// A place in a queue was held until now.
+    Held(Tenure),
 }
 
 /// The log of a run with the coordination workload, and all observations.
@@ -124,10 +146,15 @@ impl Coordination {
         if let (Some(Renewed::Ends), Some(ticket)) = (renewed, ticket) {
             self.transactions.session_ended(index, ticket.session);
         }
-        let is_executed = renewed.is_none_or(|renewed| renewed == Renewed::Executes);
-        if let Some(transaction) = transaction_in(command).filter(|_| is_executed) {
-            let session = ticket.map(|ticket| ticket.session);
-            self.transactions.execute(index, session, self.level, transaction);
+        if renewed.is_some_and(|renewed| renewed != Renewed::Executes) || Ticket::unwrap(command).is_some() {
+            return;
+        }
+        let applied = Applied { at: index, session: ticket.map(|ticket| ticket.session), level: self.level };
+        if let Some(transaction) = transaction_in(command) {
+            self.locks.executed(index, &transaction);
+            self.transactions.execute(applied, transaction);
+        } else if let Ok(command) = codec::decode(command) {
+            self.transactions.execute_plain(applied, command);
         }
     }
 
@@ -157,7 +184,11 @@ impl Coordination {
             Observation::Watched(watched) => self.watches.watched(watched),
             Observation::Executed { .. } => {}
             Observation::Held(tenure) => self.locks.held(tenure),
-            Observation::Left { key, at } => self.locks.left(key, at),
+            Observation::Compacted { range, after, until } => self.watches.compacted(range, after, until),
+            Observation::Read { range, found, from, until } => {
+                self.transactions.read(range, found, (from, until))
+            }
+            Observation::Relies { session, until } => self.leases.relies(session, until),
         }
     }
 
@@ -176,8 +207,14 @@ impl Coordination {
         let changes = self.transactions.changes();
         let healthy_since = (shape.quorum_until + shape.service_bound()) * 1_000_000;
         let delay_max = shape.timing().election_timeout.end * 2 + DELAY_MAX;
+        // Otherwise the store cannot tell which keys the compacted changes had.
+        let knows_keys = self.transactions.first().is_some_and(|first| first.level >= SYSTEM_KEYS)
+            && !shape.knobs.contains_key(&Knob::ChangeGroups);
         vec![
             self.leases.judge(self.read, self.applied),
+            if self.are_clocks_even { self.leases.judge_promises() } else { Ok(()) },
+            if knows_keys { self.watches.judge_rejections(changes, self.read) } else { Ok(()) },
+            groups::judge_owners(changes),
             self.leases.judge_delays(healthy_since, delay_max),
             self.transactions.judge(self.read, self.applied),
             self.watches.judge(changes, self.read),
@@ -188,7 +225,7 @@ impl Coordination {
     /// Returns the rare branches that the log and the observations show, and how often.
     pub fn marks(&self) -> [(Mark, u64); 5] {
         let ends: BTreeSet<LogIndex> = self.leases.ends();
-        let passed_on = self.locks.passed_on(self.transactions.changes(), &|at| ends.contains(&at));
+        let passed_on = self.locks.passed_on(self.transactions.changes(), &ends);
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         [
             (Mark::LeaseRenewed, self.leases.renewals()),
@@ -203,6 +240,7 @@ impl Coordination {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
     use rivven_cluster::id::{BootId, NodeId, Term, Token};
     use rivven_cluster::kv::{KeyValue, Operation, Transaction};
     use rivven_cluster::ledger::ClusterState;
@@ -259,7 +297,7 @@ mod tests {
         let ended = machine.take_ended();
         assert_eq!(ended, [SessionEnd { session: LogIndex::new(4), index: LogIndex::new(8) }]);
         ended.into_iter().for_each(|end| checker.session_ended(end));
-        assert_eq!(checker.judge(&shape), vec![Ok(()); 5]);
+        assert_eq!(checker.judge(&shape), vec![Ok(()); 8]);
         assert_eq!(checker.lasting_session(), None);
         assert_eq!(checker.marks()[..2], [(Mark::LeaseRenewed, 1), (Mark::LeaseEnded, 1)]);
         checker.committed(LogIndex::new(11), Some(&Content::Command(Bytes::new())), LEASES);

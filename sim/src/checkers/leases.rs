@@ -10,7 +10,10 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::session::{ENDED_AT_ONCE, LEASES, SESSIONS_END, Ticket, time_in};
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::session::{
+    ANSWERS_MAX, ENDED_AT_ONCE, LEASES, LEASES_MAX, SESSIONS_END, Ticket, time_in,
+};
 use rivven_cluster::wire::codec;
 
 use super::{Rule, Verdict, broken};
@@ -31,6 +34,8 @@ pub struct Leases {
     learned: BTreeSet<SessionEnd>,
     /// Number of commands that only renewed a session.
     renewals: u64,
+    /// Simulated time until which the client of each session has relied on it, in nanoseconds.
+    relied_on: BTreeMap<LogIndex, u64>,
 }
 
 /// What a command of a session does, beside renewing the session.
@@ -57,7 +62,7 @@ struct Open {
 struct Ended {
     /// Cluster time between the end of the lifetime and the entry that ended the session.
     delay: Duration,
-    /// Simulated time when the entry was committed, in nanoseconds.
+    /// Simulated time when the entry was committed, in nanoseconds; 0 if the client has ended the session.
     committed: u64,
 }
 
@@ -71,7 +76,7 @@ impl Leases {
         let mut due: Vec<(Duration, LogIndex)> = due.map(|(session, open)| (open.ends, *session)).collect();
         due.sort_unstable();
         if level >= LEASES {
-            due.truncate(ENDED_AT_ONCE);
+            due.truncate(Knob::SessionsPerEntry.or(ENDED_AT_ONCE));
         }
         for (ends, session) in &due {
             self.open.remove(session);
@@ -83,9 +88,10 @@ impl Leases {
         due.into_iter().map(|(_, session)| session).collect()
     }
 
-    /// Opens a session if the entry at `index` does so.
+    /// Opens a session if the entry at `index` does so, and the session table has room.
     pub fn open(&mut self, index: LogIndex, entry: &[u8]) {
-        if let Some(lifetime) = lifetime_in(entry) {
+        if let Some(lifetime) = lifetime_in(entry).filter(|_| self.open.len() < Knob::Sessions.or(LEASES_MAX))
+        {
             let ends = self.time + lifetime;
             self.open.insert(index, Open { lifetime, ends, oldest: 0, executed: BTreeSet::new() });
         }
@@ -104,6 +110,9 @@ impl Leases {
         }
         if !command.is_empty() {
             let is_new = ticket.number >= open.oldest && open.executed.insert(ticket.number);
+            if open.executed.len() > Knob::SessionAnswers.or(ANSWERS_MAX) {
+                open.oldest = open.executed.pop_first().map_or(open.oldest, |oldest| oldest + 1);
+            }
             return if is_new { Renewed::Executes } else { Renewed::Nothing };
         }
         if level >= SESSIONS_END && ticket.number == Ticket::END {
@@ -119,6 +128,31 @@ impl Leases {
     /// Records that a state machine has learned of the end of a session.
     pub fn record_end(&mut self, end: SessionEnd) {
         self.learned.insert(end);
+    }
+
+    /// Records that a client may rely on a session until a simulated time, in nanoseconds.
+    pub fn relies(&mut self, session: LogIndex, until: u64) {
+        self.relied_on.insert(session, until);
+    }
+
+    /// Checks that no session has expired before the time that its client was promised.
+    pub fn judge_promises(&self) -> Verdict {
+        let expired = self.ended.iter().filter(|(_, ended)| ended.committed > 0);
+        let mut early = expired.filter_map(|(end, ended)| {
+            Some((end, self.relied_on.get(&end.session)?.checked_sub(ended.committed)?))
+        });
+        match early.next() {
+            None => Ok(()),
+            Some((SessionEnd { session, index }, early)) => {
+                let early = Duration::from_nanos(early);
+                broken(
+                    Rule::Leases,
+                    format!(
+                        "session {session} expired at index {index}, {early:?} before its client expected that"
+                    ),
+                )
+            }
+        }
     }
 
     /// Returns an open session whose lifetime is not longer than `lifetime_max`.

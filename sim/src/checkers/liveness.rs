@@ -4,6 +4,8 @@
 //! other nodes. The second phase heals all nodes. In both phases, every call that starts after a bounded recovery time
 //! must get a response.
 
+use rivven_cluster::ClientError;
+
 use super::{Rule, Verdict, broken};
 use crate::scenario::shape::Shape;
 use crate::workload::history::{History, Operation, Outcome};
@@ -16,7 +18,8 @@ impl Liveness {
     pub fn judge(shape: &Shape, history: &History) -> Verdict {
         let bound = shape.service_bound();
         // A leader with such a limit may reject a command until its client has lost patience.
-        let is_scarce = shape.proposals_max < shape.clients + shape.coordinators;
+        let is_scarce =
+            shape.proposals_max < shape.clients + 3 * shape.coordinators + 2 * shape.group_members;
         let nanos = |millis: u64| millis * 1_000_000;
         let called_in = |begins: u64, ends: u64| {
             let times = nanos(begins)..nanos(ends);
@@ -61,7 +64,10 @@ fn has_outcome(operation: &Operation) -> bool {
 fn is_served(operation: &Operation) -> bool {
     match &operation.outcome {
         Outcome::Done { .. } => true,
-        Outcome::Failed { reason } => reason.contains("too many requests are in progress"),
+        Outcome::Failed { reason } => {
+            reason.contains("too many requests are in progress")
+                || *reason == ClientError::TooManySessions.to_string()
+        }
         Outcome::Unknown => false,
     }
 }

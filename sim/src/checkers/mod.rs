@@ -13,8 +13,10 @@
 
 mod acknowledged;
 mod after_loss;
+mod cluster_time;
 mod committed;
 mod complete_copies;
+mod convergence;
 mod coordination;
 mod durable_promise;
 mod election_safety;
@@ -22,6 +24,7 @@ mod features;
 mod fencing_tokens;
 mod formation;
 mod gossip;
+mod groups;
 mod leader_append_only;
 mod leader_completeness;
 mod leases;
@@ -32,8 +35,12 @@ mod metadata;
 mod monotone;
 mod mutual_exclusion;
 mod one_cluster;
+mod operations;
 mod oracle;
+mod procedures;
+mod read_indexes;
 mod read_leases;
+mod readiness;
 mod records;
 mod resources;
 mod retained;
@@ -49,17 +56,24 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 
 use rivven_cluster::id::{LogIndex, NodeId, PartitionId, Term};
-use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Output, Peer, Reply, WriteBatch};
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Node, Output, Peer, Reply, WriteBatch};
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::partition::replicas::Replicas;
-use rivven_cluster::raft::{Indexes, Membership, Role, SoftState};
+use rivven_cluster::raft::{Indexes, Membership, Role, Snapshot, SoftState};
+use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::swim::Swim;
+use rivven_cluster::time::Instant;
 
+use crate::faults::Fault;
+use crate::known::{self, KnownFailure};
 use crate::observe::coverage::Mark;
-use crate::scenario::shape::Shape;
+use crate::scenario::Scenario;
+use crate::scenario::shape::{LEASE_DRIFT_MAX, Shape};
 use crate::storage::offline::Held;
 use crate::workload::app::{Application, Executed, SessionEnd};
 use crate::workload::history::History;
+use crate::workload::ledger;
 
 pub use self::acknowledged::Acknowledged;
 pub use self::after_loss::AfterLoss;
@@ -72,6 +86,7 @@ pub use self::features::{Features, level_of};
 pub use self::fencing_tokens::FencingTokens;
 pub use self::formation::Formation;
 pub use self::gossip::Gossip;
+pub use self::groups::{Delivery, Processed};
 pub use self::leader_append_only::LeaderAppendOnly;
 pub use self::leader_completeness::LeaderCompleteness;
 pub use self::leases::Leases;
@@ -90,9 +105,15 @@ pub use self::session_ids::SessionIds;
 pub use self::state_machine_safety::StateMachineSafety;
 pub use self::stored::Stored;
 pub use self::survivor::Survivor;
-pub use self::transactions::{Times, Transactions};
+pub use self::transactions::{Applied, Found, Times, Transactions};
 pub use self::watches::{Watched, Watches};
 
+use self::cluster_time::ClusterTime;
+use self::groups::Groups;
+use self::procedures::Procedures;
+use self::read_indexes::{ReadIndexes, is_probe};
+use self::read_leases::ReadLeases;
+use self::readiness::Readiness;
 use self::rule::broken;
 
 /// All checkers of a run.
@@ -122,8 +143,25 @@ pub struct Checkers {
     /// `None` without the coordination workload, and after events that its rules do not cover.
     coordination: Option<Coordination>,
     after_loss: AfterLoss,
+    groups: Groups,
+    /// `None` once a clock has jumped or drifted, and after a recovery.
+    cluster_time: Option<ClusterTime>,
+    read_indexes: ReadIndexes,
+    read_leases: ReadLeases,
+    readiness: Readiness,
+    procedures: Procedures,
+    /// Simulated time since the run began.
+    now: Duration,
     /// Last index of the longest log so far.
     last: LogIndex,
+    /// Highest commit index of any node so far.
+    commit: LogIndex,
+    /// The latest term with a leader, and that leader.
+    latest_leader: (Term, u64),
+    /// Whether the state of the application is undecodable at some time, by the plan of faults.
+    expects_unreadable_state: bool,
+    /// Whether any node has reported a divergence, once the plan of faults has caused one.
+    has_reported_divergence: Option<bool>,
     /// Nodes that an operator wants to remove.
     to_remove: BTreeSet<NodeId>,
     /// Nodes whose disks may have lost or changed data without an error.
@@ -141,12 +179,57 @@ pub struct Checkers {
     has_forgiven: bool,
     /// The first violation. Later ones may be consequences of it and are ignored.
     violation: Option<Violation>,
+    excuses_known_failures: bool,
+    /// The known failure that took the place of the first violation.
+    known_failure: Option<&'static KnownFailure>,
+    /// Shortest time for which a follower that has heard from its leader votes for no other node.
+    promise: Duration,
 }
 
 impl Checkers {
     /// Creates the checkers for a cluster with this number of founders. They check all rules except `ignored`.
     pub fn new(founders: u64, ignored: BTreeSet<Rule>) -> Checkers {
         Checkers { ignored, committed: Committed::new(founders), ..Checkers::default() }
+    }
+
+    /// Creates the checkers for a scenario and an application.
+    pub fn of(scenario: &Scenario, app: &impl Application, mut ignored: BTreeSet<Rule>) -> Checkers {
+        let shape = &scenario.shape;
+        if shape.is_crowded() {
+            // Checking thousands of replicas after each step would take hours.
+            ignored.insert(Rule::Records);
+        }
+        let mut checkers = Checkers::new(shape.founders(), ignored);
+        // The clock of a follower may be fast.
+        checkers.promise =
+            Duration::from_nanos(shape.election_min * (1_000_000 - LEASE_DRIFT_MAX.unsigned_abs()));
+        checkers.cluster_time = scenario.has_even_clocks().then(ClusterTime::default);
+        if app.coordinates() && shape.uses_transactions() {
+            checkers.coordination = Some(Coordination::new(scenario.has_even_clocks()));
+        }
+        for window in &scenario.faults {
+            if let Fault::Forgery { node } = window.fault {
+                checkers.forgers.insert(node);
+            }
+            checkers.expects_unreadable_state |= window.fault == Fault::UnreadableState;
+        }
+        checkers
+    }
+
+    /// Sets whether a [known failure](crate::known) ends the run without a violation.
+    #[must_use]
+    pub fn excusing_known_failures(self, excuses_known_failures: bool) -> Checkers {
+        Checkers { excuses_known_failures, ..self }
+    }
+
+    /// Returns the known failure at which the run must end, if there is one.
+    pub fn known_failure(&self) -> Option<&'static KnownFailure> {
+        self.known_failure
+    }
+
+    /// Checks whether the run has reached a violation or a known failure.
+    pub fn has_failed(&self) -> bool {
+        self.violation.is_some() || self.known_failure.is_some()
     }
 
     /// Returns the first violation, if there is one.
@@ -157,8 +240,9 @@ impl Checkers {
     /// Records the verdict of a checker.
     pub fn note(&mut self, verdict: Verdict) {
         let Err(violation) = verdict else { return };
-        if self.violation.is_none() && !self.ignored.contains(&violation.rule) {
-            self.violation = Some(violation);
+        if !self.has_failed() && !self.ignored.contains(&violation.rule) {
+            self.known_failure = known::find(&violation).filter(|_| self.excuses_known_failures);
+            self.violation = self.known_failure.is_none().then_some(violation);
         }
     }
 
@@ -167,14 +251,19 @@ impl Checkers {
         self.note(broken(rule, what));
     }
 
-    /// Expects alarms about this node, since it sends forged messages.
-    pub fn expect_forgeries_of(&mut self, node: u64) {
-        self.forgers.insert(node);
+    /// Records that the state machine of a node begins to return wrong results.
+    pub fn expect_divergence(&mut self) {
+        self.has_reported_divergence = Some(false);
     }
 
-    /// Expects the clients of the coordination workload. The clocks are even if none of them jumps or drifts.
-    pub fn expect_coordination(&mut self, are_clocks_even: bool) {
-        self.coordination = Some(Coordination::new(are_clocks_even));
+    /// Checks that some node has reported the wrong results of `node`.
+    pub fn has_diverged(&mut self, node: u64) {
+        if self.has_reported_divergence == Some(false) {
+            self.broken(
+                Rule::Divergence,
+                format!("node {node} has returned wrong results for seconds, and no node reports it"),
+            );
+        }
     }
 
     /// Stops checking most rules after a fault that Raft does not tolerate. Only [`Rule::Invariant`] and
@@ -220,14 +309,23 @@ impl Checkers {
         self.formation.is_formed()
     }
 
-    /// Records that `node` has set its damaged store aside. Returns `false` if no disk fault explains that: it must
-    /// not happen on a sound disk.
-    pub fn store_set_aside(&mut self, node: u64) -> bool {
-        let is_explained = self.suspects.contains(&node) || self.begins_again.contains(&node);
+    /// Records that a process of `node` started on an empty store, because it has quarantined a damaged one. That must not
+    /// happen on a sound disk.
+    pub fn starts_after_quarantine(&mut self, node: u64) {
+        if !self.suspects.contains(&node) && !self.begins_again.contains(&node) {
+            self.broken(Rule::Invariant, format!("node {node} takes a sound disk for a damaged one"));
+        }
         self.disk_emptied(node);
         self.begins_again.insert(node);
         self.set_aside.insert(node);
-        is_explained
+        self.started(node, &Durable::default());
+    }
+
+    /// Records that `node` refuses to start on its disk, which must be a damaged one.
+    pub fn refuses_to_start(&mut self, node: u64, error: &str) {
+        if !self.suspects(node) {
+            self.broken(Rule::Invariant, format!("node {node} refuses to start on a sound disk: {error}"));
+        }
     }
 
     /// Checks whether `node` has set its damaged store aside.
@@ -275,6 +373,9 @@ impl Checkers {
         // The checker does not know what is left of the keys.
         self.coordination = None;
         self.after_loss.goes_on_above(self.last);
+        self.groups.goes_on_alone();
+        (self.cluster_time, self.read_indexes, self.readiness, self.commit, self.latest_leader) =
+            Default::default();
         (self.logs, self.elections) = (LogMatching::default(), ElectionSafety::default());
     }
 
@@ -299,6 +400,8 @@ impl Checkers {
             return;
         }
         self.tokens.started(node);
+        self.read_indexes.started(node);
+        self.readiness.started(node, durable.logs.damage().is_some());
         self.copies.written(&durable.entries);
         // A store may overlook that it has lost some data. But it must notice that all data is gone.
         let is_forgotten = *durable == Durable::default() && self.promises.is_member(node);
@@ -340,10 +443,10 @@ impl Checkers {
         if self.clusters.is_elsewhere(node) {
             return;
         }
-        if let Input::Message { message, .. } = input {
-            let verdict = self.features.hears(node, message);
-            self.note(verdict);
+        if let Input::Message { from, message } = input {
+            self.hears(node, from.value(), message);
         }
+        self.read_indexes.input(node, input, self.commit);
         if let Input::WallClock(wall) = input {
             self.records.reads_clock(node, *wall);
         }
@@ -372,14 +475,27 @@ impl Checkers {
         }
     }
 
+    fn hears(&mut self, node: u64, from: u64, message: &Message) {
+        let verdict = self.features.hears(node, message);
+        self.note(verdict);
+        if let Message::Raft(message) = message {
+            self.read_leases.hears(node, message, self.now);
+        } else if matches!(message, Message::ReadIndexAt { call, .. } if is_probe(*call))
+            && from != self.latest_leader.1
+        {
+            self.readiness.misled(node, self.now);
+        }
+    }
+
     /// Sets the simulated time, in nanoseconds since the run began.
     pub fn note_time(&mut self, now: u64) {
         self.records.note_time(Duration::from_nanos(now));
         self.note_time_of_leases(now);
     }
 
-    /// Sets the simulated time for the rules about leases only, where the ages of records cannot be judged.
+    /// Sets the simulated time for all rules but the one about the ages of records, which not every world can judge.
     pub fn note_time_of_leases(&mut self, now: u64) {
+        self.now = Duration::from_nanos(now);
         if let Some(coordination) = &mut self.coordination {
             coordination.note_time(now);
         }
@@ -423,6 +539,8 @@ impl Checkers {
         if self.clusters.is_elsewhere(node) {
             return;
         }
+        let verdict = self.read_indexes.output(node, output, self.commit);
+        self.note(verdict);
         match output {
             Output::Reply { reply: Reply::Opened { session }, .. } => {
                 let verdict = self.sessions.opened(node, *session);
@@ -430,6 +548,7 @@ impl Checkers {
             }
             Output::Write(batch) => self.begins_write(node, batch),
             Output::Send { to: Peer::Node(to), message: Message::Raft(message) } => {
+                self.read_leases.sends(node, message);
                 let verdict = self.promises.send(node, to.value(), message);
                 self.note(verdict);
             }
@@ -455,12 +574,17 @@ impl Checkers {
                 let what = format!("node {node} refuses what node {from} says: {refusal:?}");
                 self.broken(Rule::Alarm, what);
             }
-            Output::Event(Event::Diverged(difference)) if !self.suspects.contains(&node) => {
-                self.difference = Some(format!("node {node} reports: {difference}"));
-            }
+            Output::Event(Event::Diverged(difference)) => match &mut self.has_reported_divergence {
+                Some(has_reported) => *has_reported = true,
+                None if self.suspects.contains(&node) => {}
+                None => self.difference = Some(format!("node {node} reports: {difference}")),
+            },
+            Output::Event(Event::QueryPanicked { reason }) if reason == ledger::DEFECT => {}
+            Output::Event(Event::StateUnreadable { .. }) if self.expects_unreadable_state => {}
             Output::Event(event @ (Event::QueryPanicked { .. } | Event::StateUnreadable { .. })) => {
                 self.broken(Rule::Invariant, format!("the state machine of node {node} fails: {event:?}"));
             }
+            Output::Event(Event::RecordsUnreadable { .. }) => self.readiness.damaged(node),
             Output::SaveSnapshot(snapshot) => self.promises.save(node, snapshot.at),
             Output::BuildSnapshot
             | Output::Read { .. }
@@ -469,6 +593,50 @@ impl Checkers {
             | Output::HangUp(_)
             | Output::Reply { .. }
             | Output::Event(_) => {}
+        }
+    }
+
+    /// Records the Raft state of `node` after each of its steps.
+    pub fn stepped(&mut self, node: u64, standing: Option<SoftState>, indexes: Option<Indexes>) {
+        let Some((standing, indexes)) = standing.zip(indexes).filter(|_| !self.clusters.is_elsewhere(node))
+        else {
+            return;
+        };
+        self.last = self.last.max(indexes.last);
+        if indexes.commit > self.commit {
+            self.commit = indexes.commit;
+            self.readiness.committed(indexes.commit, self.now);
+        }
+        if standing.role == Role::Leader {
+            self.latest_leader = self.latest_leader.max((standing.term, node));
+            if self.latest_leader.1 != node {
+                self.readiness.misled(node, self.now);
+            }
+            self.cluster_time.iter_mut().for_each(|time| time.leads(standing.term, indexes.last, self.now));
+        }
+    }
+
+    /// Checks the read lease of `node`, if it holds one at this time of its own clock.
+    pub fn judge_read_lease<S: StateMachine>(&mut self, node: u64, machine: &Node<S>, local: Instant) {
+        let lease = machine.read_lease(local).filter(|_| !self.clusters.is_elsewhere(node));
+        if let Some((term, members)) = lease.zip(machine.membership()) {
+            self.note(self.read_leases.holds(node, term, members, self.now.saturating_sub(self.promise)));
+        }
+    }
+
+    /// Checks that the application can decode a snapshot that `node` saves, in a run in which it may be unable to.
+    pub fn saves(&mut self, app: &impl Application, node: u64, snapshot: &Snapshot) {
+        let Some((cluster, state)) =
+            self.expects_unreadable_state.then(|| ClusterState::restore(&snapshot.state).ok()).flatten()
+        else {
+            return;
+        };
+        let version = cluster.rules().map_or(1, |rules| rules.version);
+        if let Err(error) = app.machine_of(app.releases()).restore_as(version, state) {
+            self.broken(
+                Rule::Stored,
+                format!("node {node} saves a snapshot that cannot be restored: {error}"),
+            );
         }
     }
 
@@ -489,7 +657,6 @@ impl Checkers {
         if self.clusters.is_elsewhere(node) {
             return;
         }
-        self.last = self.last.max(indexes.last);
         let verdict = self.monotone.settled(node, standing.term, indexes);
         self.note(verdict);
         // A leader may commit entries that are not on its own disk yet. They are checked once they are.
@@ -501,7 +668,11 @@ impl Checkers {
                 let (content, level) = (self.copies.content(at), self.copies.feature_level());
                 coordination.committed(at.index, content, level);
             }
+            let verdict = self.cluster_time.as_mut().map(|time| time.committed(at, self.copies.content(at)));
+            self.note(verdict.unwrap_or(Ok(())));
             let verdict = self.copies.committed(at);
+            self.note(verdict);
+            let verdict = self.procedures.judge_members(self.committed.members(), self.now);
             self.note(verdict);
         }
     }
@@ -637,13 +808,26 @@ impl Checkers {
             Observation::Executed { session, at } => self.after_loss.executed(*session, *at),
             Observation::Transacted { .. }
             | Observation::Scanned { .. }
-            | Observation::Held(_)
-            | Observation::Left { .. } => Ok(()),
+            | Observation::Compacted { .. }
+            | Observation::Read { .. }
+            | Observation::Relies { .. }
+            | Observation::Held(_) => Ok(()),
         };
         self.note(verdict);
         if let Some(coordination) = &mut self.coordination {
             coordination.observed(observation);
         }
+    }
+
+    /// Checks a report of a member of the consumer group.
+    pub fn delivered(&mut self, delivery: Delivery) {
+        let verdict = self.groups.delivered(delivery, &self.records);
+        self.note(verdict);
+    }
+
+    /// Returns the highest commit index of any node so far.
+    pub fn commit_index(&self) -> LogIndex {
+        self.commit
     }
 
     /// Returns the feature level of the cluster.
@@ -673,6 +857,7 @@ impl Checkers {
         self.note(Acknowledged::judge(history, &self.commands));
         self.note(Oracle::judge(app, history, &self.commands));
         self.note(Liveness::judge(shape, history));
+        self.note(self.records.judge_unwritten());
         let verdicts = self.coordination.as_ref().map(|coordination| coordination.judge(shape));
         verdicts.into_iter().flatten().for_each(|verdict| self.note(verdict));
         if !is_sampled || self.commands.has_gone_on_alone() {
@@ -681,79 +866,6 @@ impl Checkers {
         let verdict = linearizable(app, history)?;
         self.note(verdict);
         Ok(())
-    }
-
-    /// Checks that the cluster has recovered after the faults:
-    /// - The cluster has formed.
-    /// - All nodes that are not lost are members, and voters unless they are configured as learners or were demoted.
-    /// - They have applied everything that any node has applied.
-    /// - No membership change is half done, and no removal is pending.
-    /// - The sessions of the coordination workload have ended.
-    /// - Nodes that gossip see each other as live.
-    /// - Metadata and partitions have settled.
-    ///
-    /// # Errors
-    ///
-    /// Returns a description of what is missing.
-    pub fn have_converged(&mut self, shape: &Shape, lost: &BTreeSet<u64>) -> Result<(), String> {
-        if !self.has_formed() {
-            return Err("no cluster has formed".to_owned());
-        }
-        let members = self.committed.members();
-        let has_its_place = |node: u64| {
-            let votes =
-                |id| members.voters().contains(&id) || !shape.votes(node) || self.committed.is_demoted(id);
-            NodeId::new(node).is_some_and(|id| members.contains(id) && votes(id))
-        };
-        if members.is_joint() {
-            return Err("a change of the members is half done".to_owned());
-        }
-        if let Some(node) = self.to_remove.iter().find(|node| members.contains(**node)) {
-            return Err(format!("node {node} is still a member, which an operator wants to remove"));
-        }
-        let others: BTreeSet<u64> = (1..=shape.nodes).filter(|node| !lost.contains(node)).collect();
-        if let Some(node) = others.iter().find(|node| !has_its_place(**node)) {
-            return Err(format!("node {node} has not got its place among the members"));
-        }
-        if let Some(node) = others.iter().find(|node| self.commands.first_gap(**node).is_some()) {
-            return Err(format!("node {node} has not executed what others have"));
-        }
-        if let Some(session) = self.coordination.as_ref().and_then(Coordination::lasting_session) {
-            return Err(format!("session {session} has not ended, although no client renews it"));
-        }
-        match self.gossip.blind(&others) {
-            Some((by, of)) if shape.gossip_period > 0 => {
-                return Err(format!("node {by} does not hold node {of} live"));
-            }
-            Some(_) | None => {}
-        }
-        if shape.beat_interval == 0 {
-            return Ok(());
-        }
-        if let Some(id) = self.survivor.unled() {
-            return Err(format!("{id} has no leader, though the remaining node has a copy"));
-        }
-        let is_missing = self.metadata.unsettled(&others, self.removed());
-        let records = &mut self.records;
-        let are_judged = !self.ignored.contains(&Rule::Records);
-        let unsettled = || records.unsettled(self.metadata.newest().filter(|_| are_judged)?, &others);
-        let is_missing = is_missing.or_else(unsettled);
-        is_missing.map_or(Ok(()), Err)
-    }
-
-    /// Adds the newcomers that cannot join the cluster: they are not members, or have lost their state, and all
-    /// addresses that they know belong to lost nodes.
-    pub fn with_stranded(&self, shape: &Shape, mut lost: BTreeSet<u64>) -> BTreeSet<u64> {
-        let members = self.committed.members();
-        let is_member = |node: u64| NodeId::new(node).is_some_and(|node| members.contains(node));
-        let has_no_peer = |node: &u64| shape.peers(*node).iter().all(|peer| lost.contains(peer));
-        let has_nothing = |node: &u64| {
-            !is_member(*node) || self.forgetful.contains(node) || self.commands.has_executed_nothing(*node)
-        };
-        let newcomers = (shape.founders() + 1..=shape.nodes).filter(has_nothing);
-        let stranded: Vec<u64> = newcomers.filter(has_no_peer).collect();
-        lost.extend(stranded);
-        lost
     }
 
     /// Returns the nodes that were removed from the cluster.

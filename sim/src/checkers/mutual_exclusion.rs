@@ -1,149 +1,238 @@
-//! Dijkstra 1965, mutual exclusion: a lock has at most one holder. (Ours, recipes: fencing tokens increase.)
+//! Dijkstra 1965, mutual exclusion: a queue admits only the participants that its rule allows. (Ours: all recipes.)
 //!
-//! In log order, a client may acquire a lock only after the previous holder's key is deleted. In real time, the
-//! previous holder must have stopped relying on the lock by then. The real-time check applies only if all clocks run
-//! at the same speed.
+//! In log order, a participant may proceed only when the earlier entries that block it are deleted, which also makes fencing
+//! tokens increase. In real time, their holders must have stopped relying on them by then. The real-time check applies only
+//! if all clocks run at the same speed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use rivven_cluster::client::{RECIPE_PREFIX, Rule as Turn};
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::Entry;
+use rivven_cluster::kv::{Entry, Operation, Range, Transaction};
 
 use super::{Rule, Verdict, broken};
 
-/// Time in which a client relied on a lock.
+/// Time in which a participant relied on its place in a queue.
 #[derive(Clone, Debug)]
 pub struct Tenure {
-    /// Name of the lock.
-    pub lock: Bytes,
-    /// Fencing token: the index at which the client's key was created.
+    /// Key prefix of the queue.
+    pub queue: Bytes,
+    /// The rule by which it proceeded.
+    pub turn: Turn,
+    /// Fencing token: the index at which its key was created.
     pub token: LogIndex,
-    /// Index of the state that gave the lock to the client, or a higher one that the log had reached by then.
+    /// Index of the state that let it proceed, or a higher one that the log had reached by then.
     pub since: LogIndex,
-    /// Time when the client learned that it holds the lock, in nanoseconds.
+    /// Time when it learned that it may proceed, in nanoseconds.
     pub from: u64,
-    /// Time when it no longer relied on it.
+    /// Time when it no longer relied on its place.
     pub until: u64,
 }
 
-/// Remembers who held the locks.
+/// Remembers who has proceeded.
 #[derive(Clone, Default)]
 pub struct MutualExclusion {
     tenures: Vec<Tenure>,
-    /// Places that clients have left, with the index of the last command that deleted them.
-    left: BTreeMap<Bytes, LogIndex>,
+    /// Keys that their participants have removed, or tried to, each with the index of the attempt.
+    left: Vec<(Range, LogIndex)>,
+}
+
+/// An entry of a queue.
+struct Place<'a> {
+    key: &'a Bytes,
+    /// Index at which it was deleted.
+    gone: Option<LogIndex>,
+}
+
+/// Returns the entries of all queues, by their tokens.
+fn places(changes: &[Change<Entry>]) -> BTreeMap<LogIndex, Place<'_>> {
+    let mut places = BTreeMap::new();
+    for Change { at, key, before, after } in
+        changes.iter().filter(|change| change.key.starts_with(RECIPE_PREFIX.as_bytes()))
+    {
+        let entry = after.as_ref().or(before.as_ref()).filter(|entry| entry.session.is_some());
+        places
+            .extend(entry.map(|entry| (entry.created, Place { key, gone: after.is_none().then_some(*at) })));
+    }
+    places
+}
+
+/// Checks whether a rule lets a participant proceed next to others, of which `exclusive` do not share.
+fn admits(turn: Turn, others: usize, exclusive: usize) -> bool {
+    match turn {
+        Turn::First => others == 0,
+        Turn::Shared => exclusive == 0,
+        Turn::Permits(permits) => others < permits,
+        Turn::Participants(_) | Turn::Always | _ => true,
+    }
 }
 
 impl MutualExclusion {
-    /// Records a client that has held a lock.
+    /// Records a participant that has proceeded.
     pub fn held(&mut self, tenure: Tenure) {
         self.tenures.push(tenure);
     }
 
-    /// Records a client that has left a queue for good.
-    pub fn left(&mut self, key: Bytes, at: LogIndex) {
-        self.left.insert(key, at);
+    /// Reads a transaction of a session. It may be the one with which a participant leaves its queue.
+    pub fn executed(&mut self, at: LogIndex, transaction: &Transaction) {
+        if let [Operation::Scan(_), Operation::Delete(range)] = &transaction.then[..] {
+            self.left.push((range.clone(), at));
+        }
     }
 
-    /// Returns the holders, each with the next one of the same lock.
-    fn successions(&self) -> impl Iterator<Item = (&Tenure, &Tenure)> {
-        let mut tenures: Vec<&Tenure> = self.tenures.iter().collect();
-        tenures.sort_by_key(|tenure| (tenure.since, tenure.from));
-        let mut last: BTreeMap<&Bytes, &Tenure> = BTreeMap::new();
-        tenures.into_iter().filter_map(move |tenure| Some((last.insert(&tenure.lock, tenure)?, tenure)))
-    }
-
-    /// Returns how often a lock was passed on at one of these indexes.
-    pub fn passed_on(&self, changes: &[Change<Entry>], ends: &dyn Fn(LogIndex) -> bool) -> usize {
-        let deleted = deletions(changes);
-        let ended = |(before, _): &(&Tenure, &Tenure)| deleted.get(&before.token).is_some_and(|at| ends(*at));
-        self.successions().filter(ended).count()
+    /// Returns how often the place of a holder ended at one of these indexes.
+    pub fn passed_on(&self, changes: &[Change<Entry>], ends: &BTreeSet<LogIndex>) -> usize {
+        let places = places(changes);
+        let gone = self.tenures.iter().filter_map(|tenure| places.get(&tenure.token)?.gone);
+        gone.filter(|at| ends.contains(at)).count()
     }
 
     /// Checks all holders against the changes of the log, which was read up to `read`.
     pub fn judge(&self, changes: &[Change<Entry>], read: LogIndex, are_clocks_even: bool) -> Verdict {
-        let returns = |change: &&Change<Entry>| {
-            change.after.is_some() && self.left.get(&change.key).is_some_and(|left| change.at > *left)
-        };
-        if let Some(Change { key, at, .. }) = changes.iter().find(returns) {
+        let places = places(changes);
+        if let Some((token, Place { key, .. })) =
+            places.iter().find(|(token, place)| self.has_left(place.key, **token))
+        {
             let what =
-                format!("the place {key:?} is in its queue again at index {at}, after its client had left");
+                format!("the place {key:?} is in its queue at index {token}, after its client had left");
             return broken(Rule::MutualExclusion, what);
         }
-        let deleted = deletions(changes);
-        for (before, next) in self.successions() {
-            if next.token <= before.token {
-                let what = format!("the token of {next:?} is not above that of {before:?}");
-                return broken(Rule::MutualExclusion, what);
+        for tenure in self.tenures.iter().filter(|tenure| tenure.since <= read) {
+            let queue = || places.iter().filter(|(_, place)| place.key.starts_with(&tenure.queue));
+            let at = |index: LogIndex| {
+                queue().filter(move |(token, place)| {
+                    **token <= index && place.gone.is_none_or(|gone| index < gone)
+                })
+            };
+            let earlier = || at(tenure.since).filter(|(token, _)| **token < tenure.token);
+            let exclusive = earlier().filter(|(_, place)| !place.key.ends_with(b"shared")).count();
+            if !places.contains_key(&tenure.token) || !admits(tenure.turn, earlier().count(), exclusive) {
+                let earlier: Vec<&LogIndex> = earlier().map(|(token, _)| token).collect();
+                return broken(
+                    Rule::MutualExclusion,
+                    format!("by the log, {tenure:?} began behind the entries {earlier:?}"),
+                );
             }
-            let is_free = deleted.get(&before.token).is_some_and(|at| *at <= next.since);
-            if !is_free && next.since <= read {
-                let what = format!("by the log, {next:?} began before the end of {before:?}");
-                return broken(Rule::MutualExclusion, what);
+            let mut arrivals = queue()
+                .map(|(token, _)| *token)
+                .filter(|token| (tenure.token..=tenure.since).contains(token));
+            if matches!(tenure.turn, Turn::Participants(count) if !arrivals.any(|index| at(index).count() >= count))
+            {
+                return broken(
+                    Rule::MutualExclusion,
+                    format!("{tenure:?} passed a barrier that was never full"),
+                );
             }
-            if are_clocks_even && next.from < before.until {
-                let what = format!("{next:?} began while the client of {before:?} still relied on the lock");
-                return broken(Rule::MutualExclusion, what);
+            if are_clocks_even {
+                self.judge_time(tenure)?;
             }
         }
         Ok(())
     }
-}
 
-/// Returns the index at which each key was deleted, by the index at which it was created.
-fn deletions(changes: &[Change<Entry>]) -> BTreeMap<LogIndex, LogIndex> {
-    let deleted = changes.iter().filter(|change| change.after.is_none());
-    deleted.filter_map(|change| Some((change.before.as_ref()?.created, change.at))).collect()
+    fn has_left(&self, key: &Bytes, token: LogIndex) -> bool {
+        self.left.iter().any(|(range, left)| *left < token && range.contains(key))
+    }
+
+    /// Checks a holder against those that still relied on their places when it began.
+    fn judge_time(&self, tenure: &Tenure) -> Verdict {
+        let overlaps = |other: &&Tenure| {
+            other.queue == tenure.queue
+                && other.token != tenure.token
+                && (other.from..other.until).contains(&tenure.from)
+        };
+        let others: Vec<&Tenure> = self.tenures.iter().filter(overlaps).collect();
+        let exclusive = others.iter().filter(|other| other.turn != Turn::Shared).count();
+        if tenure.from == tenure.until || admits(tenure.turn, others.len(), exclusive) {
+            return Ok(());
+        }
+        broken(
+            Rule::MutualExclusion,
+            format!("{tenure:?} began while others still relied on their places: {others:?}"),
+        )
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// The key with this token is deleted at an index.
-    fn deletion(token: u64, at: u64) -> Change<Entry> {
-        let created = LogIndex::new(token);
-        let before = Entry { value: Bytes::new(), created, modified: created, session: None };
-        Change { at: LogIndex::new(at), key: Bytes::from("k"), before: Some(before), after: None }
+    fn index(index: u64) -> LogIndex {
+        LogIndex::new(index)
     }
 
-    /// Checks a client that held the lock from index 5 and nanosecond 10 to 20, and the next one. The key of the first
-    /// one was deleted at index 8.
-    fn judge(token: u64, since: u64, from: u64, are_clocks_even: bool) -> Verdict {
-        let mut checker = MutualExclusion::default();
-        for (token, since, from) in [(token, since, from), (4, 5, 10)] {
-            let (token, since) = (LogIndex::new(token), LogIndex::new(since));
-            checker.held(Tenure { lock: Bytes::from("a"), token, since, from, until: from + 10 });
-        }
-        let changes = [deletion(4, 8)];
-        assert_eq!(checker.passed_on(&changes, &|at| at == LogIndex::new(8)), 1);
-        checker.judge(&changes, LogIndex::new(9), are_clocks_even)
-    }
-
-    #[test]
-    fn queue_entry_that_reappears_after_its_client_left_is_a_violation() {
-        let returns_at = |at| {
-            let Change { key, before, .. } = deletion(4, 8);
-            let mut checker = MutualExclusion::default();
-            checker.left(key.clone(), LogIndex::new(8));
-            checker.judge(
-                &[Change { at: LogIndex::new(at), key, before: None, after: before }],
-                LogIndex::new(9),
-                true,
-            )
+    /// The key with this token and mode is created, or deleted at an index.
+    fn change(token: u64, mode: &str, deleted: Option<u64>) -> Change<Entry> {
+        let entry = Entry {
+            value: Bytes::new(),
+            created: index(token),
+            modified: index(token),
+            session: Some(index(1)),
         };
-        assert_eq!(returns_at(7), Ok(()));
-        assert!(returns_at(9).is_err());
+        let (before, after) = if deleted.is_some() { (Some(entry), None) } else { (None, Some(entry)) };
+        Change {
+            at: index(deleted.unwrap_or(token)),
+            key: format!("rivven/q/{token}-{mode}").into(),
+            before,
+            after,
+        }
+    }
+
+    /// Checks a participant with token 6, behind one that held its place from nanosecond 10 to 20 and lost it at index 8.
+    fn passes(first: Turn, (turn, since, from): (Turn, u64, u64), are_clocks_even: bool) -> bool {
+        let mut checker = MutualExclusion::default();
+        for (turn, token, since, from) in [(turn, 6, since, from), (first, 4, 5, 10)] {
+            checker.held(Tenure {
+                queue: "rivven/q/".into(),
+                turn,
+                token: index(token),
+                since: index(since),
+                from,
+                until: from + 10,
+            });
+        }
+        let mode = if first == Turn::Shared { "shared" } else { "alone" };
+        let changes = [change(4, mode, None), change(6, "shared", None), change(4, mode, Some(8))];
+        assert_eq!(checker.passed_on(&changes, &BTreeSet::from([index(8)])), 1);
+        checker.judge(&changes, index(9), are_clocks_even).is_ok()
     }
 
     #[test]
-    fn overlapping_holders_or_a_non_increasing_fencing_token_are_a_violation() {
-        assert_eq!(judge(6, 8, 20, true), Ok(()));
-        assert!(judge(6, 7, 20, true).is_err(), "the first one still had the lock");
-        assert!(judge(3, 8, 20, true).is_err(), "its token is lower");
-        assert!(judge(6, 8, 19, true).is_err(), "the first one did not know that it had lost the lock");
-        assert_eq!(judge(6, 8, 19, false), Ok(()), "no lease can prevent that if clocks differ");
+    fn overlapping_holders_of_a_lock_are_a_violation() {
+        assert!(passes(Turn::First, (Turn::First, 8, 20), true));
+        assert!(!passes(Turn::First, (Turn::First, 7, 20), true), "the first one still had the lock");
+        assert!(
+            !passes(Turn::First, (Turn::First, 8, 19), true),
+            "the first one did not know that it had lost the lock"
+        );
+        assert!(
+            passes(Turn::First, (Turn::First, 8, 19), false),
+            "no lease can prevent that if clocks differ"
+        );
+    }
+
+    #[test]
+    fn each_rule_admits_only_what_its_recipe_promises() {
+        assert!(passes(Turn::Shared, (Turn::Shared, 7, 15), true));
+        assert!(!passes(Turn::First, (Turn::Shared, 7, 20), true));
+        assert!(passes(Turn::Always, (Turn::Permits(2), 7, 15), true));
+        assert!(!passes(Turn::Always, (Turn::Permits(1), 7, 20), true));
+        assert!(passes(Turn::Always, (Turn::Participants(2), 9, 30), true));
+        assert!(!passes(Turn::Always, (Turn::Participants(3), 9, 30), true));
+    }
+
+    #[test]
+    fn queue_entry_that_appears_after_its_client_left_is_a_violation() {
+        let passes_if_left_at = |at| {
+            let (mut checker, created) = (MutualExclusion::default(), change(6, "alone", None));
+            let removal = Transaction::new()
+                .then(Operation::get(created.key.clone()))
+                .then(Operation::delete(created.key.clone()));
+            checker.executed(index(at), &removal);
+            checker.judge(&[created], index(9), true).is_ok()
+        };
+        assert_eq!([passes_if_left_at(7), passes_if_left_at(5)], [true, false]);
     }
 }

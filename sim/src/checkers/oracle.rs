@@ -40,6 +40,16 @@ impl Oracle {
                 // The coordination workload has keys and rules of its own.
                 continue;
             }
+            let mut context = Context::new(index, FEATURE_LEVEL_FIRST);
+            context.version = *in_force;
+            if core::mem::replace(&mut version, *in_force) != *in_force {
+                machine.raised(&context);
+            }
+            if app.coordinates() && Ticket::unwrap(ticketed).is_none() {
+                // The command of a program has no history, but may change what the clients see.
+                machine.apply_in(&context, ticketed);
+                continue;
+            }
             let sent = Ticket::unwrap(ticketed).and_then(|(ticket, command)| {
                 let is_it = |call: &Call| matches!(call, Call::Command(sent) if sent == command);
                 let operation = history.find(ticket).filter(|operation| is_it(&operation.call))?;
@@ -49,11 +59,6 @@ impl Oracle {
                 let what = format!("index {index} holds what no client sent, or what stands elsewhere, too");
                 return broken(Rule::Oracle, what);
             };
-            let mut context = Context::new(index, FEATURE_LEVEL_FIRST);
-            context.version = *in_force;
-            if core::mem::replace(&mut version, *in_force) != *in_force {
-                machine.raised(&context);
-            }
             let answer = machine.apply_in(&context, command);
             if !is_of_lost(operation, index, commands) {
                 judge_answer(index, operation, &answer, latest)?;
@@ -119,7 +124,7 @@ fn judge_answer(index: LogIndex, operation: &Operation, answer: &Bytes, latest: 
 mod tests {
     use super::*;
     use crate::scenario::shape::Shape;
-    use crate::workload::app::KeyValueApp;
+    use crate::workload::default_app::DefaultApp;
     use rivven_cluster::kv::{Command, KeyValue};
 
     fn ticket(client: u64) -> Ticket {
@@ -149,7 +154,7 @@ mod tests {
             history.call(ticket(client), Call::Command(command), called);
             history.end(ticket(client), returned, Outcome::Done { index, answer });
         }
-        Oracle::judge(&KeyValueApp::new(&Shape::light(1)), &history, &commands)
+        Oracle::judge(&DefaultApp::new(&Shape::light(1)), &history, &commands)
     }
 
     #[test]
@@ -177,7 +182,7 @@ mod tests {
             let state = if index < 5 { KeyValue::default() } else { map };
             let answer = state.query(b"k");
             history.end(ticket(2), 20, Outcome::Done { index: LogIndex::new(index), answer });
-            Oracle::judge(&KeyValueApp::new(&Shape::light(1)), &history, &commands)
+            Oracle::judge(&DefaultApp::new(&Shape::light(1)), &history, &commands)
         };
         assert_eq!(read_at(5, 11), Ok(()));
         assert_eq!(read_at(4, 9), Ok(()), "they overlap");
@@ -187,7 +192,7 @@ mod tests {
     #[test]
     fn a_command_that_no_client_sent_is_a_violation() {
         let (mut commands, mut history) = (StateMachineSafety::default(), History::default());
-        let app = KeyValueApp::new(&Shape::light(1));
+        let app = DefaultApp::new(&Shape::light(1));
         history.call(ticket(1), Call::Command(put()), 1);
         commands.executes((1, LogIndex::new(2)), ticket(1).wrap(&put()), "").unwrap();
         assert_eq!(Oracle::judge(&app, &history, &commands), Ok(()));

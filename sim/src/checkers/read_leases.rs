@@ -1,11 +1,60 @@
-//! Raft thesis §6.4.1: no other node is elected while a leader holds a read lease.
+//! Raft thesis §6.4.1: a leader holds a read lease only while a quorum would not elect another node.
 //!
-//! A client observes a violated lease only if it writes through the new leader and reads from the old one before the
-//! lease expires. This checker detects the violation as soon as the new leader is elected.
+//! A client observes a violated lease only if it writes through a new leader and reads from the old one before the lease
+//! expires. This checker judges each lease while it is held: a quorum must have heard from the leader within the shortest
+//! election timeout, and must not have voted since. It also judges each election against the leases of other nodes.
 
-use rivven_cluster::id::Term;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::{NodeId, Term};
+use rivven_cluster::raft::{Body, Membership, Message};
 
 use super::{Rule, Verdict, broken};
+
+/// Remembers what each node has promised to its leader.
+#[derive(Clone, Default)]
+pub struct ReadLeases {
+    /// Time at which each node last heard from the leader of each term.
+    heard: BTreeMap<(u64, Term), Duration>,
+    /// Latest term in which each node has voted.
+    voted: BTreeMap<u64, Term>,
+}
+
+impl ReadLeases {
+    /// Records a message that `node` receives.
+    pub fn hears(&mut self, node: u64, message: &Message, now: Duration) {
+        if matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. }) {
+            self.heard.insert((node, message.term), now);
+        }
+    }
+
+    /// Records a message that `node` sends.
+    pub fn sends(&mut self, node: u64, message: &Message) {
+        if matches!(&message.body, Body::Vote(_))
+            || matches!(&message.body, Body::VoteResponse(verdict) if verdict.granted)
+        {
+            self.voted.insert(node, message.term);
+        }
+    }
+
+    /// Checks the lease that `leader` holds in a term. Nodes that have not heard from it `since` may vote for another node.
+    pub fn holds(&self, leader: u64, term: Term, members: &Membership, since: Duration) -> Verdict {
+        let is_bound = |node: &NodeId| {
+            let has_heard = node.value() == leader
+                || self.heard.get(&(node.value(), term)).is_some_and(|heard| *heard >= since);
+            has_heard && self.voted.get(&node.value()).is_none_or(|voted| *voted <= term)
+        };
+        let bound: BTreeSet<NodeId> = members.members().filter(is_bound).collect();
+        if members.is_quorum(&bound) {
+            return Ok(());
+        }
+        broken(
+            Rule::ReadLeases,
+            format!("node {leader} holds a read lease in term {term}, to which only {bound:?} are bound"),
+        )
+    }
+}
 
 /// Checks the election of `node` against the nodes that have a lease at that moment, and the terms of these leases.
 pub fn judge(node: u64, term: Term, leases: &[(u64, Term)]) -> Verdict {

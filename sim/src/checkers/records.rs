@@ -9,6 +9,7 @@
 //! A partition is not checked after an unclean leader election, or after it has lost `min_in_sync` disks, which may
 //! have held the only copies of a record.
 
+use core::ops::Range;
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,15 +20,18 @@ use rivven_cluster::partition::log::{Change, Entry, Log, Logs, What};
 use rivven_cluster::partition::metadata::{Delta, Metadata, Partition};
 use rivven_cluster::partition::records;
 use rivven_cluster::partition::replica::Replica;
-use rivven_cluster::partition::replica::io::{Batch, Stamp};
+use rivven_cluster::partition::replica::io::Stamp;
 use rivven_cluster::partition::replicas::Replicas;
 use rivven_cluster::time::WallSeconds;
 
+pub use self::answers::Told;
 use super::retained::Retained;
 use super::{Rule, Verdict, broken};
 use crate::quic::clock::WALL;
 
+mod answers;
 mod loss;
+mod moves;
 
 /// Seconds for which a leader ignores that its wall clock is wrong.
 const PROVES_AFTER: u64 = 90;
@@ -71,6 +75,12 @@ pub struct Records {
     told: Vec<(u64, Told)>,
     /// Answers for records that no known leader has committed yet. At the end of the run, one must have.
     unproved: Vec<Told>,
+    /// Values that producers have reported as not written.
+    unwritten: BTreeSet<Bytes>,
+    /// Highest offset before which any node has deleted the records of each partition.
+    trimmed: BTreeMap<PartitionId, Offset>,
+    /// Target of each reassignment, as each node with a replica last knew it.
+    placed: BTreeMap<(u64, PartitionId), Vec<NodeId>>,
     /// Number of acknowledged batches.
     acknowledged: u64,
 }
@@ -88,47 +98,6 @@ pub struct ReplicaState {
     pub start: Offset,
     /// Number of replicas that must be in sync.
     pub min_in_sync: usize,
-}
-
-/// An answer that a producer or a consumer received.
-#[derive(Clone, Debug)]
-pub enum Told {
-    /// A batch is acknowledged: it is on every replica in sync.
-    Acknowledged {
-        /// Partition of the records.
-        partition: PartitionId,
-        /// Offset of the first record of the batch.
-        first: Offset,
-        /// Producer ID and sequence number of the batch.
-        stamp: Stamp,
-    },
-    /// A consumer has read committed batches.
-    Read {
-        /// Partition of the records.
-        partition: PartitionId,
-        /// Offset that the consumer asked for.
-        from: Offset,
-        /// The batches that it received.
-        batches: Vec<Batch>,
-    },
-    /// A record is committed.
-    Record {
-        /// Partition of the records.
-        partition: PartitionId,
-        /// Offset of the record.
-        offset: Offset,
-        /// Value of the record.
-        value: Bytes,
-    },
-}
-
-impl Told {
-    fn partition(&self) -> PartitionId {
-        let (Told::Acknowledged { partition, .. }
-        | Told::Read { partition, .. }
-        | Told::Record { partition, .. }) = self;
-        *partition
-    }
 }
 
 /// The committed records of a partition.
@@ -171,6 +140,7 @@ impl Records {
         self.judged.retain(|(of, _), _| *of != node);
         self.checked.retain(|(of, _), _| *of != node);
         self.leads.retain(|(of, _), _| *of != node);
+        self.placed.retain(|(of, _), _| *of != node);
         self.dropped.retain(|(of, _), _| *of != node);
         self.told.retain(|(of, _)| *of != node);
         self.retained.started(node);
@@ -208,7 +178,11 @@ impl Records {
             match change.what {
                 What::Truncate(to) | What::Restart(to) => *judged = (*judged).min(to),
                 What::Remove => *judged = Offset::default(),
-                What::Append(_) | What::Trim(_) | What::Committed(_) => {}
+                What::Trim(start) => {
+                    let trimmed = self.trimmed.entry(change.partition).or_default();
+                    *trimmed = start.max(*trimmed);
+                }
+                What::Append(_) | What::Committed(_) => {}
             }
         }
         verdict
@@ -286,19 +260,6 @@ impl Records {
         Ok(())
     }
 
-    /// Records an answer of `node`, which is checked when the node has returned all its outputs.
-    pub fn told(&mut self, node: u64, told: Told) {
-        self.told.push((node, told));
-    }
-
-    /// Checks an answer that arrived over the network. If no leader is known to have committed its records, it is
-    /// checked again at the end of the run.
-    pub fn heard(&mut self, told: Told) {
-        if self.judge_told(0, &told).is_err() && !self.has_lost.contains(&told.partition()) {
-            self.unproved.push(told);
-        }
-    }
-
     /// Checks the replicas of `node` and its answers since the last check.
     pub fn settled(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
         self.retained.note(node, metadata);
@@ -324,18 +285,8 @@ impl Records {
             self.judge_log(node, id, now)?;
         }
         self.retained.settled(node, metadata);
-        let told = core::mem::take(&mut self.told);
-        let (now, later): (Vec<_>, Vec<_>) = told.into_iter().partition(|(of, _)| *of == node);
-        self.told = later;
-        let exists = |told: &Told| metadata.partition(told.partition()).is_some();
-        for (_, told) in now.into_iter().filter(|(_, told)| exists(told)) {
-            if replicas.replica(told.partition()).is_some() {
-                self.judge_told(node, &told)?;
-            } else {
-                self.unproved.push(told);
-            }
-        }
-        Ok(())
+        self.judge_moves(node, metadata)?;
+        self.judge_answers(node, replicas, metadata)
     }
 
     /// Checks the replicas of a node of an earlier release, which shows only these states. Its answers are checked at the end
@@ -463,80 +414,11 @@ impl Records {
         Ok(())
     }
 
-    fn judge_told(&mut self, node: u64, told: &Told) -> Verdict {
-        let id = told.partition();
-        if self.given_up.contains(&id) {
-            return Ok(());
-        }
-        let committed = self.committed.entry(id).or_default();
-        match told {
-            Told::Acknowledged { first, stamp, .. } => {
-                self.acknowledged += 1;
-                match committed.batches.get(first) {
-                    Some((place, _)) if place.stamp == Some(*stamp) => Ok(()),
-                    found => violation(format!(
-                        "node {node} has acknowledged {stamp:?} at {first} of {id}, where {found:?} is committed"
-                    )),
-                }
-            }
-            Told::Record { offset, value, .. } => match self.committed_value(id, *offset) {
-                Some(committed) if committed == *value => Ok(()),
-                found => violation(format!(
-                    "a client saw {value:?} at {offset} of {id}, where {found:?} is committed"
-                )),
-            },
-            Told::Read { from, batches, .. } => {
-                judge_row(id, *from, batches)?;
-                let is_committed = |batch: &&Batch| {
-                    let written = self.written.get(&(id, batch.first, batch.epoch));
-                    let place = committed.batches.get(&batch.first);
-                    let is_same = place.is_some_and(|(place, _)| {
-                        (place.epoch, place.count, place.stamp) == (batch.epoch, batch.count, batch.stamp)
-                    });
-                    is_same && written == Some(&batch.records)
-                };
-                match batches.iter().find(|batch| !is_committed(batch)) {
-                    None => Ok(()),
-                    Some(batch) => violation(format!(
-                        "a consumer has read a batch at {} of {id}, where {:?} is committed",
-                        batch.first,
-                        committed.batches.get(&batch.first)
-                    )),
-                }
-            }
-        }
-    }
-
-    /// Returns the value of the committed record at an offset.
-    fn committed_value(&self, id: PartitionId, offset: Offset) -> Option<Bytes> {
-        let (first, (place, _)) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
-        let written = self.written.get(&(id, *first, place.epoch))?;
-        let records = records::decode(written, place.count).ok()?;
-        let at = usize::try_from(offset.value() - first.value()).ok()?;
-        records.get(at).map(|record| record.value.clone())
-    }
-
-    /// Returns the number of acknowledged batches.
-    pub fn acknowledged(&self) -> u64 {
-        self.acknowledged
-    }
-
     /// Returns a description of what is missing at the end of the run. Every replica in sync must have all records of
     /// its leader, and all of them must be committed.
     pub fn unsettled(&mut self, metadata: &Metadata, members: &BTreeSet<u64>) -> Option<String> {
-        let mut unproved = None;
-        let has_lost = &self.has_lost;
-        self.unproved.retain(|told| !has_lost.contains(&told.partition()));
-        for told in core::mem::take(&mut self.unproved) {
-            let Some(record) = metadata.partition(told.partition()) else { continue };
-            let Err(violation) = self.judge_told(0, &told) else { continue };
-            if who_commits(metadata, members, told.partition(), record).is_some() {
-                unproved.get_or_insert(violation.to_string());
-            }
-            self.unproved.push(told);
-        }
-        if unproved.is_some() {
-            return unproved;
+        if let Some(unproved) = self.unproved(metadata, members) {
+            return Some(unproved);
         }
         for (id, record) in metadata.all_partitions() {
             let ends = |node: &NodeId| {
@@ -554,6 +436,24 @@ impl Records {
             }
         }
         None
+    }
+}
+
+impl Records {
+    /// Checks whether a partition may have lost committed records, as the manual allows.
+    pub fn may_have_lost(&self, id: PartitionId) -> bool {
+        self.given_up.contains(&id) || self.has_lost.contains(&id)
+    }
+
+    /// Returns the offsets of the committed records that no node has deleted, unless the partition cannot serve them.
+    pub fn readable(
+        &self,
+        metadata: &Metadata,
+        members: &BTreeSet<u64>,
+        id: PartitionId,
+    ) -> Option<Range<Offset>> {
+        who_commits(metadata, members, id, metadata.partition(id)?).filter(|_| !self.may_have_lost(id))?;
+        Some(self.trimmed.get(&id).copied().unwrap_or_default()..self.committed.get(&id)?.end)
     }
 }
 
@@ -598,19 +498,6 @@ impl Committed {
     }
 }
 
-/// Checks that a consumer receives all records from the offset that it asked for, without a gap.
-fn judge_row(id: PartitionId, from: Offset, batches: &[Batch]) -> Verdict {
-    let mut next = from;
-    for batch in batches {
-        let follows = batch.first == next || (next == from && batch.first < from && batch.end() > from);
-        if !follows {
-            return violation(format!("a consumer of {id} has asked for {next}, and got {}", batch.first));
-        }
-        next = batch.end();
-    }
-    Ok(())
-}
-
 /// Returns the leader of a partition if it can commit: all replicas in sync are running, and they are enough.
 fn who_commits(
     metadata: &Metadata,
@@ -633,6 +520,7 @@ fn places(log: &Log<()>) -> BTreeMap<Offset, Place> {
 mod tests {
     use super::*;
     use rivven_cluster::id::TopicId;
+    use rivven_cluster::partition::replica::io::Batch;
     use rivven_cluster::time::WallSeconds;
 
     const PARTITION: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };

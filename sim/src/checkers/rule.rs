@@ -71,7 +71,7 @@ rules! {
     Survivor "survivor",
     /// A lock has at most one holder at a time, and later holders have higher fencing tokens.
     MutualExclusion "mutual-exclusion",
-    /// No other node is elected while a leader holds a read lease.
+    /// A leader holds a read lease only while a quorum would not elect another node.
     ReadLeases "read-leases",
     /// A session expires after its lifetime without use: never earlier, and in a healthy cluster not much later.
     Leases "leases",
@@ -82,6 +82,20 @@ rules! {
     /// No node receives a message that its version cannot decode, and the feature level never exceeds what a member
     /// supports.
     Features "features",
+    /// A read index, and the state that answers a read, have everything that was committed when the read began.
+    ReadIndexes "read-indexes",
+    /// A consumer group processes every record, as often as its delivery guarantee allows, and a partition has one owner.
+    Groups "groups",
+    /// A node reports that it is ready only if the conditions of the manual hold.
+    Readiness "readiness",
+    /// A documented procedure ends, and never costs the quorum or the availability of a partition.
+    Procedures "procedures",
+    /// A node discards its damaged store only when the cluster can spare it.
+    Rebuild "rebuild",
+    /// Nodes report it when their state machines diverge.
+    Divergence "divergence",
+    /// The bytes that wait for a link stay within a small factor of those that have to be sent.
+    Efficiency "efficiency",
     /// Queues and batches stay within their bounds.
     Resources "resources",
     /// A forged message that contradicts itself or the state of its receiver is rejected.

@@ -12,7 +12,6 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Rule, Verdict, broken};
 use crate::workload::app::{Application, Executed, Ticket};
-use crate::workload::coordination::is_transaction;
 
 /// Remembers the commands that were applied.
 #[derive(Clone, Default)]
@@ -84,8 +83,8 @@ impl StateMachineSafety {
         if first != executed {
             return violation(difference(app, node, first, executed));
         }
-        if is_transaction(command) {
-            // Equal transactions may be executed twice. The rule about transactions checks which ones.
+        if Ticket::unwrap(command).is_none() {
+            // Programs may send equal commands twice. The rule about transactions checks which ones are executed.
             return Ok(());
         }
         let place = *self.places.entry(xxh3_128(command)).or_insert(index);
@@ -159,7 +158,7 @@ mod tests {
 
     use super::*;
     use crate::scenario::shape::Shape;
-    use crate::workload::app::KeyValueApp;
+    use crate::workload::default_app::DefaultApp;
 
     impl StateMachineSafety {
         /// Records a command that a node of a key-value map has executed.
@@ -169,7 +168,7 @@ mod tests {
             command: impl Into<Bytes>,
             answer: &'static str,
         ) -> Verdict {
-            let (app, command) = (KeyValueApp::new(&Shape::light(1)), command.into());
+            let (app, command) = (DefaultApp::new(&Shape::light(1)), command.into());
             self.applied(&app, node, &Executed { index, version: 1, command, answer: answer.into() })
         }
     }

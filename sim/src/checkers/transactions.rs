@@ -1,35 +1,80 @@
 //! Herlihy and Wing 1990: transactions are linearizable, with the log as the linearization.
 //!
-//! The checker applies the transactions in the log to a simple model without limits, structural sharing or indexes. It
-//! compares the model's results with those that the state machines returned and the clients received. Every read must
-//! return the keys as they were at its index.
+//! The checker applies the transactions in the log to a [`model`]. It compares the model's results with those that the
+//! state machines returned and the clients received. Every read must return the keys as they were at its index, or, if
+//! its result has no index, at some index while it was in flight.
+
+mod model;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
+use rivven_cluster::knobs::Knob;
 use rivven_cluster::kv::{
-    Entry, Operation, Outcome, Page, Range, Refusal, SYSTEM_KEYS, SYSTEM_PREFIX, TRANSACTIONS, Test,
-    Transacted, Transaction, decode_answer,
+    Command, Entry, Outcome, Page, Range, Refusal, Transacted, Transaction, decode_answer,
 };
 
+pub use self::model::Applied;
+use self::model::{Model, Replay};
 use super::{Rule, Verdict, broken};
 
-/// The keys that transactions have set, as they follow from the log.
+/// The results that follow from the log, and those that state machines and clients have seen.
 #[derive(Clone, Default)]
 pub struct Transactions {
-    keys: BTreeMap<Bytes, Entry>,
-    /// Whether the keys of locks are apart from the others.
-    skips_system: bool,
-    /// All changes, in the order of the log.
-    changes: Vec<Change<Entry>>,
+    model: Model,
     /// Answer to each transaction.
     answers: BTreeMap<LogIndex, Result<Transacted, Refusal>>,
     /// Answers of the first state machine that executed each transaction. The others have the same ones.
     machine_answers: BTreeMap<LogIndex, Bytes>,
     transacted: Vec<(Transacted, Times)>,
     scanned: Vec<(Range, Page, Times)>,
+    /// Reads without an index, each with the lowest and the highest index at which it can have run.
+    reads: Vec<(LogIndex, LogIndex, Range, Found)>,
+}
+
+/// The result of a read that has no index.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Found {
+    /// The value of a key.
+    Value(Option<Bytes>),
+    /// The version of a key.
+    Version(u64),
+    /// The number of keys in a range.
+    Count(u64),
+    /// All entries of a range.
+    Entries(Vec<(Bytes, Entry)>),
+}
+
+impl Found {
+    fn is_in(&self, state: &Replay<'_>, range: &Range) -> bool {
+        let entries = state.entries(range);
+        match self {
+            Found::Value(value) => entries.first().map(|(_, entry)| &entry.value) == value.as_ref(),
+            Found::Version(version) => entries.first().map_or(0, |(key, _)| state.keys[key].1) == *version,
+            Found::Count(count) => u64::try_from(entries.len()) == Ok(*count),
+            Found::Entries(found) => entries == *found,
+        }
+    }
+}
+
+/// Checks that a page is the beginning of these entries, and names the next key unless it has all of them.
+fn begins(page: &Page, entries: &[(Bytes, Entry)]) -> bool {
+    entries.starts_with(&page.entries)
+        && entries.get(page.entries.len()).map(|(key, _)| key) == page.next.as_ref()
+}
+
+/// Checks that an answer equals that of the model, apart from paging.
+fn agrees(found: &Transacted, expected: &Transacted) -> bool {
+    let is_same = |pair| match pair {
+        (Outcome::Scanned(found), Outcome::Scanned(all)) => {
+            found.at == all.at && begins(&found, &all.entries)
+        }
+        (found, expected) => found == expected,
+    };
+    (found.is_met, found.at, found.outcomes.len()) == (expected.is_met, expected.at, expected.outcomes.len())
+        && found.outcomes.iter().cloned().zip(expected.outcomes.iter().cloned()).all(is_same)
 }
 
 /// Times when a client called, and when it was answered, in nanoseconds.
@@ -42,88 +87,29 @@ pub struct Times {
 }
 
 impl Transactions {
-    /// Executes the transaction at an index, in this session if there is one.
-    pub fn execute(&mut self, at: LogIndex, session: Option<LogIndex>, level: u16, transaction: Transaction) {
-        self.skips_system = level >= SYSTEM_KEYS;
-        let answer = if level < TRANSACTIONS {
-            Err(Refusal::FeatureLevel { level })
-        } else {
-            self.transact(at, session, transaction)
-        };
-        self.answers.insert(at, answer);
+    /// Executes a transaction.
+    pub fn execute(&mut self, applied: Applied, transaction: Transaction) {
+        self.answers.insert(applied.at, self.model.transact(applied, transaction));
     }
 
-    fn transact(
-        &mut self,
-        at: LogIndex,
-        session: Option<LogIndex>,
-        transaction: Transaction,
-    ) -> Result<Transacted, Refusal> {
-        let is_met = transaction.conditions.iter().all(|(key, test)| self.meets(key, test));
-        let operations = if is_met { transaction.then } else { transaction.otherwise };
-        let is_holding = |operation: &Operation| matches!(operation, Operation::Put { is_held: true, .. });
-        if session.is_none() && operations.iter().any(is_holding) {
-            return Err(Refusal::NoSession);
-        }
-        let outcomes = operations.into_iter().map(|operation| self.operate(at, session, operation));
-        let outcomes = outcomes.collect();
-        Ok(Transacted { is_met, at, outcomes })
-    }
-
-    fn meets(&self, key: &Bytes, test: &Test) -> bool {
-        let entry = self.keys.get(key);
-        match test {
-            Test::Absent => entry.is_none(),
-            Test::Present => entry.is_some(),
-            Test::Value(value) => entry.is_some_and(|entry| entry.value == *value),
-            Test::CreatedAt(at) => entry.is_some_and(|entry| entry.created == *at),
-            Test::ModifiedAt(at) => entry.is_some_and(|entry| entry.modified == *at),
-            Test::UnchangedAfter(at) => entry.is_none_or(|entry| entry.modified <= *at),
-            Test::Version(_) | _ => unreachable!("no simulated client uses another condition"),
-        }
-    }
-
-    fn operate(&mut self, at: LogIndex, session: Option<LogIndex>, operation: Operation) -> Outcome {
-        match operation {
-            Operation::Put { key, value, is_held } => {
-                let created = self.keys.get(&key).map_or(at, |entry| entry.created);
-                let entry = Entry { value, created, modified: at, session: session.filter(|_| is_held) };
-                Outcome::Put(self.set(at, key, Some(entry)))
-            }
-            Operation::Delete(range) => {
-                // Locks are deleted only by their own names.
-                let is_meant = |key: &&Bytes| {
-                    let is_system = key.starts_with(SYSTEM_PREFIX.as_bytes()) && self.skips_system;
-                    range.contains(key) && (!is_system || range == Range::key((*key).clone()))
-                };
-                let keys: Vec<Bytes> = self.keys.keys().filter(is_meant).cloned().collect();
-                let count = keys.len();
-                keys.into_iter().for_each(|key| _ = self.set(at, key, None));
-                Outcome::Deleted(u64::try_from(count).unwrap_or(u64::MAX))
-            }
-            Operation::Scan(scan) => {
-                let found = self.keys.iter().filter(|(key, _)| scan.range.contains(key));
-                let entries = found.map(|(key, entry)| (key.clone(), entry.clone())).collect();
-                Outcome::Scanned(Page { entries, at, next: None })
-            }
-            _ => unreachable!("no simulated client uses another operation"),
-        }
-    }
-
-    fn set(&mut self, at: LogIndex, key: Bytes, after: Option<Entry>) -> Option<Entry> {
-        let before = match &after {
-            Some(entry) => self.keys.insert(key.clone(), entry.clone()),
-            None => self.keys.remove(&key),
-        };
-        self.changes.push(Change { at, key, before: before.clone(), after });
-        before
+    /// Executes a plain command.
+    pub fn execute_plain(&mut self, applied: Applied, command: Command) {
+        self.model.execute(applied, command);
     }
 
     /// Deletes the keys of a session that ends at an index.
     pub fn session_ended(&mut self, at: LogIndex, session: LogIndex) {
-        let held = self.keys.iter().filter(|(_, entry)| entry.session == Some(session));
-        let held: Vec<Bytes> = held.map(|(key, _)| key.clone()).collect();
-        held.into_iter().for_each(|key| _ = self.set(at, key, None));
+        self.model.session_ended(at, session);
+    }
+
+    /// Returns the first transaction, with which the history of the store begins.
+    pub fn first(&self) -> Option<Applied> {
+        self.model.first
+    }
+
+    /// Records the result of a read that ran at an index from `from` to `until`.
+    pub fn read(&mut self, range: Range, found: Found, (from, until): (LogIndex, LogIndex)) {
+        self.reads.push((from, until, range, found));
     }
 
     /// Records the answer of a state machine to the transaction at an index.
@@ -143,7 +129,7 @@ impl Transactions {
 
     /// Returns all changes, in the order of the log.
     pub fn changes(&self) -> &[Change<Entry>] {
-        &self.changes
+        &self.model.changes
     }
 
     /// Returns the number of transactions whose conditions did not hold.
@@ -154,6 +140,7 @@ impl Transactions {
     /// Checks all answers. The log was read up to `read`, and some state machine has applied it up to `applied`.
     pub fn judge(&self, read: LogIndex, applied: LogIndex) -> Verdict {
         self.judge_answers(read, applied)?;
+        self.judge_scans(read)?;
         self.judge_reads(read)?;
         self.judge_order()
     }
@@ -161,7 +148,11 @@ impl Transactions {
     fn judge_answers(&self, read: LogIndex, applied: LogIndex) -> Verdict {
         for (at, answer) in self.machine_answers.range(..=read) {
             let (answer, expected) = (decode_answer::<Transacted>(answer).ok(), self.answers.get(at));
-            if answer.as_ref() != expected {
+            let is_right = match (&answer, expected) {
+                (Some(Ok(found)), Some(Ok(expected))) => agrees(found, expected),
+                (found, expected) => found.as_ref() == expected,
+            };
+            if !is_right {
                 let what = format!(
                     "the transaction at index {at} was answered {answer:?}, the log says {expected:?}"
                 );
@@ -174,7 +165,9 @@ impl Transactions {
         }
         for (done, _) in self.transacted.iter().filter(|(done, _)| done.at <= read) {
             let expected = self.answers.get(&done.at);
-            if !expected.is_some_and(|expected| expected.as_ref() == Ok(done)) {
+            if !expected
+                .is_some_and(|expected| expected.as_ref().is_ok_and(|expected| agrees(done, expected)))
+            {
                 let what = format!("a client was answered {done:?}, the log says {expected:?}");
                 return broken(Rule::Transactions, what);
             }
@@ -182,24 +175,48 @@ impl Transactions {
         Ok(())
     }
 
-    /// Compares each read with the keys at its index.
-    fn judge_reads(&self, read: LogIndex) -> Verdict {
-        let mut reads: Vec<&(Range, Page, Times)> = self.scanned.iter().collect();
-        reads.retain(|(_, page, _)| page.at <= read);
-        reads.sort_by_key(|(_, page, _)| page.at);
-        let (mut keys, mut changes) = (BTreeMap::new(), self.changes.iter().peekable());
-        for (range, page, _) in reads {
-            while let Some(change) = changes.next_if(|change| change.at <= page.at) {
-                match &change.after {
-                    Some(entry) => _ = keys.insert(&change.key, entry),
-                    None => _ = keys.remove(&change.key),
-                }
-            }
-            let expected =
-                keys.iter().filter(|(key, _)| range.contains(key)).map(|(key, entry)| (*key, *entry));
-            if !expected.eq(page.entries.iter().map(|(key, entry)| (key, entry))) {
+    /// Iterates over the pages that have an index. Those from before the first transaction have none.
+    fn scans(&self) -> impl Iterator<Item = &(Range, Page, Times)> {
+        self.scanned.iter().filter(|(_, page, _)| self.first().is_some_and(|first| first.at <= page.at))
+    }
+
+    /// Compares each page with the keys at its index.
+    fn judge_scans(&self, read: LogIndex) -> Verdict {
+        let mut scans: Vec<&(Range, Page, Times)> =
+            self.scans().filter(|(_, page, _)| page.at <= read).collect();
+        scans.sort_by_key(|(_, page, _)| page.at);
+        let mut state = Replay::of(&self.model);
+        for (range, page, _) in scans {
+            state.advance(page.at);
+            if !begins(page, &state.entries(range)) {
                 let what = format!("a client read {page:?}, which is not what {range:?} had at that index");
                 return broken(Rule::Transactions, what);
+            }
+        }
+        Ok(())
+    }
+
+    /// Compares each read without an index with all states that it can have seen.
+    fn judge_reads(&self, read: LogIndex) -> Verdict {
+        let mut reads: Vec<_> = self.reads.iter().filter(|(_, until, ..)| *until <= read).collect();
+        reads.sort_by_key(|(from, ..)| *from);
+        let mut earliest = Replay::of(&self.model);
+        for (from, until, range, found) in reads {
+            // Before the first transaction, the pages of one read may show different states.
+            let is_torn = matches!(found, Found::Entries(entries) if entries.len() > Knob::ScanKeys.or(usize::MAX) || Knob::ScanBytes.or(usize::MAX) < usize::MAX);
+            if is_torn && self.first().is_none_or(|first| *from < first.at) {
+                continue;
+            }
+            earliest.advance(*from);
+            let mut state = earliest.branch();
+            while !found.is_in(&state, range) {
+                let Some(next) = state.next_at().filter(|next| next <= until) else {
+                    let what = format!(
+                        "a client read {found:?}, which {range:?} had at no index from {from} to {until}"
+                    );
+                    return broken(Rule::Transactions, what);
+                };
+                state.advance(next);
             }
         }
         Ok(())
@@ -210,8 +227,7 @@ impl Transactions {
     fn judge_order(&self) -> Verdict {
         let transacted =
             self.transacted.iter().map(|(done, times)| (done.at, false, times.called, times.returned));
-        let scanned =
-            self.scanned.iter().map(|(_, page, times)| (page.at, true, times.called, times.returned));
+        let scanned = self.scans().map(|(_, page, times)| (page.at, true, times.called, times.returned));
         let mut all: Vec<(LogIndex, bool, u64, u64)> = transacted.chain(scanned).collect();
         all.sort_unstable();
         let mut latest = 0;
@@ -231,7 +247,7 @@ impl Transactions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rivven_cluster::kv::{KeyValue, Scan};
+    use rivven_cluster::kv::{KeyValue, Operation, Scan, TRANSACTIONS, Test};
     use rivven_cluster::state_machine::{Context, StateMachine};
 
     const SESSION: LogIndex = LogIndex::new(2);
@@ -263,7 +279,7 @@ mod tests {
             let mut sent = transaction.clone();
             tamper(&mut sent);
             checker.record_answer(at, &map.apply_in(&context, &sent.encode()));
-            checker.execute(at, Some(SESSION), TRANSACTIONS, transaction);
+            checker.execute(Applied { at, session: Some(SESSION), level: TRANSACTIONS }, transaction);
         }
         checker
     }
@@ -275,7 +291,7 @@ mod tests {
         assert_eq!(checker.unmet(), 1);
         assert!(played(|sent| sent.conditions.clear()).judge(index(6), index(6)).is_err());
         let mut checker = played(|_| {});
-        checker.execute(index(7), None, TRANSACTIONS, Transaction::new());
+        checker.execute(Applied { at: index(7), session: None, level: TRANSACTIONS }, Transaction::new());
         assert_eq!(checker.judge(index(7), index(6)), Ok(()), "no node has come that far");
         assert!(checker.judge(index(7), index(7)).is_err(), "it was not executed");
     }
@@ -292,12 +308,25 @@ mod tests {
     }
 
     #[test]
+    fn read_without_an_index_must_show_a_state_of_its_own_time() {
+        let read = |found: Found, from: u64, until: u64| {
+            let mut checker = played(|_| {});
+            checker.read(Range::key("a1"), found, (index(from), index(until)));
+            checker.judge(index(6), index(6)).is_ok()
+        };
+        let value = |value: &'static str| Found::Value(Some(Bytes::from(value)));
+        assert!(read(value("1"), 2, 6) && read(value("3"), 3, 4) && read(Found::Count(0), 4, 5));
+        assert!(!read(value("1"), 4, 6), "it is stale");
+        assert!(!read(value("3"), 2, 3), "it is not written yet");
+    }
+
+    #[test]
     fn read_that_contradicts_the_state_or_real_time_is_a_violation() {
         let mut checker = played(|_| {});
         checker.session_ended(index(7), SESSION);
         let read = |at: u64, keys: &[&'static str], called: u64| {
             let mut checker = checker.clone();
-            let changes = checker.changes.iter().filter(|change| change.at <= index(at));
+            let changes = checker.changes().iter().filter(|change| change.at <= index(at));
             let last: BTreeMap<Bytes, Option<Entry>> =
                 changes.map(|change| (change.key.clone(), change.after.clone())).collect();
             let entry = |key: &&'static str| Some((Bytes::from(*key), last.get(key.as_bytes())?.clone()?));

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::{Changes, Entry, Range};
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::kv::{Changes, Entry, Range, SCANNED_BYTES_MAX};
 
 use super::{Rule, Verdict, broken};
 
@@ -23,16 +24,49 @@ pub struct Watched {
     pub changes: Changes,
 }
 
+/// Compares a change with the one in the log. An answer that reaches its size limit leaves earlier values out.
+fn is_same((found, due): (&Change<Entry>, &Change<Entry>)) -> bool {
+    let may_omit = Knob::ScanBytes.or(SCANNED_BYTES_MAX) < SCANNED_BYTES_MAX;
+    (found.at, &found.key, &found.after) == (due.at, &due.key, &due.after)
+        && (found.before == due.before || (may_omit && found.before.is_none()))
+}
+
 /// Remembers the changes that clients received of the keys that they watch.
 #[derive(Clone, Default)]
 pub struct Watches {
     watched: Vec<Watched>,
+    /// Watches that were rejected, with their positions and the last index of the log by then.
+    compacted: Vec<(Range, LogIndex, LogIndex)>,
 }
 
 impl Watches {
     /// Records an answer.
     pub fn watched(&mut self, watched: Watched) {
         self.watched.push(watched);
+    }
+
+    /// Records that a watch could not continue after an index, while the log ended at `until`.
+    pub fn compacted(&mut self, range: Range, after: LogIndex, until: LogIndex) {
+        self.compacted.push((range, after, until));
+    }
+
+    /// Checks that only watches were rejected whose own keys had changed. The log was read up to `read`.
+    pub fn judge_rejections(&self, changes: &[Change<Entry>], read: LogIndex) -> Verdict {
+        let has_missed = |(range, after, until): &&(Range, LogIndex, LogIndex)| {
+            *until > read
+                || changes
+                    .iter()
+                    .any(|change| *after < change.at && change.at <= *until && range.contains(&change.key))
+        };
+        match self.compacted.iter().find(|watch| !has_missed(watch)) {
+            None => Ok(()),
+            Some((range, after, _)) => broken(
+                Rule::Watches,
+                format!(
+                    "a watch of {range:?} was rejected, although nothing in it has changed after {after}"
+                ),
+            ),
+        }
     }
 
     /// Returns the number of changes that clients received.
@@ -56,7 +90,8 @@ impl Watches {
             let until = read.min(received.until);
             let due = changes[first..].iter().take_while(|change| change.at <= until);
             let due = due.filter(|change| range.contains(&change.key));
-            if !received.changes.iter().filter(|change| change.at <= read).eq(due.clone()) {
+            let found = || received.changes.iter().filter(|change| change.at <= read);
+            if found().count() != due.clone().count() || !found().zip(due.clone()).all(is_same) {
                 let due: Vec<&Change<Entry>> = due.collect();
                 let what =
                     format!("watch {watch} of {range:?} got {received:?} after {after}, the log has {due:?}");

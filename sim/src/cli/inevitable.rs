@@ -9,7 +9,7 @@ use rivven_sim::report::Picture;
 use rivven_sim::runtime::lock::lock;
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::search::inevitable;
-use rivven_sim::workload::app::KeyValueApp;
+use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::{self, Options};
 
 /// The arguments of `inevitable`.
@@ -50,7 +50,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let question = arguments.search.question(arguments.ignore.iter().copied().collect());
     // A panic leaves no end time, so the time of the last event is used.
     let end = Duration::from_micros(lock(&picture).last_at());
-    let app = || KeyValueApp::new(&scenario.shape);
+    let app = || DefaultApp::new(&scenario.shape);
     let answer = inevitable::ask(&scenario, &app, violation.rule, end, &question);
     print!("{}", answer.to_text(&lock(&picture)));
     Ok(true)

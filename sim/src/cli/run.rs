@@ -9,7 +9,7 @@ use rivven_sim::checkers::Rule;
 use rivven_sim::faults::FaultKind;
 use rivven_sim::observe::trace::{TRACE_FORMAT, Trace};
 use rivven_sim::scenario::{Scenario, WorldKind};
-use rivven_sim::workload::app::KeyValueApp;
+use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::{self, Options, Report};
 
 /// The arguments of `run`.
@@ -58,6 +58,9 @@ struct Outputs {
     /// Do not check this invariant; may be repeated.
     #[arg(long, value_name = "INVARIANT")]
     ignore: Vec<Rule>,
+    /// Report a known failure of the library as a violation.
+    #[arg(long)]
+    strict: bool,
 }
 
 /// Runs one seed.
@@ -104,14 +107,18 @@ fn trace_file(outputs: &Outputs) -> Result<Option<Box<dyn Write + Send>>, String
 fn play(scenario: &Scenario, outputs: Outputs, replay: &str) -> Result<bool, String> {
     let trace = trace_file(&outputs)?;
     let ignored = outputs.ignore.into_iter().collect();
-    let report = world::run(scenario, Options { ignored, trace, ..Options::default() });
+    let report =
+        world::run(scenario, Options { ignored, trace, is_strict: outputs.strict, ..Options::default() });
     if let Some(path) = &outputs.history {
         let mut file = create(path)?;
-        let app = KeyValueApp::new(&scenario.shape);
+        let app = DefaultApp::new(&scenario.shape);
         let written = report.history.write(&app, &mut file).and_then(|()| file.flush());
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
     print(scenario, &report, replay);
+    if let Some(known) = report.known_failure {
+        println!("the run ended at the known failure {}: {}", known.name, known.cause);
+    }
     Ok(report.violation.is_none())
 }
 

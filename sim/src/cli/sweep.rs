@@ -186,6 +186,9 @@ pub fn print(summary: &Summary, world: WorldKind, took: Duration) {
     if summary.undecided > 0 {
         println!("in {} runs the linearizability check reached its step limit", summary.undecided);
     }
+    for (name, runs) in &summary.known_failures {
+        println!("{runs} runs ended at the known failure {name}");
+    }
     print_verdict(summary, world);
 }
 
@@ -202,6 +205,9 @@ fn print_verdict(summary: &Summary, world: WorldKind) {
         }
         for mark in summary.idle_marks(world) {
             println!("NOT COVERED: {mark}");
+        }
+        for (first, second) in summary.strangers(world) {
+            println!("NOT COVERED: the features {first:?} and {second:?} never met");
         }
     }
     let failing: Vec<String> = summary.violations.iter().map(|(seed, _)| seed.to_string()).collect();

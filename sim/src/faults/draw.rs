@@ -98,7 +98,8 @@ impl FaultKind {
     /// Checks that the kind is possible in this world and on its disks.
     pub fn fits(self, world: WorldKind, shape: &Shape) -> bool {
         let has_files = world == WorldKind::Turmoil || shape.store != Store::Batches;
-        (has_files || !self.needs_blocks()) && (world == WorldKind::Pure || !self.needs_messages())
+        let has_segments = shape.store == Store::Segments;
+        (has_files || !self.needs_blocks()) && (has_segments || !self.needs_segments()) && self.is_of(world)
     }
 
     /// Returns the number of nodes from which the kind makes a difference.
@@ -152,7 +153,8 @@ impl Plan<'_> {
         let count = if several { stream.between(2, self.shape.nodes + 1) } else { 1 };
         for node in subset(stream, self.shape.nodes, count) {
             let fault = self.draw(stream, kind, node);
-            let longest = if kind == FaultKind::ClockDrift { 20_000 } else { 3500 };
+            let longest =
+                if matches!(kind, FaultKind::ClockDrift | FaultKind::DiskFills) { 20_000 } else { 3500 };
             // A process that restarts within an election may be asked for its vote again.
             let shortest = if stops_process(kind) { 5 } else { 150 };
             let shortest = if stream.chance(1, 3) { shortest } else { 150 };
@@ -217,6 +219,7 @@ impl Plan<'_> {
         }
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the operations")]
     fn draw(&self, stream: &mut Stream, kind: FaultKind, node: u64) -> Fault {
         let nodes = self.shape.nodes;
         let other = if nodes > 1 { (node + stream.between(1, nodes) - 1) % nodes + 1 } else { node };
@@ -262,6 +265,7 @@ impl Plan<'_> {
             FaultKind::Restart => Fault::Restart { node },
             FaultKind::DiskWiped => Fault::DiskWiped { node },
             FaultKind::OldDisk => Fault::OldDisk { node, age: stream.between(100, 5000) },
+            FaultKind::WrongProgram => Fault::WrongProgram { node },
             FaultKind::Pause => Fault::Pause { node },
             FaultKind::ClockJump => Fault::ClockJump { node, ahead: stream.between(10, 5000) },
             FaultKind::ClockDrift => {
@@ -271,22 +275,14 @@ impl Plan<'_> {
             FaultKind::SlowSync => Fault::SlowSync { node, most: stream.between(20, 1500) },
             FaultKind::FailedSync => Fault::FailedSync { node },
             FaultKind::FullDisk => Fault::FullDisk { node },
+            FaultKind::DiskFills => Fault::DiskFills { node },
             FaultKind::ReadErrors => Fault::ReadErrors { node },
             FaultKind::Misdirection => Fault::Misdirection { node },
             FaultKind::BitRot => Fault::BitRot { node },
             FaultKind::Removal => Fault::Removal { node },
             FaultKind::Demotion => Fault::Demotion { node },
             FaultKind::HandOver => Fault::HandOver { node },
-            FaultKind::Recovery
-            | FaultKind::Restore
-            | FaultKind::FounderEmptied
-            | FaultKind::FounderDamaged
-            | FaultKind::TwoNames
-            | FaultKind::Relocation
-            | FaultKind::JointRemoval
-            | FaultKind::Clone
-            | FaultKind::Reassignments
-            | FaultKind::WallClock => unreachable!("operations are drawn apart"),
+            _ => unreachable!("operations are drawn apart"),
         }
     }
 }
@@ -306,9 +302,10 @@ fn collide(one: &Window, other: &Window) -> bool {
 /// Checks that the process of the node ends or pauses during the fault.
 fn stops_process(kind: FaultKind) -> bool {
     use FaultKind::{BitRot, DiskWiped, Misdirection, OldDisk, Pause, PowerLoss};
-    use FaultKind::{ReorderedWrites, Restart, TornWrites};
+    use FaultKind::{ReorderedWrites, Restart, TornWrites, WrongProgram};
     let loses_power = matches!(kind, PowerLoss | TornWrites | ReorderedWrites);
-    loses_power || matches!(kind, Restart | DiskWiped | OldDisk | BitRot | Misdirection | Pause)
+    loses_power
+        || matches!(kind, Restart | DiskWiped | OldDisk | BitRot | Misdirection | Pause | WrongProgram)
 }
 
 fn index(stream: &mut Stream, length: usize) -> usize {

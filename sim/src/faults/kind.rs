@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::Fault;
+use crate::scenario::WorldKind;
 
 macro_rules! kinds {
     ($($kind:ident $name:literal,)*) => {
@@ -58,12 +59,14 @@ kinds! {
     Restart "restart",
     DiskWiped "disk-wiped",
     OldDisk "old-disk",
+    WrongProgram "wrong-program",
     Pause "pause",
     ClockJump "clock-jump",
     ClockDrift "clock-drift",
     SlowSync "slow-sync",
     FailedSync "failed-sync",
     FullDisk "full-disk",
+    DiskFills "disk-fills",
     ReadErrors "read-errors",
     Misdirection "misdirection",
     BitRot "bit-rot",
@@ -80,6 +83,14 @@ kinds! {
     Clone "clone",
     Reassignments "reassignments",
     WallClock "wall-clock",
+    Decay "decay",
+    UnreadableState "unreadable-state",
+    Divergence "divergence",
+    RollingRestart "rolling-restart",
+    RollingUpgrade "rolling-upgrade",
+    VolumeReplacement "volume-replacement",
+    ScaleUp "scale-up",
+    ScaleDown "scale-down",
 }
 
 impl FaultKind {
@@ -89,13 +100,24 @@ impl FaultKind {
         matches!(self, TornWrites | ReorderedWrites | ReadErrors | Misdirection | BitRot)
     }
 
-    /// Checks that only the pure world can have the fault.
+    /// Checks that the fault needs the files of a segment log.
+    pub fn needs_segments(self) -> bool {
+        matches!(self, FaultKind::DiskFills | FaultKind::Decay)
+    }
+
+    /// Checks that a world can have the fault.
     ///
-    /// Such a fault changes whole messages, which TLS prevents between real sockets. Or it needs an additional host, or
-    /// a wall clock that is read at once.
-    pub fn needs_messages(self) -> bool {
-        use FaultKind::{Clone, Forgery, Misdelivery, WallClock};
-        matches!(self, Misdelivery | Forgery | Clone | WallClock)
+    /// Only the pure world has the faults that change whole messages, which TLS prevents between real sockets, and those that
+    /// reach into a running process.
+    pub fn is_of(self, world: WorldKind) -> bool {
+        use FaultKind::{Clone, Decay, DiskFills, Divergence, Forgery, Misdelivery, WallClock, WrongProgram};
+        let is_pure = matches!(self, Misdelivery | Forgery | Clone | WallClock | WrongProgram | Divergence);
+        world == WorldKind::Pure || !(is_pure || matches!(self, Decay | DiskFills))
+    }
+
+    /// Checks that the fault is a procedure of the operations manual.
+    pub fn is_procedure(self) -> bool {
+        self >= FaultKind::RollingRestart
     }
 
     /// Checks that the fault is a request of an operator to the cluster.
@@ -104,7 +126,7 @@ impl FaultKind {
         matches!(self, Removal | Demotion | HandOver | JointRemoval | Reassignments)
     }
 
-    /// Checks that the fault is an operation on the whole cluster. A plan has only one such kind.
+    /// Checks that the fault is an operation on the whole cluster. Such faults are not part of the bursts.
     pub fn is_operation(self) -> bool {
         self >= FaultKind::Recovery
     }

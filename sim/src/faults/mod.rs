@@ -4,13 +4,13 @@
 //! effect, such as a dropped message or a lost block. A sweep reports each planned kind of fault that never had an
 //! effect, because it tested nothing.
 
+mod description;
 mod draw;
 mod effects;
 mod kind;
 mod network;
 mod operations;
-
-use std::fmt;
+mod procedures;
 
 use crate::storage::block_device::Cut;
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,7 @@ pub use self::effects::Effects;
 pub use self::kind::FaultKind;
 pub use self::network::{Damage, Fate, Host, NetworkFaults};
 pub use self::operations::add_operation;
+pub use self::procedures::{add_everything, add_maintenance};
 
 /// A fault. Nodes are numbered from 1, shares are per thousand, and times are in milliseconds.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -155,6 +156,11 @@ pub enum Fault {
         /// Age of that state, in milliseconds.
         age: u64,
     },
+    /// A node is restarted with the binary of another application, and with its own again when the fault ends.
+    WrongProgram {
+        /// The node.
+        node: u64,
+    },
     /// The process of a node pauses.
     Pause {
         /// The node.
@@ -186,8 +192,13 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
-    /// The disk of a node is full.
+    /// Every write to the disk of a node fails for lack of space.
     FullDisk {
+        /// The node.
+        node: u64,
+    },
+    /// The files of a node cannot grow any more. Deleting data makes room.
+    DiskFills {
         /// The node.
         node: u64,
     },
@@ -265,6 +276,31 @@ pub enum Fault {
         /// Error in seconds: positive if the clock is ahead, negative if it is behind.
         ahead: i64,
     },
+    /// Records in old segments decay on several nodes while they run. Each record stays intact on two of them.
+    Decay,
+    /// The application's state cannot be decoded from its own snapshots until the fault ends.
+    UnreadableState,
+    /// The state machine of a node returns wrong results for some commands.
+    Divergence {
+        /// The node.
+        node: u64,
+    },
+    /// An operator shuts each node down gracefully and starts it again.
+    RollingRestart,
+    /// An operator upgrades each node, and then raises the feature level.
+    RollingUpgrade,
+    /// An operator replaces the volumes of these hosts, one by one. Each host joins again with a token, under a new ID.
+    VolumeReplacement {
+        /// The hosts.
+        nodes: Vec<u64>,
+    },
+    /// An operator adds a node with a token, and rebalances the partitions.
+    ScaleUp,
+    /// An operator drains a node and removes it.
+    ScaleDown {
+        /// The host of the node.
+        node: u64,
+    },
 }
 
 impl Fault {
@@ -308,6 +344,10 @@ impl Fault {
             | Fault::FounderEmptied { node }
             | Fault::FounderDamaged { node }
             | Fault::WallClock { node, .. }
+            | Fault::WrongProgram { node }
+            | Fault::DiskFills { node }
+            | Fault::Divergence { node }
+            | Fault::ScaleDown { node }
             | Fault::Clone { node } => Some(*node),
             Fault::Loss { .. }
             | Fault::Duplication { .. }
@@ -329,6 +369,12 @@ impl Fault {
             | Fault::TwoNames
             | Fault::Relocation
             | Fault::JointRemoval { .. }
+            | Fault::Decay
+            | Fault::UnreadableState
+            | Fault::RollingRestart
+            | Fault::RollingUpgrade
+            | Fault::VolumeReplacement { .. }
+            | Fault::ScaleUp
             | Fault::Reassignments => None,
         }
     }
@@ -369,123 +415,19 @@ impl Fault {
     }
 
     /// Returns all nodes that the fault names.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others name their target or no node")]
     pub fn nodes(&self) -> Vec<u64> {
         match self {
             Fault::Clog { from, to } | Fault::OneWay { from, to } => vec![*from, *to],
             Fault::Partition { island } => island.clone(),
-            Fault::JointRemoval { nodes } => nodes.clone(),
+            Fault::JointRemoval { nodes } | Fault::VolumeReplacement { nodes } => nodes.clone(),
             Fault::Bridge { bridge, left } => left.iter().copied().chain([*bridge]).collect(),
             Fault::Flapping { first, second, .. } => vec![*first, *second],
             Fault::MtuBlackHole { node, .. }
             | Fault::Isolation { node }
             | Fault::Unreachable { node }
             | Fault::Forgery { node } => vec![*node],
-            Fault::Loss { .. }
-            | Fault::Duplication { .. }
-            | Fault::Reordering { .. }
-            | Fault::Delay { .. }
-            | Fault::Corruption { .. }
-            | Fault::Truncation { .. }
-            | Fault::Ring
-            | Fault::Misdelivery { .. }
-            | Fault::TwoNames
-            | Fault::Relocation
-            | Fault::Reassignments => Vec::new(),
-            Fault::PowerLoss { .. }
-            | Fault::TornWrites { .. }
-            | Fault::ReorderedWrites { .. }
-            | Fault::Restart { .. }
-            | Fault::DiskWiped { .. }
-            | Fault::OldDisk { .. }
-            | Fault::Pause { .. }
-            | Fault::ClockJump { .. }
-            | Fault::ClockDrift { .. }
-            | Fault::SlowSync { .. }
-            | Fault::FailedSync { .. }
-            | Fault::FullDisk { .. }
-            | Fault::ReadErrors { .. }
-            | Fault::Misdirection { .. }
-            | Fault::BitRot { .. }
-            | Fault::Removal { .. }
-            | Fault::Demotion { .. }
-            | Fault::HandOver { .. }
-            | Fault::Recovery { .. }
-            | Fault::Restore { .. }
-            | Fault::FounderEmptied { .. }
-            | Fault::FounderDamaged { .. }
-            | Fault::WallClock { .. }
-            | Fault::Clone { .. } => self.target().into_iter().collect(),
-        }
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Fault::Loss { permille } => write!(f, "{permille} of 1000 messages are lost"),
-            Fault::Duplication { permille } => write!(f, "{permille} of 1000 messages arrive twice"),
-            Fault::Reordering { permille, most } => {
-                write!(f, "{permille} of 1000 messages are overtaken, by up to {most} ms")
-            }
-            Fault::Delay { most } => write!(f, "messages are up to {most} ms late"),
-            Fault::Clog { from, to } => write!(f, "what node {from} sends to node {to} waits"),
-            Fault::Corruption { permille } => write!(f, "{permille} of 1000 messages are corrupted"),
-            Fault::Truncation { permille } => write!(f, "{permille} of 1000 messages are cut short"),
-            Fault::MtuBlackHole { bytes, node } => {
-                write!(f, "node {node} neither sends nor hears messages above {bytes} bytes")
-            }
-            Fault::Partition { island } => write!(f, "nodes {island:?} are cut off"),
-            Fault::OneWay { from, to } => write!(f, "node {to} does not hear node {from}"),
-            Fault::Bridge { bridge, left } => {
-                write!(f, "nodes {left:?} reach the rest only through node {bridge}")
-            }
-            Fault::Ring => f.write_str("each node reaches only its two neighbours"),
-            Fault::Isolation { node } => write!(f, "node {node} is isolated"),
-            Fault::Flapping { first, second, period } => {
-                write!(f, "nodes {first} and {second} lose and find each other every {period} ms")
-            }
-            Fault::Unreachable { node } => write!(f, "the clients do not reach node {node}"),
-            Fault::Misdelivery { permille } => {
-                write!(f, "{permille} of 1000 messages reach a wrong node, too")
-            }
-            Fault::Forgery { node } => write!(f, "node {node} lies"),
-            Fault::PowerLoss { node } => write!(f, "node {node} loses power"),
-            Fault::TornWrites { node } => write!(f, "node {node} loses power, its last writes are torn"),
-            Fault::ReorderedWrites { node } => {
-                write!(f, "node {node} loses power, its last writes are reordered")
-            }
-            Fault::Restart { node } => write!(f, "node {node} is killed"),
-            Fault::DiskWiped { node } => write!(f, "node {node} is killed and its disk emptied"),
-            Fault::OldDisk { node, age } => write!(f, "node {node} gets its disk of {age} ms ago"),
-            Fault::Pause { node } => write!(f, "node {node} is paused"),
-            Fault::ClockJump { node, ahead } => write!(f, "the clock of node {node} jumps {ahead} ms ahead"),
-            Fault::ClockDrift { node, ppm } => write!(f, "the clock of node {node} drifts by {ppm} ppm"),
-            Fault::SlowSync { node, most } => write!(f, "syncs of node {node} take up to {most} ms"),
-            Fault::FailedSync { node } => write!(f, "a sync of node {node} fails"),
-            Fault::FullDisk { node } => write!(f, "the disk of node {node} is full"),
-            Fault::ReadErrors { node } => write!(f, "the disk of node {node} cannot be read"),
-            Fault::Misdirection { node } => write!(f, "a write of node {node} goes to a wrong place"),
-            Fault::BitRot { node } => write!(f, "bits rot on the disk of node {node}"),
-            Fault::Removal { node } => write!(f, "an operator removes node {node}"),
-            Fault::Demotion { node } => write!(f, "an operator demotes node {node}"),
-            Fault::HandOver { node } => write!(f, "an operator wants node {node} to lead"),
-            Fault::Recovery { node } => write!(f, "node {node} is the only one left, and is recovered"),
-            Fault::Restore { node } => {
-                write!(f, "node {node} is backed up, then all nodes are lost, and it is restored")
-            }
-            Fault::FounderEmptied { node } => write!(f, "the disk of node {node}, the founder, is emptied"),
-            Fault::FounderDamaged { node } => write!(f, "the disk of node {node}, the founder, is damaged"),
-            Fault::TwoNames => f.write_str("some nodes are known by two names"),
-            Fault::Relocation => f.write_str("all nodes stop, and start at new addresses"),
-            Fault::JointRemoval { nodes } => write!(f, "an operator removes nodes {nodes:?} in one change"),
-            Fault::Clone { node } => write!(f, "the machine of node {node} is cloned, and both copies run"),
-            Fault::Reassignments => {
-                f.write_str("an operator begins, replaces and cancels reassignments all the time")
-            }
-            Fault::WallClock { node, ahead } => {
-                let way = if *ahead < 0 { "behind" } else { "ahead" };
-                write!(f, "the wall clock of node {node} is {} s {way}", ahead.unsigned_abs())
-            }
+            _ => self.target().into_iter().collect(),
         }
     }
 }

@@ -31,12 +31,12 @@ pub fn add_operation(
     shape: &mut Shape,
     faults: &mut Vec<Window>,
 ) {
-    let is_possible = |kind: &FaultKind| world == WorldKind::Pure || !kind.needs_messages();
-    let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(|kind| kind.is_operation()).collect();
-    let kinds: Vec<FaultKind> = kinds.into_iter().filter(is_possible).collect();
+    let is_possible =
+        |kind: &FaultKind| (FaultKind::Recovery..=FaultKind::WallClock).contains(kind) && kind.is_of(world);
+    let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(is_possible).collect();
     let place = variant * u64::try_from(kinds.len()).unwrap_or_default() / VARIANTS;
     let Some(kind) = usize::try_from(place).ok().and_then(|place| kinds.get(place)) else { return };
-    let mut plan = Plan { stream, shape, faults, next_id: FIRST_ID };
+    let mut plan = Plan::new(stream, shape, faults);
     match kind {
         FaultKind::Recovery => plan.recovery(),
         FaultKind::Restore => plan.restore(),
@@ -51,21 +51,26 @@ pub fn add_operation(
     }
 }
 
-struct Plan<'a> {
-    stream: &'a mut Stream,
-    shape: &'a mut Shape,
+/// A fault plan and a shape, to which operations are added.
+pub(super) struct Plan<'a> {
+    pub(super) stream: &'a mut Stream,
+    pub(super) shape: &'a mut Shape,
     faults: &'a mut Vec<Window>,
     next_id: u64,
 }
 
-impl Plan<'_> {
-    fn add(&mut self, begins: u64, ends: u64, fault: Fault) {
+impl<'a> Plan<'a> {
+    pub(super) fn new(stream: &'a mut Stream, shape: &'a mut Shape, faults: &'a mut Vec<Window>) -> Plan<'a> {
+        Plan { stream, shape, faults, next_id: FIRST_ID }
+    }
+
+    pub(super) fn add(&mut self, begins: u64, ends: u64, fault: Fault) {
         self.faults.push(Window { id: self.next_id, begins, ends, fault });
         self.next_id += 1;
     }
 
     /// Ensures a minimum number of founders.
-    fn need_founders(&mut self, least: u64) {
+    pub(super) fn need_founders(&mut self, least: u64) {
         let missing = least.saturating_sub(self.shape.founders());
         self.shape.nodes = (self.shape.nodes + missing).min(NODES_MAX);
         self.shape.newcomers = self.shape.newcomers.min(self.shape.nodes - least);
@@ -79,16 +84,16 @@ impl Plan<'_> {
     }
 
     /// Removes faults that damage or remove a node, or leave it broken when a quorum is healed: all nodes are needed.
-    fn need_all_nodes(&mut self) {
+    pub(super) fn need_all_nodes(&mut self) {
         let healed = self.shape.faults_until;
         self.faults.retain(|window| {
             let kind = window.fault.kind();
-            !kind.damages() && !kind.takes_a_voter() && window.begins < healed
+            !kind.damages() && !kind.takes_a_voter() && (window.begins < healed || kind.is_procedure())
         });
     }
 
     /// Removes the other faults in this period.
-    fn need_calm(&mut self, from: u64, until: u64) {
+    pub(super) fn need_calm(&mut self, from: u64, until: u64) {
         self.faults.retain(|window| window.ends < from || window.begins > until);
     }
 
@@ -140,7 +145,7 @@ impl Plan<'_> {
         self.add(begins, ends, fault);
     }
 
-    fn two_names(&mut self) {
+    pub(super) fn two_names(&mut self) {
         self.need_founders(2);
         self.add(0, self.shape.faults_until - 1, Fault::TwoNames);
     }
@@ -184,7 +189,7 @@ impl Plan<'_> {
     }
 
     /// Ensures that the nodes have partitions.
-    fn need_partitions(&mut self) {
+    pub(super) fn need_partitions(&mut self) {
         if self.shape.beat_interval == 0 {
             self.shape.beat_interval = 100;
         }

@@ -98,7 +98,25 @@ marks! {
     LockPassedOn "a lock was passed on since the session of its holder had ended",
     ConditionUnmet "a transaction was executed whose conditions did not hold",
     ChangeWatched "a client received a change that it watches",
-    WatchContinued "a watch was continued on another node",
+    WatchContinued "a new watch continued at the position of an earlier one",
+    WatchCompacted "a watch fell behind the history",
+    LockBroken "a holder noticed that its key was deleted",
+    BarrierPassed "all participants passed a barrier",
+    QueryPanicked "a query panicked, and was rejected",
+    VersionRaised "the version of the state machine was raised in a rolling upgrade",
+    StateUnreadable "a node found that it cannot decode its own state",
+    WrittenWithoutAll "a record was written without waiting for all replicas",
+    GroupLeft "a member left its consumer group in order",
+    GroupCommitRejected "a member had lost its partition before it committed",
+    RecordsUnreadable "a node continued with damaged records",
+    Rebuilt "a node halted in order to be rebuilt",
+    OnlyDeletions "a node started on a full disk",
+    InputsBatched "a node got several inputs before it was drained",
+    LinkQueued "a message waited for the bandwidth of its link",
+    LeftGracefully "a node was shut down gracefully",
+    Joined "a node joined with a token",
+    TokenRefused "a token was refused",
+    RemovedNodeRefused "a removed node was refused",
 }
 
 impl fmt::Display for Mark {
@@ -127,7 +145,12 @@ impl Mark {
                     | Mark::CommandsWaited
                     | Mark::Forwarded
                     | Mark::LogTrimmed
-                    | Mark::WatchContinued
+                    | Mark::RecordsUnreadable
+                    | Mark::Rebuilt
+                    | Mark::OnlyDeletions
+                    | Mark::InputsBatched
+                    | Mark::LinkQueued
+                    | Mark::VersionRaised
             )
     }
 }
@@ -333,6 +356,9 @@ impl Coverage {
         match event {
             Event::Halted { reason: Halt::WriteFailed { .. } } => reachable!(self, WriteFailed),
             Event::FormationRefused(formation::Refusal::DiskWiped { .. }) => reachable!(self, WipedRefused),
+            Event::StateUnreadable { .. } => reachable!(self, StateUnreadable),
+            Event::RecordsUnreadable { .. } => reachable!(self, RecordsUnreadable),
+            Event::Halted { reason: Halt::ReadFailed { .. } } => reachable!(self, Rebuilt),
             Event::TakenIn => reachable!(self, TakenIn),
             Event::ManySeemGone => reachable!(self, ManySeemedGone),
             Event::Halted { reason: Halt::Removed } => reachable!(self, PutOut),

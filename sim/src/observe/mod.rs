@@ -1,5 +1,6 @@
 //! Observes runs: the trace, the coverage marks, and recordings of nodes.
 
 pub mod coverage;
+pub mod features;
 pub mod recording;
 pub mod trace;

@@ -65,7 +65,7 @@ pub(crate) mod entropy;
 mod link;
 mod plan;
 pub(crate) mod socket;
-mod tls;
+pub(crate) mod tls;
 
 use core::ops::Range;
 use core::time::Duration;
@@ -262,5 +262,5 @@ impl Network {
 
 /// Checks that faults of this kind affect datagrams, and not whole messages, processes or disks.
 fn affects_datagrams(kind: FaultKind) -> bool {
-    kind.is_of_network() && !kind.needs_messages() && kind != FaultKind::Unreachable
+    kind.is_of_network() && kind.is_of(WorldKind::Turmoil) && kind != FaultKind::Unreachable
 }

@@ -22,13 +22,18 @@ const PKCS8_ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65,
 /// Length of a connection ID in bytes.
 const CONNECTION_ID_BYTES: usize = 8;
 
+/// Creates an Ed25519 key pair, and returns it with its private key.
+pub(crate) fn key_pair(seed: Seed) -> io::Result<(KeyPair, PrivatePkcs8KeyDer<'static>)> {
+    let key = PrivatePkcs8KeyDer::from([&PKCS8_ED25519[..], &secret(seed, "certificate", 0)].concat());
+    Ok((KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(io::Error::other)?, key))
+}
+
 /// Creates one certificate for all hosts, a server configuration with it, and a client configuration that trusts it.
 pub(super) fn configure(
     seed: Seed,
     hosts: &[String],
 ) -> io::Result<(rustls::ServerConfig, rustls::ClientConfig)> {
-    let key = PrivatePkcs8KeyDer::from([&PKCS8_ED25519[..], &secret(seed, "certificate", 0)].concat());
-    let pair = KeyPair::from_pkcs8_der_and_sign_algo(&key, &PKCS_ED25519).map_err(io::Error::other)?;
+    let (pair, key) = key_pair(seed)?;
     let certificate = CertificateParams::new(hosts).and_then(|params| params.self_signed(&pair));
     let certificate = certificate.map_err(io::Error::other)?.der().clone();
     let mut roots = RootCertStore::empty();

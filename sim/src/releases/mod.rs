@@ -9,6 +9,7 @@
 
 pub(crate) mod protocol;
 
+use std::collections::BTreeMap;
 use std::io::{BufReader, BufWriter};
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -18,13 +19,15 @@ use rivven_cluster::time::Instant;
 
 use self::protocol::{Call, Files, Limits, Refusal, Start, Turn};
 use crate::faults::FaultKind;
+use crate::scenario::conditions::Program;
 use crate::scenario::shape::Store;
 use crate::scenario::{Scenario, WorldKind};
 
-/// Faults that such a node does not have: its disk is sound.
-const WITHOUT: [FaultKind; 12] = [
+/// Faults that such a node does not have: its disk is sound, and its program is the key-value store.
+const WITHOUT: [FaultKind; 14] = [
     FaultKind::BitRot,
     FaultKind::Clone,
+    FaultKind::DiskFills,
     FaultKind::DiskWiped,
     FaultKind::FailedSync,
     FaultKind::Forgery,
@@ -35,14 +38,19 @@ const WITHOUT: [FaultKind; 12] = [
     FaultKind::OldDisk,
     FaultKind::ReadErrors,
     FaultKind::Restore,
+    FaultKind::WrongProgram,
 ];
 
 /// Returns the scenario of a seed, if its nodes are upgraded and have a segment log.
 #[must_use]
 pub fn upgrade(seed: u64) -> Option<Scenario> {
-    let scenario = Scenario::draw_without(seed, WorldKind::Pure, &WITHOUT.into());
-    let shape = &scenario.shape;
-    (shape.upgrade_at > 0 && shape.store == Store::Segments && !shape.is_large()).then_some(scenario)
+    let mut scenario = Scenario::draw_without(seed, WorldKind::Pure, &WITHOUT.into());
+    let shape = &mut scenario.shape;
+    // A release has no knobs, and the world cannot see it shut down gracefully.
+    (shape.program, shape.knobs) = (Program::Map, BTreeMap::new());
+    let has_maintenance = scenario.faults.iter().any(|window| window.fault.kind() >= FaultKind::Decay);
+    let is_possible = shape.store == Store::Segments && !shape.is_large() && !has_maintenance;
+    (shape.upgrade_at > 0 && is_possible).then_some(scenario)
 }
 
 /// A release whose nodes take part in a run.

@@ -23,10 +23,8 @@ pub enum Draw {
     Plan,
     /// Time of a power loss during a write, and what it leaves of that write.
     PowerLoss,
-    /// The next command of the admin workload, and its time.
-    Admin,
-    /// The next request of producers and consumers, and its time.
-    Records,
+    /// Whether a node is descheduled after a step, and for how long.
+    Stall,
     /// Pause of a node, a link or a client before its next step, such as a retry.
     Pause,
 }
@@ -41,8 +39,7 @@ impl Draw {
             Draw::Snapshot => "snapshot",
             Draw::Plan => "plan",
             Draw::PowerLoss => "power loss",
-            Draw::Admin => "steward",
-            Draw::Records => "records",
+            Draw::Stall => "stall",
             Draw::Pause => "pause",
         }
     }

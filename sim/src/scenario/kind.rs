@@ -19,15 +19,32 @@ pub enum Kind {
     Redb,
     /// A cluster that is large in one respect.
     Large,
+    /// A short run with one procedure of the operations manual, or with trouble that takes long to end.
+    Maintenance,
+    /// A short run with all features and several cluster operations.
+    Everything,
 }
 
-/// Number of runs of each kind in a thousand. They follow from the shares of the time and the costs of a run, in processor time
-/// relative to a short one: 7 for a long one, 4 for an operation, 3 for redb, and about 40 for a large one.
-const PURE: [(Kind, u64); 5] =
-    [(Kind::Short, 838), (Kind::Long, 44), (Kind::Operation, 50), (Kind::Redb, 64), (Kind::Large, 4)];
+/// Number of runs of each kind in a thousand. They follow from the costs of a run, in processor time relative to a short
+/// one: 2 for maintenance, 3 for redb, 4 for an operation, 5 for everything, 7 for a long one, and about 40 for a large one.
+const PURE: [(Kind, u64); 7] = [
+    (Kind::Short, 676),
+    (Kind::Long, 30),
+    (Kind::Operation, 50),
+    (Kind::Redb, 50),
+    (Kind::Large, 4),
+    (Kind::Maintenance, 160),
+    (Kind::Everything, 30),
+];
 /// The same for the turmoil world, which has no large clusters.
-const TURMOIL: [(Kind, u64); 4] =
-    [(Kind::Short, 700), (Kind::Long, 80), (Kind::Operation, 120), (Kind::Redb, 100)];
+const TURMOIL: [(Kind, u64); 6] = [
+    (Kind::Short, 520),
+    (Kind::Long, 60),
+    (Kind::Operation, 120),
+    (Kind::Redb, 80),
+    (Kind::Maintenance, 170),
+    (Kind::Everything, 50),
+];
 
 /// In the pure world, seeds below this one are long runs, so that an example that runs the first seeds does real work.
 pub const FIRST_SHORT: u64 = 4;
@@ -59,7 +76,7 @@ impl Kind {
     /// Returns `true` if the faults of this kind of run end after a few seconds.
     #[must_use]
     pub fn is_short(self) -> bool {
-        matches!(self, Kind::Short | Kind::Redb)
+        matches!(self, Kind::Short | Kind::Redb | Kind::Maintenance | Kind::Everything)
     }
 }
 

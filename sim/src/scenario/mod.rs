@@ -3,6 +3,7 @@
 //! [`Scenario::draw`] generates a scenario from a seed, and shrinking removes faults from it. The scenario keeps its
 //! seed, which still determines what the clients do and the details of each fault.
 
+pub mod conditions;
 pub mod kind;
 pub mod shape;
 
@@ -18,8 +19,8 @@ use crate::faults::{self, Fault, FaultKind, Window};
 /// The version of the scenario file format. Other versions are rejected.
 pub const SCENARIO_FORMAT: u64 = 1;
 
-/// Longest time in a scenario, in milliseconds: one hour. It is also the largest ID of a fault.
-const TIME_MAX: u64 = 3_600_000;
+/// Longest time in a scenario, in milliseconds. It is also the largest ID of a fault.
+const TIME_MAX: u64 = shape::NEVER;
 
 /// The world that runs a scenario.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, clap::ValueEnum)]
@@ -96,10 +97,18 @@ impl Scenario {
             shape.enlarge(variant, &mut root.stream("size", 0));
         }
         shape.coordinate(&mut root.stream("coordination", 0));
+        if kind == Kind::Everything {
+            shape.enable_everything(&mut root.stream("everything", 0));
+        }
+        shape.draw_conditions(&mut root.stream("conditions", 0));
+        shape.lower_limits(&mut root.stream("limits", 0));
         let mut faults = faults::plan(root.stream("fault plan", 0), world, &shape, without);
-        if kind == Kind::Operation {
-            let stream = &mut root.stream("operation", 0);
-            faults::add_operation(variant, stream, world, &mut shape, &mut faults);
+        let stream = &mut root.stream("operation", 0);
+        match kind {
+            Kind::Operation => faults::add_operation(variant, stream, world, &mut shape, &mut faults),
+            Kind::Maintenance => faults::add_maintenance(variant, stream, world, &mut shape, &mut faults),
+            Kind::Everything => faults::add_everything(stream, world, &mut shape, &mut faults),
+            Kind::Short | Kind::Long | Kind::Redb | Kind::Large => {}
         }
         shape.read_by_lease(&mut root.stream("leases for reads", 0));
         shape.without_gossip_seeds = root.stream("gossip seeds", 0).chance(1, 4);
@@ -225,6 +234,14 @@ impl Scenario {
         if shape.coordinators > 1000 {
             return senseless("more than 1000 clients that take locks or watch keys".to_owned());
         }
+        if shape.group_members > 100 || shape.stall_micros > 1_000_000 || shape.record_bytes_max > 1_000_000 {
+            return senseless(
+                "more than 100 group members, a stall above a second, or records above 1 MB".to_owned(),
+            );
+        }
+        if shape.record_limits.is_some_and(|limits| limits.unwritten_bytes == 0 || limits.waiting == 0) {
+            return senseless("a limit for records is zero".to_owned());
+        }
         if shape.value_bytes_max > 1_000_000 {
             return senseless("values may be longer than a command".to_owned());
         }
@@ -301,7 +318,7 @@ mod tests {
     fn some_seeds_use_the_coordination_workload() {
         let texts = (0..100).map(|seed| Scenario::draw(seed, WorldKind::Pure).to_line());
         let count = texts.filter(|text| text.contains("coordinators")).count();
-        assert!((10..30).contains(&count), "{count} of 100");
+        assert!((25..60).contains(&count), "{count} of 100");
     }
 
     #[test]

@@ -5,8 +5,11 @@
 //! election. This makes conditions that are rare in production common in a sweep.
 
 use core::net::SocketAddr;
+use core::num::NonZeroU16;
 use core::time::Duration;
+use std::collections::BTreeMap;
 
+use rivven_cluster::knobs::Knob;
 use rivven_cluster::node::{Gossip, Limits, Partitioning};
 use rivven_cluster::partition::controller::Settings;
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
@@ -17,6 +20,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::swim;
 use serde::{Deserialize, Serialize};
 
+use super::conditions::{Program, RecordLimits, Rest};
 use super::kind::{Kind, VARIANTS};
 
 /// Time in which a producer may repeat a batch. Simulated producers stop earlier, by any clock.
@@ -67,7 +71,8 @@ pub struct Shape {
     /// Downtime after which a node's replicas move to other nodes; 0 disables this.
     #[serde(default)]
     pub relieve_after: u64,
-    /// Start of the rolling upgrade; 0 if all nodes start with the current version.
+    /// Start of the rolling upgrade; 0 if all nodes start with the current version, and [`NEVER`] if an operator
+    /// upgrades them.
     #[serde(default)]
     pub upgrade_at: u64,
     /// Time at which one node is temporarily rolled back to the earlier version; 0 if there is no rollback.
@@ -89,11 +94,44 @@ pub struct Shape {
     #[serde(default)]
     pub backlog: u64,
     /// Number of clients that take locks, execute transactions and watch keys; 0 if there are none.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub coordinators: u64,
     /// Whether leaders use read leases. If so, no clock jumps, and none drifts by more than [`LEASE_DRIFT_MAX`].
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub lease_reads: bool,
+    /// The state machine of the built-in application.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub program: Program,
+    /// Feature level of the nodes before their upgrade; 0 for the first level.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub old_level: u16,
+    /// Number of members of a consumer group; 0 if there is none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub group_members: u64,
+    /// Longest time for which a node is descheduled after a step, in microseconds. Its inputs then arrive as a batch.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stall_micros: u64,
+    /// Bandwidth of each link between two nodes, in kbit/s; 0 if it is unlimited.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub link_kbits: u64,
+    /// Maximum padding of a record, in bytes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub record_bytes_max: u64,
+    /// Whether an idle store does its maintenance.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tidies: bool,
+    /// A period in which a part of the workload pauses.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rest: Option<Rest>,
+    /// Internal limits of the library that are lowered.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub knobs: BTreeMap<Knob, NonZeroU16>,
+    /// Limits of the replicas, if they are lowered.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub record_limits: Option<RecordLimits>,
+    /// Number of written bytes after which a log is compacted; 0 for the default.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub snapshot_bytes: u64,
     /// Number of clients.
     pub clients: u64,
     /// Shortest election timeout.
@@ -151,6 +189,9 @@ pub struct Shape {
 
 /// Duration of a DNS lookup while one of two servers is down, in milliseconds. It exceeds a node's connect timeout.
 pub const SLOW_LOOKUP: u64 = 2500;
+
+/// A time that no run reaches, in milliseconds: one hour. It is the longest time in a scenario.
+pub const NEVER: u64 = 3_600_000;
 
 /// Port for gossip, in both worlds.
 pub const GOSSIP_PORT: u16 = 7946;
@@ -308,10 +349,22 @@ impl Shape {
         }
     }
 
-    /// Adds the clients of the [coordination workload](crate::workload::coordination) to about a quarter of all
-    /// shapes.
+    /// Switches all features on, and lifts the limits that would starve them.
+    pub fn enable_everything(&mut self, stream: &mut Stream) {
+        self.nodes = self.nodes.clamp(4, 6);
+        self.newcomers = self.newcomers.min(1);
+        (self.append_bytes_max, self.appends_in_flight_max) = (512 * 1024, 128);
+        self.snapshot_part_bytes = self.snapshot_part_bytes.max(1000);
+        self.snapshot_entries = *pick(stream, &[30, 300]);
+        self.gossip_period = self.gossip_period.max(200);
+        self.beat_interval = self.beat_interval.max(100);
+        (self.coordinators, self.group_members) = (6, 2);
+    }
+
+    /// Adds the clients of the [coordination workload](crate::workload::coordination) and a
+    /// [consumer group](crate::workload::group) to some shapes.
     pub fn coordinate(&mut self, stream: &mut Stream) {
-        let count = *pick(stream, &[0, 0, 4, 6]);
+        let (count, members) = (*pick(stream, &[0, 4, 4, 6]), *pick(stream, &[0, 2, 3]));
         // With less than a transaction per round trip, the additional clients would outrun a follower forever.
         let is_narrow = self.appends_in_flight_max == 1 && self.append_bytes_max <= 200;
         // The same holds for one entry in each append, if most followers have a slow write in progress.
@@ -320,11 +373,17 @@ impl Shape {
         let is_narrow = is_narrow || self.snapshot_part_bytes < 1000;
         if !is_narrow && !self.is_large() {
             self.coordinators = count;
+            self.group_members = if self.beat_interval > 0 { members } else { 0 };
         }
-        if self.coordinators > 0 {
+        if self.uses_transactions() {
             // Most of the time would go into the snapshots of a map that grows.
             self.snapshot_entries = self.snapshot_entries.max(30);
         }
+    }
+
+    /// Returns `true` if any clients use transactions, leases or watches.
+    pub fn uses_transactions(&self) -> bool {
+        self.coordinators + self.group_members > 0
     }
 
     /// Enables read leases in about a third of all shapes.
@@ -373,6 +432,17 @@ impl Shape {
             backlog: 0,
             coordinators: 0,
             lease_reads: false,
+            program: Program::Map,
+            old_level: 0,
+            group_members: 0,
+            stall_micros: 0,
+            link_kbits: 0,
+            record_bytes_max: 0,
+            tidies: false,
+            rest: None,
+            knobs: BTreeMap::new(),
+            record_limits: None,
+            snapshot_bytes: 0,
             clients: 1,
             election_min: 150,
             election_max: 300,
@@ -416,7 +486,9 @@ impl Shape {
 
     /// Returns the limits of the nodes.
     pub fn limits(&self) -> Limits {
+        let snapshot_bytes = Some(self.snapshot_bytes).filter(|bytes| *bytes > 0);
         Limits {
+            snapshot_bytes: snapshot_bytes.unwrap_or(Limits::default().snapshot_bytes),
             proposals_max: size(self.proposals_max),
             snapshot_entries: self.snapshot_entries,
             retained_entries: self.retained_entries,
@@ -438,7 +510,7 @@ impl Shape {
 
     /// Returns `true` if `node` joins the survivor of a recovery or restore.
     pub fn succeeds(&self, node: u64) -> bool {
-        node > self.nodes - self.successors
+        node > self.nodes - self.successors && node <= self.nodes
     }
 
     /// Returns the time of a node's first start, in milliseconds.
@@ -494,7 +566,7 @@ impl Shape {
     /// Returns the times when nodes restart with the other version, each with its node.
     pub fn changes_version(&self) -> Vec<(u64, u64)> {
         let upgrades = (1..=self.nodes).map(|node| (self.upgraded(node), node));
-        let upgrades = upgrades.filter(|_| self.upgrade_at > 0);
+        let upgrades = upgrades.filter(|_| (1..NEVER).contains(&self.upgrade_at));
         let back = [self.downgrade_at, self.downgrade_at + DOWNGRADED].map(|at| (at, WHO_GOES_BACK));
         upgrades.chain(back.into_iter().filter(|_| self.downgrade_at > 0)).collect()
     }
@@ -509,7 +581,7 @@ impl Shape {
         let goes_back = (self.downgrade_at..self.downgrade_at + DOWNGRADED).contains(&at);
         let is_old = self.upgrade_at > 0 && at < self.upgraded(node);
         let is_back = self.downgrade_at > 0 && node == WHO_GOES_BACK && goes_back;
-        if is_old || is_back { FEATURE_LEVEL_FIRST } else { FEATURE_LEVEL }
+        if is_old || is_back { self.old_level.max(FEATURE_LEVEL_FIRST) } else { FEATURE_LEVEL }
     }
 
     /// Returns the partition settings of a node with this feature level, if nodes have partitions.
@@ -530,12 +602,13 @@ impl Shape {
                 steps::Limits { per_node: 1, total: 3 }
             },
         };
+        let replicas = replicas::Settings { retries_within: RETRIES_WITHIN, ..replicas::Settings::default() };
         let rack = Some(format!("rack{}", node % 3));
         (self.beat_interval > 0).then_some(Partitioning {
             weight: 1,
             rack,
             settings,
-            replicas: replicas::Settings { retries_within: RETRIES_WITHIN, ..replicas::Settings::default() },
+            replicas: self.limit_records(replicas),
             features,
         })
     }
@@ -570,15 +643,15 @@ mod limits {
     }
 }
 
-fn is_zero(value: &u64) -> bool {
-    *value == 0
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
-fn size(value: u64) -> usize {
+pub(super) fn size(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
 }
 
-fn pick<'a, T>(stream: &mut Stream, values: &'a [T]) -> &'a T {
+pub(crate) fn pick<'a, T>(stream: &mut Stream, values: &'a [T]) -> &'a T {
     let length = u64::try_from(values.len()).unwrap_or(u64::MAX);
     &values[usize::try_from(stream.below(length)).unwrap_or_default()]
 }

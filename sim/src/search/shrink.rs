@@ -8,6 +8,7 @@ use core::time::Duration;
 use crate::checkers::Violation;
 use crate::faults::{Fault, Window, budget, damaged_nodes, voters_taken};
 use crate::scenario::Scenario;
+use crate::scenario::shape::Shape;
 use crate::world::Report;
 
 /// Shortest duration of a fault that is tried, in milliseconds.
@@ -168,8 +169,16 @@ impl<S: Shrink, V> Search<'_, S, V> {
 }
 
 impl Shrink for Scenario {
-    const REDUCTIONS: &'static [fn(&Scenario) -> Option<Scenario>] =
-        &[without_coordinators, without_a_coordinator, without_a_client, without_a_node];
+    const REDUCTIONS: &'static [fn(&Scenario) -> Option<Scenario>] = &[
+        |scenario| changed(scenario, |shape| shape.coordinators = 0),
+        |scenario| changed(scenario, |shape| shape.coordinators = shape.coordinators.saturating_sub(1)),
+        |scenario| changed(scenario, |shape| shape.group_members = 0),
+        |scenario| changed(scenario, |shape| shape.clients = shape.clients.max(2) - 1),
+        without_a_node,
+        |scenario| changed(scenario, |shape| (shape.link_kbits, shape.stall_micros) = (0, 0)),
+        |scenario| changed(scenario, |shape| (shape.rest, shape.tidies) = (None, false)),
+        |scenario| changed(scenario, |shape| (shape.knobs, shape.record_limits) = Default::default()),
+    ];
 
     fn faults(&self) -> &[Window] {
         &self.faults
@@ -195,25 +204,11 @@ impl Shrink for Scenario {
     }
 }
 
-fn without_coordinators(scenario: &Scenario) -> Option<Scenario> {
-    if scenario.shape.coordinators == 0 {
-        return None;
-    }
+/// Returns the scenario with a simpler shape, unless it has that already.
+fn changed(scenario: &Scenario, change: impl FnOnce(&mut Shape)) -> Option<Scenario> {
     let mut smaller = scenario.clone();
-    smaller.shape.coordinators = 0;
-    Some(smaller)
-}
-
-fn without_a_coordinator(scenario: &Scenario) -> Option<Scenario> {
-    let mut smaller = scenario.clone();
-    smaller.shape.coordinators = scenario.shape.coordinators.checked_sub(1)?;
-    Some(smaller)
-}
-
-fn without_a_client(scenario: &Scenario) -> Option<Scenario> {
-    let mut smaller = scenario.clone();
-    smaller.shape.clients = scenario.shape.clients.checked_sub(1).filter(|clients| *clients > 0)?;
-    Some(smaller)
+    change(&mut smaller.shape);
+    (smaller != *scenario).then_some(smaller)
 }
 
 fn without_a_node(scenario: &Scenario) -> Option<Scenario> {

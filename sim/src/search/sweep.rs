@@ -2,7 +2,7 @@
 
 use core::ops::Range;
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::checkers::{Rule, Violation};
 use crate::faults::{Effects, FaultKind, Window};
 use crate::observe::coverage::{Coverage, Mark};
+use crate::observe::features::{Feature, Meetings};
 use crate::runtime::lock::lock;
 use crate::scenario::{Scenario, WorldKind};
 use crate::workload::history::Counts;
@@ -71,11 +72,17 @@ pub struct Summary {
     pub effects: Effects,
     /// Coverage marks.
     pub marks: Coverage,
+    /// Pairs of features that have met in a run.
+    #[serde(default)]
+    pub meetings: Meetings,
     /// Kinds of faults in any of the plans.
     pub planned: BTreeSet<FaultKind>,
     /// Whether [`Order::only`] filtered the seeds. If so, the sweep does not check its coverage.
     #[serde(default)]
     pub is_selection: bool,
+    /// Number of runs that ended at each [known failure](crate::known), by its name.
+    #[serde(default)]
+    pub known_failures: BTreeMap<String, u64>,
     /// Seeds that violated an invariant, in ascending order.
     pub violations: Vec<(u64, Violation)>,
 }
@@ -96,7 +103,11 @@ impl Summary {
         self.undecided += u64::from(report.undecided);
         self.effects.add(&report.effects);
         self.marks.add(&report.marks);
+        self.meetings.add(report);
         self.planned.extend(scenario.faults.iter().map(|window| window.fault.kind()));
+        if let Some(known) = report.known_failure {
+            *self.known_failures.entry(known.name.to_owned()).or_default() += 1;
+        }
         if let Some(violation) = &report.violation {
             self.violations.push((scenario.seed, violation.clone()));
             self.violations.sort_by_key(|(seed, _)| *seed);
@@ -118,8 +129,12 @@ impl Summary {
         self.undecided += other.undecided;
         self.effects.add(&other.effects);
         self.marks.add(&other.marks);
+        self.meetings.merge(other.meetings);
         self.planned.extend(other.planned);
         self.is_selection |= other.is_selection;
+        for (name, runs) in other.known_failures {
+            *self.known_failures.entry(name).or_default() += runs;
+        }
         self.violations.extend(other.violations);
         self.violations.sort_by_key(|(seed, _)| *seed);
     }
@@ -135,6 +150,11 @@ impl Summary {
         marks.filter(|mark| self.marks.of(*mark) == 0).collect()
     }
 
+    /// Returns the pairs of features that never met. Only the pure world runs enough seeds for all of them.
+    pub fn strangers(&self, world: WorldKind) -> Vec<(Feature, Feature)> {
+        if world == WorldKind::Pure { self.meetings.missing() } else { Vec::new() }
+    }
+
     /// Returns `true` if the sweep is required to reach full coverage.
     pub fn is_covering(&self) -> bool {
         self.seeds >= COVERING_SEEDS && !self.is_selection
@@ -142,7 +162,9 @@ impl Summary {
 
     /// Returns `true` if no invariant was violated and the sweep reached full coverage where that is required.
     pub fn is_clean(&self, world: WorldKind) -> bool {
-        let covers = self.idle_faults().is_empty() && self.idle_marks(world).is_empty();
+        let covers = self.idle_faults().is_empty()
+            && self.idle_marks(world).is_empty()
+            && self.strangers(world).is_empty();
         self.violations.is_empty() && (covers || !self.is_covering())
     }
 }

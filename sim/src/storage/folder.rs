@@ -27,6 +27,16 @@ const EIO: i32 = 5;
 pub struct SimFolder {
     disk: Arc<Mutex<BusyDisk<Files>>>,
     attachment: u64,
+    space: Arc<Mutex<Space>>,
+}
+
+/// The space on the disk of a folder.
+#[derive(Default)]
+struct Space {
+    /// Bytes that all files may have together, if there is a limit.
+    capacity: Option<usize>,
+    /// Whether a write has failed because of it.
+    has_refused: bool,
 }
 
 /// File names, with the ID of each file.
@@ -87,7 +97,7 @@ impl SimFolder {
     /// Attaches a new process to the folder.
     pub fn attach(&self) -> SimFolder {
         let attachment = lock(&self.disk).ended;
-        SimFolder { disk: Arc::clone(&self.disk), attachment }
+        SimFolder { attachment, ..self.clone() }
     }
 
     /// Checks that the process of this handle has not ended.
@@ -130,7 +140,7 @@ impl SimFolder {
 
     /// Creates a disk with these contents.
     pub fn of(image: Image) -> SimFolder {
-        SimFolder { disk: Arc::new(Mutex::new(BusyDisk::of(Files::of(image)))), attachment: 0 }
+        SimFolder { disk: Arc::new(Mutex::new(BusyDisk::of(Files::of(image)))), ..SimFolder::default() }
     }
 
     /// Replaces the contents.
@@ -175,6 +185,42 @@ impl SimFolder {
         flips
     }
 
+    /// Damages these bytes wherever an old segment has them, beyond what a checksum corrects. Returns whether one has.
+    pub(crate) fn decay(&self, payload: &[u8]) -> bool {
+        let image = self.image();
+        let segments = image.names.iter().filter(|(name, _)| name.starts_with("log-"));
+        let mut has_found = false;
+        // The last two segments are the end of the log, where damage has other rules.
+        for (_, file) in segments.rev().skip(2) {
+            let Some(bytes) = image.files.get(file).map(|content| content.copy(0..content.len())) else {
+                continue;
+            };
+            let Some(start) = bytes.windows(payload.len().max(1)).position(|window| window == payload) else {
+                continue;
+            };
+            let middle = start + payload.len() / 2;
+            lock(&self.disk)
+                .change(|files| (middle..middle + 3).for_each(|place| files.file(*file).flip(place, 0xff)));
+            has_found = true;
+        }
+        has_found
+    }
+
+    /// Lets the files grow by only so many bytes from now on, or lifts that limit. Deleting a file makes room.
+    pub(crate) fn limit(&self, room: Option<u64>) {
+        let room = room.and_then(|room| usize::try_from(room).ok());
+        lock(&self.space).capacity = room.map(|room| lock(&self.disk).now().used() + room);
+    }
+
+    /// Checks whether that limit has refused a write.
+    pub(crate) fn has_lacked_room(&self) -> bool {
+        lock(&self.space).has_refused
+    }
+
+    pub(crate) fn forget_lack_of_room(&self) {
+        lock(&self.space).has_refused = false;
+    }
+
     fn reachable(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
         let disk = lock(&self.disk);
         if disk.ended == self.attachment { Ok(disk) } else { Err(io::Error::other("the process has ended")) }
@@ -194,8 +240,16 @@ impl SimFolder {
         if disk.disk_faults.is_full {
             return Err(io::ErrorKind::StorageFull.into());
         }
+        let mut space = lock(&self.space);
+        if let (What::Write(file, offset, bytes), Some(capacity)) = (&what, space.capacity) {
+            let growth = (offset + bytes.len()).saturating_sub(disk.now().length(*file));
+            if growth > 0 && disk.now().used() + growth > capacity {
+                space.has_refused = true;
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+        }
         if let (What::Write(file, offset, _), Some(by)) = (&mut what, disk.disk_faults.misdirects_by) {
-            let length = disk.now().files.get(file).map_or(0, |file| file.seen().len());
+            let length = disk.now().length(*file);
             let by = usize::try_from(by).unwrap_or_default() * SECTOR_BYTES;
             *offset = (*offset + by).checked_rem(length).unwrap_or_default();
             disk.disk_faults.misdirects_by = None;
@@ -258,6 +312,15 @@ impl Files {
     fn image(&self) -> Image {
         let named = self.disk.values().filter_map(|file| Some((*file, self.files.get(file)?.disk().clone())));
         Image { names: Names::clone(&self.disk), files: named.collect() }
+    }
+
+    fn length(&self, file: u64) -> usize {
+        self.files.get(&file).map_or(0, |file| file.seen().len())
+    }
+
+    /// Returns the length of all files that have a name.
+    fn used(&self) -> usize {
+        self.seen.values().map(|file| self.length(*file)).sum()
     }
 
     fn file(&mut self, file: u64) -> &mut CachedFile {
@@ -391,7 +454,7 @@ impl Folder for SimFolder {
 impl FileBytes for SimFile {
     fn length(&self) -> io::Result<u64> {
         let disk = self.folder.reachable()?;
-        let length = disk.now().files.get(&self.file).map_or(0, |file| file.seen().len());
+        let length = disk.now().length(self.file);
         Ok(u64::try_from(length).unwrap_or(u64::MAX))
     }
 

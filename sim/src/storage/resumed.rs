@@ -1,8 +1,12 @@
 //! Opens a segment log as a node does, from its checkpoint, and compares the result with a full read.
 
+use std::collections::BTreeMap;
+
 use rivven_cluster::driver::{Folder, Owner, ReadOnly, SegmentStorage, Storage as _, StorageError};
+use rivven_cluster::formation::FormationState;
 use rivven_cluster::node::Durable;
-use rivven_cluster::partition::log::{Log, Stored};
+use rivven_cluster::partition::log::{Log, Logs, Stored};
+use rivven_cluster::partition::replica::producers::Sequel;
 
 /// Returns what a store has found at its checkpoint and after it, and with it all batches, which checkers need.
 ///
@@ -19,18 +23,51 @@ pub(crate) fn with_batches<F: Folder>(
     owner: &Owner,
 ) -> Result<Durable, StorageError> {
     let whole = SegmentStorage::open(ReadOnly(folder), owner, 0)?.recover()?;
-    let (summaries, room) = (resumed.logs.stored(), resumed.logs.room());
-    let extent = |log: &Stored| (log.partition, log.start, log.end, log.high_watermark, log.epochs.clone());
-    let [found, expected] =
-        [&summaries, &whole.logs.stored()].map(|all| Vec::from_iter(all.iter().map(extent)));
-    assert_eq!(found, expected, "a start from the checkpoint finds other logs than a full read");
+    // A marker beside the log tells a fresh store from one that replaces a damaged one.
+    let is_marked =
+        (&resumed.standing, &whole.standing) == (&FormationState::Damaged, &FormationState::Fresh);
+    let equal = [
+        ("boot number", resumed.boot == whole.boot),
+        ("formation state", resumed.standing == whole.standing || is_marked),
+        ("snapshot", resumed.snapshot == whole.snapshot),
+        ("entries", resumed.entries == whole.entries),
+        ("hard state", resumed.hard_state == whole.hard_state),
+    ];
+    if let Some((what, _)) = equal.into_iter().find(|(_, is_equal)| !is_equal) {
+        panic!("a start from the checkpoint and a full read differ in the {what}");
+    }
+    Ok(with_listed(resumed, &whole.logs))
+}
+
+/// Checks that a start has found logs with the offsets and epochs of these batches.
+pub(crate) fn has_extents(resumed: &Durable, listed: &Logs<()>) -> bool {
+    let extent = |log: Stored| (log.partition, log.start, log.end, log.high_watermark, log.epochs);
+    resumed.logs.stored().into_iter().map(extent).eq(listed.stored().into_iter().map(extent))
+}
+
+/// Adds the batches that a store has to what it has found at a start.
+///
+/// # Panics
+///
+/// If its summaries do not follow from them.
+pub(crate) fn with_listed(mut resumed: Durable, listed: &Logs<()>) -> Durable {
+    let summaries = resumed.logs.stored();
     assert!(
-        resumed.entries == whole.entries,
-        "a start from the checkpoint finds other entries than a full read"
+        has_extents(&resumed, listed),
+        "a start finds {summaries:?}, but the store has {:?}",
+        listed.stored()
     );
-    assert!(
-        resumed.logs.iter().all(|(_, log)| Log::batches(log).next().is_none()),
-        "a start lists each batch"
-    );
-    Ok(Durable { logs: whole.logs.with_room(room).with_summaries(summaries), ..resumed })
+    for (summary, (partition, log)) in summaries.iter().zip(listed.iter()) {
+        let whole = log.batches().filter(|batch| batch.first >= log.start());
+        let latest: BTreeMap<_, _> =
+            whole.filter_map(|batch| Some((batch.stamp?.producer, (batch.stamp?, batch)))).collect();
+        for (stamp, batch) in latest.into_values() {
+            let is_known = matches!(summary.producers.judge(stamp, batch.count), Sequel::Repeats(found) if found.first == batch.first);
+            assert!(is_known, "a start forgets the last batch of a producer in {partition}: {batch:?}");
+        }
+        let found = resumed.logs.get_mut(partition).expect("it has a summary");
+        assert!(Log::batches(found).next().is_none(), "a start lists each batch");
+        log.batches().for_each(|batch| found.place(batch.with(())));
+    }
+    resumed
 }

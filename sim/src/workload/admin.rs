@@ -3,7 +3,7 @@
 //! Each change is a command to the metadata. It is based on the metadata of some node, which may be outdated. So some
 //! of the commands make sense and others do not, and the cluster must handle both.
 
-use core::time::Duration;
+mod requests;
 
 use rivven_cluster::id::{NodeId, PartitionId};
 use rivven_cluster::partition::metadata::{
@@ -13,6 +13,8 @@ use rivven_cluster::partition::planning;
 use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::rng::Stream;
 
+pub(super) use self::requests::administer;
+
 /// Maximum number of topics, besides the large one.
 const TOPICS_MAX: u64 = 3;
 /// Maximum number of replicas of a partition.
@@ -21,8 +23,8 @@ const REPLICAS_MAX: usize = 3;
 /// Name of the topic with many partitions, in runs that have one.
 const LARGE: &str = "large";
 
-/// Pause between two commands, in milliseconds: at least the first value, less than the second.
-pub const CONTENT: (u64, u64) = (150, 900);
+/// Name of the topic that is created first.
+pub(crate) const FIRST_TOPIC: &str = "topic-0";
 
 /// Draws the next command for a cluster with this metadata.
 pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
@@ -30,7 +32,7 @@ pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command
     let place = usize::try_from(choices.below(count.max(1))).unwrap_or_default();
     let found = metadata.all_partitions().nth(place);
     match choices.below(16) {
-        0..=2 => create(metadata, choices),
+        0..=2 => create(metadata, format!("topic-{}", choices.below(TOPICS_MAX)), choices),
         3 if choices.below(3) == 0 => Some(Command::DeleteTopic { topic: found?.0.topic }),
         4 => extend(metadata, found?.0),
         5 | 6 => drain(metadata, choices),
@@ -78,15 +80,14 @@ fn one_of(nodes: &[NodeId], choices: &mut Stream) -> Option<NodeId> {
     nodes.get(usize::try_from(choices.below(length)).ok()?).copied()
 }
 
-fn create(metadata: &Metadata, choices: &mut Stream) -> Option<Command> {
-    let name = format!("topic-{}", choices.below(TOPICS_MAX));
+fn create(metadata: &Metadata, name: String, choices: &mut Stream) -> Option<Command> {
     let partitions = u32::try_from(choices.between(1, 6)).ok()?;
     let nodes = metadata.nodes().count().min(REPLICAS_MAX);
     let replicas = u16::try_from(nodes).ok()?;
     let assignments = planning::assign(metadata, &name, (0, partitions), replicas).ok()?;
     let retention = keep(choices);
-    let spec =
-        TopicSpec { name, replicas, min_in_sync: replicas / 2 + 1, recovery: Recovery::Manual, retention };
+    let recovery = if choices.chance(1, 10) { Recovery::Unclean } else { Recovery::Manual };
+    let spec = TopicSpec { name, replicas, min_in_sync: replicas / 2 + 1, recovery, retention };
     Some(Command::CreateTopic { spec, assignments })
 }
 
@@ -165,9 +166,4 @@ fn reassign(
         target.push(node);
     }
     Some(Command::StartReassignment { partition, epoch, target })
-}
-
-/// Draws the pause until the next command.
-pub fn rest(choices: &mut Stream) -> Duration {
-    Duration::from_millis(choices.between(CONTENT.0, CONTENT.1))
 }

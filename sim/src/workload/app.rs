@@ -1,20 +1,22 @@
 //! The state machine of a simulated cluster and the workload of its clients.
 //!
-//! Implement [`Application`] to simulate your own state machine, or use the built-in [`KeyValueApp`]. The world
+//! Implement [`Application`] to simulate your own state machine, or use the built-in [`DefaultApp`]. The world
 //! prefixes each command with a unique [`Ticket`], so that the checkers can tell commands apart. It removes the ticket
 //! before the state machine sees the command.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::{Answer, Command, KeyValue};
+use rivven_cluster::kv::Command;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
-use rivven_cluster::wire::codec;
 
-use crate::scenario::shape::Shape;
+use super::default_app::DefaultApp;
+
+/// Renamed to [`DefaultApp`].
+#[deprecated(note = "renamed to `DefaultApp`")]
+pub type KeyValueApp = DefaultApp;
 
 /// Length of a ticket in bytes: the number of the client, then that of the operation.
 const TICKET_BYTES: usize = 16;
@@ -83,9 +85,17 @@ pub trait Application: Clone {
 
     /// Returns whether the [coordination workload](super::coordination) may run alongside this application's clients.
     ///
-    /// Return `true` only if the state machine is a [`KeyValue`].
+    /// Return `true` only if the state machine is a [`KeyValue`](rivven_cluster::KeyValue) or a
+    /// [`WithMap`](rivven_cluster::kv::WithMap).
     fn coordinates(&self) -> bool {
         false
+    }
+
+    /// Creates the state machine of another application, with another name in its [`rules`](StateMachine::rules).
+    ///
+    /// The fault `wrong-program` starts a node with it. By default there is none, and that fault has no effect.
+    fn impostor(&self) -> Option<Self::Machine> {
+        None
     }
 }
 
@@ -176,6 +186,13 @@ pub struct Recorded<M> {
     /// Applied commands, or `None` if recording is off.
     executed: Option<RefCell<Vec<Executed>>>,
     ended: RefCell<Vec<SessionEnd>>,
+    /// Number of wrong results for the [`probe`], once the fault `divergence` has begun.
+    wrong_results: Cell<Option<u64>>,
+}
+
+/// Returns the command for which a node with the fault `divergence` returns a wrong result. No client depends on it.
+pub(crate) fn probe() -> Bytes {
+    Command::Get { key: Bytes::from_static(b"divergence") }.encode()
 }
 
 /// A command that a state machine has applied.
@@ -203,7 +220,8 @@ pub struct SessionEnd {
 impl<M> Recorded<M> {
     /// Wraps a state machine. Calls are recorded only if `is_watched` is true.
     pub fn new(machine: M, is_watched: bool) -> Recorded<M> {
-        Recorded { machine, executed: is_watched.then(RefCell::default), ended: RefCell::default() }
+        let (ended, wrong_results) = Default::default();
+        Recorded { machine, executed: is_watched.then(RefCell::default), ended, wrong_results }
     }
 
     /// Returns the state machine of the application.
@@ -214,7 +232,8 @@ impl<M> Recorded<M> {
     /// Copies from `other` the recorded calls that the checkers have not yet taken.
     #[must_use]
     pub fn with_records_of(self, other: &Recorded<M>) -> Recorded<M> {
-        Recorded { machine: self.machine, executed: other.executed.clone(), ended: other.ended.clone() }
+        let (executed, ended) = (other.executed.clone(), other.ended.clone());
+        Recorded { machine: self.machine, executed, ended, wrong_results: other.wrong_results.clone() }
     }
 
     /// Returns the commands that were applied since the last call.
@@ -225,6 +244,16 @@ impl<M> Recorded<M> {
     /// Returns the sessions that have ended since the last call.
     pub fn take_ended(&self) -> Vec<SessionEnd> {
         self.ended.take()
+    }
+
+    /// Begins to return wrong results for the [`probe`].
+    pub(crate) fn diverge(&self) {
+        self.wrong_results.set(Some(0));
+    }
+
+    /// Returns correct results again. Returns the number of wrong ones.
+    pub(crate) fn converge(&self) -> u64 {
+        self.wrong_results.take().unwrap_or_default()
     }
 
     /// Passes on a command without its ticket, and records it.
@@ -240,7 +269,9 @@ impl<M> Recorded<M> {
             let command = Bytes::copy_from_slice(command);
             executed.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
         }
-        answer
+        let Some(count) = self.wrong_results.get().filter(|_| command == probe()) else { return answer };
+        self.wrong_results.set(Some(count + 1));
+        Bytes::from_static(b"wrong")
     }
 }
 
@@ -327,124 +358,11 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 }
 
-/// The built-in application, a key-value store. Each client uses one private key and some shared keys.
-#[derive(Clone, Debug)]
-pub struct KeyValueApp {
-    shared_keys: u64,
-    value_bytes_max: u64,
-}
-
-impl KeyValueApp {
-    /// Creates the workload for a run of this shape.
-    pub fn new(shape: &Shape) -> KeyValueApp {
-        KeyValueApp { shared_keys: shape.shared_keys, value_bytes_max: shape.value_bytes_max }
-    }
-
-    fn value(&self, ticket: Ticket, choices: &mut Stream) -> Bytes {
-        let mut value = format!("{}.{}", ticket.client, ticket.operation);
-        let length = usize::try_from(choices.below(self.value_bytes_max)).unwrap_or_default();
-        while value.len() < length {
-            value.push('-');
-        }
-        Bytes::from(value)
-    }
-}
-
-impl Application for KeyValueApp {
-    type Machine = KeyValue;
-    /// The value that the client last saw, by key.
-    type Memory = BTreeMap<Bytes, Bytes>;
-
-    fn machine(&self) -> KeyValue {
-        KeyValue::default()
-    }
-
-    fn call(&self, memory: &mut Self::Memory, ticket: Ticket, choices: &mut Stream) -> Call {
-        let value = self.value(ticket, choices);
-        let shared = Bytes::from(format!("shared {}", choices.below(self.shared_keys)));
-        let own = Bytes::from(format!("own {}", ticket.client));
-        if ticket.client.is_multiple_of(3) && choices.chance(9, 10) {
-            // This client mostly reads: it detects a deposed leader that still answers queries.
-            return Call::Query(shared);
-        }
-        let command = match choices.below(12) {
-            0 | 1 => Command::Put { key: own, value },
-            2 => Command::Get { key: own },
-            3 => return Call::Query(own),
-            4 | 5 => Command::Put { key: shared, value },
-            6 => Command::Get { key: shared },
-            7..=9 => return Call::Query(shared),
-            _ => {
-                let expected = memory.get(&shared).cloned();
-                Command::CompareAndSet { key: shared, expected, value }
-            }
-        };
-        Call::Command(command.encode())
-    }
-
-    fn told(&self, memory: &mut Self::Memory, call: &Call, answer: &[u8]) {
-        let (Some(command), Ok(answer)) = (as_command(call), Answer::decode(answer)) else { return };
-        let (key, seen) = match (command, answer) {
-            (Command::Put { key, value } | Command::CompareAndSet { key, value, .. }, Answer::Stored) => {
-                (key, Some(value))
-            }
-            (
-                Command::Get { key } | Command::CompareAndSet { key, .. },
-                Answer::Value(found) | Answer::Conflict(found),
-            ) => (key, found),
-            (_, _) => return,
-        };
-        match seen {
-            Some(value) => memory.insert(key, value),
-            None => memory.remove(&key),
-        };
-    }
-
-    fn describe_command(&self, command: &[u8]) -> Option<String> {
-        codec::decode::<Command>(command).ok().map(|command| format!("{command:?}"))
-    }
-
-    fn describe_answer(&self, _command: &[u8], answer: &[u8]) -> Option<String> {
-        Answer::decode(answer).ok().map(|answer| format!("{answer:?}"))
-    }
-
-    fn register(&self, call: &Call, answer: Option<&[u8]>) -> Option<RegisterCall> {
-        let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-        let answer = answer.and_then(|answer| Answer::decode(answer).ok());
-        let (key, action) = match as_command(call)? {
-            Command::Put { key, value } => (key, RegisterAction::Write { value: text(&value) }),
-            Command::Get { key } => {
-                let found = answer.and_then(|answer| match answer {
-                    Answer::Value(found) => Some(found.as_ref().map(text)),
-                    Answer::Stored | Answer::Conflict(_) | Answer::Malformed => None,
-                });
-                (key, RegisterAction::Read { found })
-            }
-            Command::CompareAndSet { key, expected, value } => {
-                let stored = answer.map(|answer| answer == Answer::Stored);
-                let (expected, value) = (expected.as_ref().map(text), text(&value));
-                (key, RegisterAction::CompareAndSet { expected, value, stored })
-            }
-        };
-        Some(RegisterCall { key: text(&key), action })
-    }
-
-    fn coordinates(&self) -> bool {
-        true
-    }
-}
-
-/// Returns the command of the map that a call stands for. A query reads the key that it names.
-fn as_command(call: &Call) -> Option<Command> {
-    match call {
-        Call::Command(command) => codec::decode(command).ok(),
-        Call::Query(key) => Some(Command::Get { key: key.clone() }),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use rivven_cluster::kv::{Changes, Operation, Query, Range, TRANSACTIONS, Transaction, decode_answer};
+    use rivven_cluster::kv::{
+        Answer, Changes, KeyValue, Operation, Query, Range, TRANSACTIONS, Transaction, decode_answer,
+    };
 
     use super::*;
 

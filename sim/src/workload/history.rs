@@ -181,7 +181,7 @@ fn in_hex(operation: &Operation, answer: Option<&Bytes>) -> Words {
 mod tests {
     use super::*;
     use crate::scenario::shape::Shape;
-    use crate::workload::app::KeyValueApp;
+    use crate::workload::default_app::DefaultApp;
     use rivven_cluster::kv::{Command, KeyValue};
     use rivven_cluster::state_machine::StateMachine;
 
@@ -199,7 +199,7 @@ mod tests {
         let answer = map.apply(LogIndex::new(3), &get);
         history.end(ticket(2), 40, Outcome::Done { index: LogIndex::new(3), answer });
         let mut text = Vec::new();
-        history.write(&KeyValueApp::new(&Shape::light(1)), &mut text).unwrap();
+        history.write(&DefaultApp::new(&Shape::light(1)), &mut text).unwrap();
         let expected = concat!(
             r#"{"client":3,"op":"write","key":"k7","value":"v","result":null,"call":10,"return":null,"outcome":"unknown","position":null}"#,
             "\n",

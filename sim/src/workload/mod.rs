@@ -1,9 +1,26 @@
-//! What runs on a simulated cluster: the application and its clients, producers and consumers, administrators, and
-//! clients that use locks and watches.
+//! What runs on a simulated cluster: the application, its clients, and the people who operate the cluster.
+//!
+//! The clients of an [`Application`](app::Application) send its commands and queries, and their [history] is checked for
+//! linearizability. Everything else is a program on the library's async client, which runs unchanged in both worlds:
+//!
+//! | Module | Programs |
+//! |---|---|
+//! | [`coordination`] | locks and the other recipes, transactions, watches, and the typed client |
+//! | [`records`] | producers and consumers |
+//! | [`group`] | the members of a consumer group |
+//! | [`admin`] | an administrator who constantly changes topics and placement |
+//! | `operator`, `procedures` | membership changes, and the procedures of the operations manual |
 
 pub mod admin;
 pub mod app;
 pub mod coordination;
+pub mod default_app;
+pub mod group;
 pub mod history;
+pub mod ledger;
+mod operator;
+mod procedures;
+pub(crate) mod programs;
 pub mod records;
+pub(crate) mod stage;
 pub mod upgrades;

@@ -1,257 +1,213 @@
-//! Producers and consumers of a simulated cluster.
+//! The producers and consumers of a simulated cluster.
 //!
-//! A producer sends numbered batches to one partition, one at a time. Like the production client, it retries a batch
-//! at the presumed leader until the outcome is known. A consumer continues from its last offset.
+//! Every record has a unique value. So each record that a producer or consumer reports can be compared with the record
+//! that is committed at its offset, and a record that is reported as not written must be nowhere.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use rivven_cluster::client::{Failure, PartitionCall, Stamps};
-use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId, PeerName, ProducerId};
-use rivven_cluster::node::Reply;
-use rivven_cluster::partition::metadata::Metadata;
-use rivven_cluster::partition::records::{self, Record};
-use rivven_cluster::partition::replica::io::Acks;
-use rivven_cluster::partition::replicas::io::{
-    Answer, Consume, PartitionRequest, PartitionRequestError, Produce,
+use rivven_cluster::client::{
+    ConsumeFailure, Consumed, Discontinuity, PartitionSettings, ProduceFailure, ProducerSettings, StartAt,
 };
-use rivven_cluster::rng::{Seed, Stream};
-use rivven_cluster::time::Instant;
+use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::node::Caller;
+use rivven_cluster::partition::records::Record;
+use rivven_cluster::partition::replica::io::Acks;
+use rivven_cluster::{Client, Consumer, PartitionManager, Producer};
+use tokio::task::JoinSet;
 
-use crate::checkers::Told;
+use super::stage::{Act, Actor, Phase};
+use crate::checkers::{Rule, Told};
+use crate::observe::coverage::Mark;
+use crate::scenario::conditions::Traffic;
 
-/// Number of producers.
-const PRODUCERS: usize = 4;
 /// Time for which a producer repeats a batch.
 pub const RETRIES: Duration = Duration::from_millis(1500);
-/// Number of consumers.
-const CONSUMERS: usize = 2;
+/// First bytes of the value of every record. A unique name and a space follow.
+pub(crate) const MARK: &str = "record ";
 
-/// All producers and consumers.
-#[derive(Clone, Debug)]
+/// Three producers and two consumers, in one process.
 pub struct Workload {
-    producers: Vec<Producer>,
-    consumers: Vec<Consumer>,
-}
-
-#[derive(Clone, Debug)]
-struct Producer {
-    /// Source of the producer's IDs.
-    ids: Stream,
-    partition: Option<PartitionId>,
-    stamps: Stamps,
-    /// The batch in progress.
-    batch: Option<(Produce, PartitionCall)>,
-    /// Number of batches so far.
-    batches: u64,
-    is_waiting: bool,
-}
-
-#[derive(Clone, Debug, Default)]
-struct Consumer {
-    positions: BTreeMap<PartitionId, Offset>,
-    is_waiting: bool,
-}
-
-/// ID of a producer or consumer.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Asker(usize);
-
-/// A request of a producer or consumer to a node.
-#[derive(Clone, Debug)]
-pub struct Question {
-    /// The producer or consumer.
-    pub asker: Asker,
-    /// Node that gets the request.
-    pub node: NodeId,
-    /// Partition of the request.
-    pub partition: PartitionId,
-    /// Leader epoch that the client expects, if it believes the node to be the leader.
-    pub epoch: Option<LeaderEpoch>,
-    /// The request itself.
-    pub ask: PartitionRequest,
+    producers: [Actor; 3],
+    consumers: [Actor; 2],
 }
 
 impl Workload {
-    /// Creates the producers and consumers.
-    pub fn new(seed: Seed) -> Workload {
-        let producer = |number: usize| {
-            let mut ids = seed.stream("producer", u64::try_from(number).unwrap_or_default());
-            let (stamps, partition, batch) = (new_stamps(&mut ids), None, None);
-            Producer { ids, partition, stamps, batch, batches: 0, is_waiting: false }
+    pub(super) fn new(actor: impl Fn() -> Actor) -> Workload {
+        Workload { producers: [(); 3].map(|()| actor()), consumers: [(); 2].map(|()| actor()) }
+    }
+
+    pub(super) async fn run(self) {
+        let first = &self.producers[0];
+        let Some(manager) = open_manager(first, &first.open(Caller::Client), Phase::Over).await else {
+            return;
         };
-        Workload {
-            producers: (0..PRODUCERS).map(producer).collect(),
-            consumers: vec![Consumer::default(); CONSUMERS],
+        let mut all = JoinSet::new();
+        for (place, actor) in self.producers.into_iter().enumerate() {
+            let acks = actor.pick([Acks::All, Acks::Leader, Acks::None]).filter(|_| place == 0);
+            all.spawn(produce(actor, Arc::clone(&manager), acks.unwrap_or(Acks::All)));
         }
+        for actor in self.consumers {
+            all.spawn(consume(actor, Arc::clone(&manager)));
+        }
+        all.join_all().await;
     }
+}
 
-    /// Returns the next request of a random producer or consumer.
-    ///
-    /// Returns `None` if that one still waits for an answer, or there is no partition to ask.
-    pub fn next(&mut self, now: Instant, metadata: &Metadata, choices: &mut Stream) -> Option<Question> {
-        let clients = u64::try_from(PRODUCERS + CONSUMERS).unwrap_or_default();
-        let place = usize::try_from(choices.below(clients)).unwrap_or_default();
-        let (partition, ask) = match self.producers.get_mut(place) {
-            Some(producer) => producer.next(now, metadata, choices)?,
-            None => self.consumers.get_mut(place - PRODUCERS)?.next(metadata, choices)?,
-        };
-        let record = metadata.partition(partition)?;
-        let anybody = usize::try_from(choices.below(4)).unwrap_or_default();
-        let is_lost = choices.chance(1, 12);
-        let node = record.leader.filter(|_| !is_lost).or_else(|| record.replicas.get(anybody).copied())?;
-        let epoch = (record.leader == Some(node)).then_some(record.leader_epoch);
-        self.set_waiting(Asker(place), true);
-        Some(Question { asker: Asker(place), node, partition, epoch, ask })
+/// Opens a partition manager as soon as the cluster answers. Gives up at the start of a phase.
+pub(super) async fn open_manager(
+    actor: &Actor,
+    client: &Client,
+    until: Phase,
+) -> Option<Arc<PartitionManager>> {
+    let opened = async {
+        loop {
+            match PartitionManager::open(client.clone(), PartitionSettings::default()).await {
+                Ok(manager) => return Arc::new(manager),
+                Err(_) => tokio::time::sleep(actor.millis(50, 200)).await,
+            }
+        }
+    };
+    actor.before(until, opened).await
+}
+
+/// Draws a partition, and returns the name of its topic and its number.
+fn choose(actor: &Actor, manager: &PartitionManager) -> Option<(String, u32)> {
+    manager.with_metadata(|metadata| {
+        let (_, topic) = actor.pick(metadata.topics())?;
+        let number = actor.below(u64::try_from(topic.partitions.len()).ok()?.max(1));
+        Some((topic.spec.name.clone(), u32::try_from(number).ok()?))
+    })
+}
+
+/// Writes a few records at a time: to one partition, by key, or round-robin.
+async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
+    let patience = if actor.one_in(3) { actor.millis(1, 1000) } else { Duration::ZERO };
+    let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
+    let settings = ProducerSettings { acks, timeout: RETRIES, patience, batch_bytes, batch_records: 3 };
+    let (mut producers, mut sent, mut pending) = (BTreeMap::new(), 0, JoinSet::new());
+    while !actor.is_over() {
+        if let Some((topic, partition)) = choose(&actor, &manager) {
+            let open = |topic: &String| Arc::new(Producer::new(Arc::clone(&manager), topic, settings));
+            let producer = producers.entry(topic).or_insert_with_key(open);
+            let is_spread = actor.one_in(4);
+            for _ in 0..=actor.below(4) {
+                sent += 1;
+                let mut value = format!("{MARK}{}/{sent} ", actor.number).into_bytes();
+                let padding = actor.below(actor.shape().record_bytes_max + 1);
+                value.resize(value.len() + usize::try_from(padding).unwrap_or_default(), b'-');
+                let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
+                let (record, partition) =
+                    (Record { key, value: value.into() }, Some(partition).filter(|_| !is_spread));
+                pending.spawn(send(actor.clone(), Arc::clone(producer), acks, partition, record));
+            }
+        }
+        // A partition without a leader does not stop the records of the others at once.
+        while pending.len() > 6 {
+            pending.join_next().await.transpose().expect("sending does not panic");
+        }
+        actor.pause(1, 160).await;
+        actor.rest(Traffic::Records).await;
     }
+    pending.join_all().await;
+}
 
-    fn set_waiting(&mut self, Asker(place): Asker, is_waiting: bool) {
-        match self.producers.get_mut(place) {
-            Some(producer) => producer.is_waiting = is_waiting,
-            None => {
-                if let Some(consumer) = self.consumers.get_mut(place - PRODUCERS) {
-                    consumer.is_waiting = is_waiting;
+async fn send(actor: Actor, producer: Arc<Producer>, acks: Acks, partition: Option<u32>, record: Record) {
+    let value = record.value.clone();
+    let result = match partition {
+        Some(partition) => producer.send_to(partition, record).await,
+        None => producer.send(record).await,
+    };
+    match result {
+        Ok(written) => match written.offset.filter(|_| acks == Acks::All) {
+            Some(offset) => {
+                actor.report(Act::Told(Told::Record { partition: written.partition, offset, value }))
+            }
+            None => actor.reach(Mark::WrittenWithoutAll),
+        },
+        Err(ProduceFailure::Unknown(_) | ProduceFailure::Ended) => {}
+        Err(_) => actor.report(Act::Told(Told::Unwritten(value))),
+    }
+}
+
+/// A consumer, with the offset of the record that it must return next.
+struct Reading {
+    consumer: Consumer,
+    due: Option<Offset>,
+}
+
+/// Reads the next records of a random partition, again and again.
+async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
+    let mut readings = BTreeMap::new();
+    while !actor.is_over() {
+        if let Some((topic, number)) = choose(&actor, &manager) {
+            let open = || {
+                let start = actor.pick([StartAt::Earliest, StartAt::Earliest, StartAt::Latest]);
+                let consumer =
+                    Consumer::new(Arc::clone(&manager), &topic, number, start.unwrap_or(StartAt::Earliest));
+                Reading { consumer, due: None }
+            };
+            let reading = readings.entry((topic.clone(), number)).or_insert_with(open);
+            match (actor.below(20), reading.consumer.position().cloned()) {
+                (0, Some(position)) => {
+                    reading.consumer = Consumer::resume(Arc::clone(&manager), &topic, position)
+                }
+                (1, Some(position)) => {
+                    let offset = Offset::new(actor.below(position.offset().value() + 1));
+                    reading.consumer.seek(StartAt::Offset(offset));
+                    reading.due = Some(offset);
+                }
+                (2, _) => drop(reading.consumer.offsets().await),
+                (_, _) => reading.read(&actor).await,
+            }
+        }
+        actor.pause(1, 80).await;
+        actor.rest(Traffic::Records).await;
+    }
+}
+
+impl Reading {
+    async fn read(&mut self, actor: &Actor) {
+        let read = self.consumer.next_within(actor.millis(0, 200)).await;
+        let Some(partition) = self.consumer.partition() else { return };
+        match read {
+            Ok(records) => {
+                if let Some((first, due)) =
+                    records.first().zip(self.due).filter(|(first, due)| first.offset != *due)
+                {
+                    let what = format!("a consumer of {partition} got offset {} for {due}", first.offset);
+                    actor.report(Act::Violated(Rule::Records, what));
+                }
+                self.due = records.last().map(|last| last.offset.next()).or(self.due);
+                report_records(actor, partition, &records);
+            }
+            Err(ConsumeFailure::TooLate(_) | ConsumeFailure::Damaged { .. }) => {}
+            Err(_) => {
+                self.due = None;
+                match self.consumer.skip_to_valid() {
+                    Some(Discontinuity::Deleted { start, .. }) => {
+                        actor.report(Act::Told(Told::Trimmed { partition, start }))
+                    }
+                    Some(Discontinuity::Differs { .. }) => actor.report(Act::Told(Told::Diverged(partition))),
+                    Some(_) => {}
+                    None => self.consumer.seek(StartAt::Earliest),
                 }
             }
         }
     }
-
-    /// Handles the outcome of a request: the reply of a node, or the reason why there is none. Returns what it shows about the
-    /// records.
-    pub fn told(
-        &mut self,
-        asker: Asker,
-        partition: PartitionId,
-        outcome: Result<Reply, Failure>,
-    ) -> Vec<Told> {
-        self.set_waiting(asker, false);
-        let Asker(place) = asker;
-        match self.producers.get_mut(place) {
-            Some(producer) => producer.told(partition, outcome),
-            None => match (self.consumers.get_mut(place - PRODUCERS), outcome) {
-                (Some(consumer), Ok(Reply::Told(answer))) => {
-                    consumer.told(partition, &answer).into_iter().collect()
-                }
-                _ => Vec::new(),
-            },
-        }
-    }
-
-    /// Checks that no producer or consumer waits for an answer.
-    pub fn is_idle(&self) -> bool {
-        let is_waiting = self.producers.iter().any(|producer| producer.is_waiting);
-        !is_waiting && !self.consumers.iter().any(|consumer| consumer.is_waiting)
-    }
 }
 
-fn new_stamps(ids: &mut Stream) -> Stamps {
-    Stamps::new(ProducerId::new(ids.draw()), Seed::new(ids.draw()).stream("ids", 0))
-}
-
-impl Producer {
-    fn next(
-        &mut self,
-        now: Instant,
-        metadata: &Metadata,
-        choices: &mut Stream,
-    ) -> Option<(PartitionId, PartitionRequest)> {
-        if self.is_waiting {
-            return None;
-        }
-        if let Some((batch, call)) = &mut self.batch
-            && let Err(unanswered) = call.begin(now)
-        {
-            self.stamps.ended(&Err(unanswered), batch.count);
-            self.batch = None;
-        }
-        let is_gone = self.partition.is_none_or(|id| metadata.partition(id).is_none());
-        if is_gone || (self.batch.is_none() && choices.chance(1, 20)) {
-            // Sequence numbers belong to one partition, so a new partition needs a new producer ID.
-            (self.stamps, self.batch) = (new_stamps(&mut self.ids), None);
-            let place = choices.below(u64::try_from(metadata.partitions()).unwrap_or_default().max(1));
-            let found = metadata.all_partitions().nth(usize::try_from(place).unwrap_or_default());
-            self.partition = found.map(|(id, _)| id);
-        }
-        let partition = self.partition?;
-        if self.batch.is_none() {
-            self.batches += 1;
-            let batch = self.new_batch(choices);
-            let mut call =
-                PartitionCall::new(&PartitionRequest::Produce(batch.clone()), now + RETRIES, RETRIES);
-            call.begin(now).ok()?;
-            self.batch = Some((batch, call));
-        }
-        let (batch, _) = self.batch.as_ref()?;
-        Some((partition, PartitionRequest::Produce(batch.clone())))
+/// Checks that records are consecutive, and reports them.
+pub(super) fn report_records(actor: &Actor, partition: PartitionId, records: &[Consumed]) {
+    if let Some([before, after]) =
+        records.array_windows().find(|[before, after]| before.offset.next() != after.offset)
+    {
+        let what = format!("a consumer of {partition} got offset {} after {}", after.offset, before.offset);
+        actor.report(Act::Violated(Rule::Records, what));
     }
-
-    fn new_batch(&self, choices: &mut Stream) -> Produce {
-        let (stamp, count) = (self.stamps.next(), choices.between(1, 4));
-        let value = |number: u64| Bytes::from(format!("{}/{}/{number}", stamp.producer, self.batches));
-        let all: Vec<Record> = (0..count).map(|number| Record { key: None, value: value(number) }).collect();
-        Produce {
-            acks: Acks::All,
-            timeout: Duration::from_millis(choices.between(20, 2000)),
-            count: u32::try_from(count).unwrap_or(1),
-            stamp: Some(stamp),
-            records: records::encode(&all),
-        }
-    }
-
-    fn told(&mut self, partition: PartitionId, outcome: Result<Reply, Failure>) -> Vec<Told> {
-        let Some((batch, call)) = &mut self.batch else { return Vec::new() };
-        let leader: PeerName = "leader:9093".parse().expect("a host and a port");
-        let Some(outcome) = call.answered(&leader, outcome) else { return Vec::new() };
-        self.stamps.ended(&outcome, batch.count);
-        let Some((Produce { stamp: Some(stamp), count, records, .. }, _)) = self.batch.take() else {
-            return Vec::new();
-        };
-        let Ok(Answer::Produced { first: Some(first) }) = outcome else { return Vec::new() };
-        let written = records::decode(&records, count).expect("they were encoded here");
-        let record = |(record, index): (Record, u64)| Told::Record {
-            partition,
-            offset: first.plus(index),
-            value: record.value,
-        };
-        let acknowledged = Told::Acknowledged { partition, first, stamp };
-        [acknowledged].into_iter().chain(written.into_iter().zip(0..).map(record)).collect()
-    }
-}
-
-impl Consumer {
-    fn next(&mut self, metadata: &Metadata, choices: &mut Stream) -> Option<(PartitionId, PartitionRequest)> {
-        if self.is_waiting {
-            return None;
-        }
-        let place = choices.below(u64::try_from(metadata.partitions()).unwrap_or_default().max(1));
-        let (partition, _) = metadata.all_partitions().nth(usize::try_from(place).unwrap_or_default())?;
-        let from = self.positions.get(&partition).copied().unwrap_or_default();
-        let wait = Duration::from_millis(choices.below(200));
-        Some((
-            partition,
-            PartitionRequest::Consume(Consume { from, bytes: 200, wait, from_anybody: choices.chance(1, 3) }),
-        ))
-    }
-
-    fn told(
-        &mut self,
-        partition: PartitionId,
-        answer: &Result<Answer, PartitionRequestError>,
-    ) -> Option<Told> {
-        match answer {
-            Ok(Answer::Consumed { batches, .. }) => {
-                let from = self.positions.get(&partition).copied().unwrap_or_default();
-                if let Some(last) = batches.last() {
-                    self.positions.insert(partition, last.end());
-                }
-                Some(Told::Read { partition, from, batches: batches.clone() })
-            }
-            Err(PartitionRequestError::OutOfRange { start, .. }) => {
-                self.positions.insert(partition, *start);
-                None
-            }
-            Ok(_) | Err(_) => None,
-        }
+    for Consumed { offset, record, .. } in records.first().into_iter().chain(records.last()) {
+        actor.report(Act::Told(Told::Record { partition, offset: *offset, value: record.value.clone() }));
     }
 }

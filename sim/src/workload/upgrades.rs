@@ -2,7 +2,7 @@
 
 use rivven_cluster::rng::Seed;
 
-use crate::scenario::shape::Shape;
+use crate::scenario::shape::{NEVER, Shape};
 
 /// Time for which an operator puts the earlier release back, in milliseconds.
 const BACK: u64 = 3000;
@@ -16,13 +16,13 @@ pub struct Upgrades {
 
 impl Upgrades {
     /// Plans the upgrades to all `releases`, while there are faults. Each release reaches the nodes in a random order, and may be
-    /// taken back from one of them for a while.
+    /// taken back from one of them for a while. Plans nothing if an operator upgrades the nodes.
     pub fn draw(seed: Seed, shape: &Shape, releases: u16) -> Upgrades {
         let mut choices = seed.stream("releases", 0);
         let mut steps = Vec::new();
         // The last part is for the time in which the last release was taken back.
         let part = (shape.faults_until / (u64::from(releases) + 1)).max(1);
-        for release in 2..=releases {
+        for release in (2..=releases).filter(|_| shape.upgrade_at != NEVER) {
             let begins = part * u64::from(release - 1);
             let times =
                 (1..=shape.nodes).map(|node| (begins + choices.below(part), node)).collect::<Vec<_>>();

@@ -1,10 +1,12 @@
 //! The disk of a node: either a list of atomic batches, or a production store on a simulated medium.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use rivven_cluster::driver::backup::BackupError;
 use rivven_cluster::driver::{Owner, Storage, StorageError};
 use rivven_cluster::formation::FormationState;
-use rivven_cluster::id::BootId;
+use rivven_cluster::id::{BootId, Offset, PartitionId};
 use rivven_cluster::node::{Durable, StartError, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::replica::io::Batch;
@@ -262,6 +264,56 @@ impl NodeDisk {
             NodeDisk::Batches(_) => 0,
             NodeDisk::Stored(disk) => disk.rot(random),
         }
+    }
+
+    fn stored(&mut self) -> Option<&mut dyn Stored> {
+        match self {
+            NodeDisk::Batches(_) => None,
+            NodeDisk::Stored(disk) => Some(disk.as_mut()),
+        }
+    }
+
+    /// Lets an idle store do a part of its maintenance. Returns whether there may be more to do.
+    pub(super) fn tidy(&mut self) -> bool {
+        self.stored().is_some_and(Stored::tidy)
+    }
+
+    /// Does the same as [`Storage::regains_room`].
+    pub(super) fn regains_room(&mut self) -> bool {
+        self.stored().is_some_and(Stored::regains_room)
+    }
+
+    /// Does the same as [`Storage::verify_at_next_start`]. Returns whether any records have decayed.
+    pub(super) fn verify_at_next_start(&mut self) -> bool {
+        self.stored().is_some_and(Stored::verify_at_next_start)
+    }
+
+    /// Completes the write in progress and closes the store in order, as the driver does when it ends.
+    pub(super) fn close(&mut self) {
+        self.stored().into_iter().for_each(Stored::close);
+    }
+
+    /// Lets the files of a segment log grow by only so many bytes, or lifts that limit.
+    pub(super) fn limit(&mut self, room: Option<u64>) {
+        self.stored().and_then(|disk| disk.folder()).into_iter().for_each(|folder| folder.limit(room));
+    }
+
+    /// Checks whether that limit has refused a write since the store was opened.
+    pub(super) fn has_lacked_room(&mut self) -> bool {
+        self.stored().and_then(|disk| disk.folder()).is_some_and(SimFolder::has_lacked_room)
+    }
+
+    /// Returns the committed batches of records that have not decayed, each by its partition and first offset.
+    pub(super) fn intact_batches(&self) -> BTreeSet<(PartitionId, Offset)> {
+        match self {
+            NodeDisk::Batches(_) => BTreeSet::new(),
+            NodeDisk::Stored(disk) => disk.intact_batches(),
+        }
+    }
+
+    /// Damages the records of a batch, if it is in an old segment. A process must run.
+    pub(super) fn decay(&mut self, batch: (PartitionId, Offset)) -> bool {
+        self.stored().is_some_and(|disk| disk.decay(batch))
     }
 
     /// Returns the active disk faults.

@@ -5,8 +5,12 @@
 //! [`Report`].
 
 mod disk;
-mod names;
+pub(crate) mod identities;
+mod listing;
+pub(crate) mod names;
+mod phases;
 pub mod pure;
+mod roster;
 mod stored;
 pub mod turmoil;
 
@@ -16,13 +20,14 @@ use std::io::Write;
 
 use crate::checkers::{Rule, Violation};
 use crate::faults::Effects;
+use crate::known::KnownFailure;
 use crate::observe::coverage::Coverage;
 use crate::observe::recording::Recordings;
 use crate::releases::Release;
 use crate::report::SharedPicture;
 pub use crate::runtime::panics::caught;
 use crate::scenario::{Scenario, WorldKind};
-use crate::workload::app::KeyValueApp;
+use crate::workload::default_app::DefaultApp;
 use crate::workload::history::History;
 
 /// Options of a run.
@@ -30,6 +35,8 @@ use crate::workload::history::History;
 pub struct Options {
     /// Invariants that are not checked.
     pub ignored: BTreeSet<Rule>,
+    /// Reports [known failures](crate::known) as violations.
+    pub is_strict: bool,
     /// Receives one line per record of the trace, if set.
     pub trace: Option<Box<dyn Write + Send>>,
     /// Collects the data for the HTML timeline, if set.
@@ -68,6 +75,8 @@ pub struct Report {
     /// Whether a fault occurred that Raft does not tolerate, such as the loss of synced data. After such a fault, only
     /// [`Rule::Invariant`] and [`Rule::Stored`] are checked.
     pub forgiven: bool,
+    /// The [known failure](crate::known) at which the run has ended, if any.
+    pub known_failure: Option<&'static KnownFailure>,
     /// The first invariant violation, if any.
     pub violation: Option<Violation>,
 }
@@ -76,7 +85,7 @@ pub struct Report {
 pub fn run(scenario: &Scenario, options: Options) -> Report {
     match scenario.world {
         WorldKind::Pure => {
-            let app = KeyValueApp::new(&scenario.shape);
+            let app = DefaultApp::new(&scenario.shape);
             contain(|report| *report = pure::World::new(scenario.clone(), app, options).run())
         }
         WorldKind::Turmoil => contain(|report| turmoil::run(scenario, options, report)),

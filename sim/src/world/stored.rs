@@ -1,11 +1,14 @@
 //! A production store on a simulated medium, used as the disk of a node.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use rivven_cluster::driver::backup::{Backup, BackupError, Contents};
 use rivven_cluster::driver::{
     Owner, RedbStorage, SegmentStorage, Storage, StorageError, open_or_quarantine, quarantine_store,
 };
 use rivven_cluster::formation::FormationState;
+use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::replica::io::Batch;
@@ -13,7 +16,8 @@ use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::time::WallSeconds;
 
-use super::disk::Ended;
+use super::disk::{Ended, has_forgotten};
+use super::listing::Listing;
 use crate::storage::block_device::{Cut, Device, DiskFaults, Loss};
 use crate::storage::content::Content;
 use crate::storage::folder::{self, SimFolder};
@@ -25,7 +29,11 @@ pub(super) trait Medium: Default + Send {
     type Store: Storage;
 
     /// Opens the store for a process and reads the durable state. The folder sets a damaged store aside.
-    fn open(&self, owner: &Owner) -> Result<(Self::Store, Durable), StorageError>;
+    fn open(&self, owner: &Owner, listing: &Listing) -> Result<(Self::Store, Durable), StorageError>;
+    /// Returns the medium if it is a folder.
+    fn folder(&self) -> Option<&SimFolder> {
+        None
+    }
     /// Opens the store as the command of an operator does, without reading it.
     fn open_offline(&self, owner: &Owner) -> Result<Self::Store, StorageError>;
     /// Restores a backup to the empty medium, as the command of an operator does.
@@ -59,6 +67,13 @@ pub(super) trait Stored: Send {
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError>;
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError>;
     fn settle(&mut self);
+    fn tidy(&mut self) -> bool;
+    fn regains_room(&mut self) -> bool;
+    fn verify_at_next_start(&mut self) -> bool;
+    fn close(&mut self);
+    fn folder(&self) -> Option<&SimFolder>;
+    fn intact_batches(&self) -> BTreeSet<(PartitionId, Offset)>;
+    fn decay(&mut self, batch: (PartitionId, Offset)) -> bool;
     fn complete(&mut self) -> Result<(), StorageError>;
     fn is_busy(&self) -> bool;
     fn is_renaming(&self) -> bool;
@@ -78,11 +93,23 @@ pub(super) struct StoredDisk<M: Medium> {
     late: Option<WriteBatch>,
     /// Whether a damaged store was set aside. A folder records this itself.
     is_set_aside: bool,
+    /// First error of a write or of maintenance in this process. No write follows it.
+    failure: Option<StorageError>,
+    listing: Listing,
 }
 
 impl<M: Medium> StoredDisk<M> {
     pub(super) fn empty() -> StoredDisk<M> {
-        StoredDisk { medium: M::default(), store: None, in_flight: None, late: None, is_set_aside: false }
+        let (medium, listing) = Default::default();
+        StoredDisk {
+            medium,
+            store: None,
+            in_flight: None,
+            late: None,
+            is_set_aside: false,
+            failure: None,
+            listing,
+        }
     }
 
     /// Cuts the power right after the command of an operator. All that the command did must be durable.
@@ -95,8 +122,18 @@ impl<M: Medium> StoredDisk<M> {
     /// Writes the batch that is late.
     fn catch_up(&mut self) {
         if let Some(batch) = self.late.take() {
-            self.in_flight = Some(self.store().write(&batch));
+            self.listing.begin(&batch);
+            self.in_flight = Some(self.change(|store| store.write(&batch)));
         }
+    }
+
+    /// Changes the store, unless an earlier change has failed.
+    fn change<T>(
+        &mut self,
+        change: impl FnOnce(&mut M::Store) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let result = self.failure.clone().map_or_else(|| change(self.store()), Err);
+        result.inspect_err(|error| self.failure = Some(error.clone()))
     }
 
     fn store(&mut self) -> &mut M::Store {
@@ -133,10 +170,10 @@ impl<M: Medium> Stored for StoredDisk<M> {
     fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
         let disk_faults = self.medium.disk_faults();
         let is_troubled = disk_faults.is_unreadable || disk_faults.is_full || disk_faults.fails_next_sync;
-        let opened = match self.medium.open(owner) {
+        let opened = match self.medium.open(owner, &self.listing) {
             Err(StorageError::Damaged { .. } | StorageError::Open { .. }) if !is_troubled => {
                 self.set_aside()?;
-                self.medium.open(owner)
+                self.medium.open(owner, &self.listing)
             }
             opened => opened,
         };
@@ -145,7 +182,8 @@ impl<M: Medium> Stored for StoredDisk<M> {
         if self.is_set_aside && durable.standing == FormationState::Fresh {
             durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
         }
-        self.store = Some(store);
+        self.listing.opened(&durable);
+        (self.store, self.failure) = (Some(store), None);
         Ok(durable)
     }
 
@@ -182,6 +220,47 @@ impl<M: Medium> Stored for StoredDisk<M> {
         self.in_flight.take().unwrap_or(Ok(()))
     }
 
+    fn tidy(&mut self) -> bool {
+        self.change(Storage::tidy).unwrap_or(false)
+    }
+
+    fn regains_room(&mut self) -> bool {
+        self.catch_up();
+        self.failure.is_none() && self.store().regains_room()
+    }
+
+    fn verify_at_next_start(&mut self) -> bool {
+        self.catch_up();
+        self.store().verify_at_next_start();
+        self.medium.settle();
+        self.listing.has_decayed()
+    }
+
+    fn close(&mut self) {
+        if self.store.is_some() && self.complete().is_ok() && self.change(Storage::finish).is_ok() {
+            self.medium.settle();
+        }
+    }
+
+    fn folder(&self) -> Option<&SimFolder> {
+        self.medium.folder()
+    }
+
+    fn intact_batches(&self) -> BTreeSet<(PartitionId, Offset)> {
+        self.listing.intact()
+    }
+
+    fn decay(&mut self, (partition, from): (PartitionId, Offset)) -> bool {
+        let read = self.read(&Read { partition, from, until: from.next(), bytes: 0 });
+        let batch = read.ok().and_then(|batches| batches.into_iter().next());
+        let has_decayed =
+            batch.zip(self.medium.folder()).is_some_and(|(batch, folder)| folder.decay(&batch.records));
+        if has_decayed {
+            self.listing.decay(partition, from);
+        }
+        has_decayed
+    }
+
     fn is_busy(&self) -> bool {
         self.in_flight.is_some() || self.late.is_some()
     }
@@ -211,6 +290,7 @@ impl<M: Medium> Stored for StoredDisk<M> {
 
     fn replace(&mut self, image: Image) {
         self.is_set_aside &= !image.is_empty();
+        self.listing = Listing::default();
         self.medium.replace(image);
     }
 
@@ -230,7 +310,7 @@ impl<M: Medium> Stored for StoredDisk<M> {
 impl Medium for Device {
     type Store = RedbStorage;
 
-    fn open(&self, owner: &Owner) -> Result<(RedbStorage, Durable), StorageError> {
+    fn open(&self, owner: &Owner, _: &Listing) -> Result<(RedbStorage, Durable), StorageError> {
         let mut store = self.open_offline(owner)?;
         let durable = store.recover()?;
         Ok((store, durable))
@@ -294,10 +374,22 @@ pub(super) const SEGMENT_BYTES: u64 = 32 * 1024;
 impl Medium for SimFolder {
     type Store = SegmentStorage<SimFolder>;
 
-    fn open(&self, owner: &Owner) -> Result<(SegmentStorage<SimFolder>, Durable), StorageError> {
+    fn folder(&self) -> Option<&SimFolder> {
+        Some(self)
+    }
+
+    fn open(
+        &self,
+        owner: &Owner,
+        listing: &Listing,
+    ) -> Result<(SegmentStorage<SimFolder>, Durable), StorageError> {
+        self.forget_lack_of_room();
         let salt = owner.node.value();
         let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
         let (mut store, resumed) = open_or_quarantine(&self.attach(), open)?;
+        if listing.has_decayed() && !has_forgotten(&resumed) {
+            return Ok((store, listing.complete(resumed)));
+        }
         match with_batches(resumed, self.attach(), owner) {
             // As if a consumer had read the damaged records at once.
             Err(StorageError::Damaged { .. }) => {

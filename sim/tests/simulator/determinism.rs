@@ -12,7 +12,7 @@ use rivven_sim::observe::trace::Trace;
 use rivven_sim::runtime::lock::lock;
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::search::sweep::{Order, sweep};
-use rivven_sim::workload::app::KeyValueApp;
+use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::pure::World;
 use rivven_sim::world::{Options, run};
 
@@ -134,7 +134,7 @@ fn turmoil_world_is_deterministic_within_and_across_processes() {
 fn nodes_behave_identically_after_a_serialization_round_trip() {
     for seed in 1..=IMAGES_OF_SEEDS {
         let scenario = Scenario::draw(seed, WorldKind::Pure);
-        let world = || World::new(scenario.clone(), KeyValueApp::new(&scenario.shape), Options::default());
+        let world = || World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
         let mut moments = Seed::new(seed).stream("moments to write nodes down", 0);
         let (mut written, mut bytes) = (world(), 0);
         let mut until_next = moments.below(EVENTS_APART);
@@ -158,7 +158,7 @@ fn flight_recordings_replay_to_the_same_outputs() {
     let (mut flights, mut outputs) = (0, 0);
     for seed in 1..=FLIGHTS_OF_SEEDS {
         let scenario = Scenario::draw(seed, WorldKind::Pure);
-        let mut world = World::new(scenario.clone(), KeyValueApp::new(&scenario.shape), Options::default());
+        let mut world = World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
         let mut moments = Seed::new(seed).stream("moments to take flights", 0);
         let payloads = if seed % 4 == 0 { Payloads::Whole } else { Payloads::Hashed };
         let ring = || Ring::new(RING_BYTES, payloads, Key::draw(&mut Seed::new(seed).stream("key", 0)));

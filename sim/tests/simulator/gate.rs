@@ -20,7 +20,8 @@ use rivven_cluster::session::Proposal;
 use rivven_cluster::time::Instant;
 use rivven_sim::checkers::{Acknowledged, Checkers, Violation};
 use rivven_sim::scenario::shape::Shape;
-use rivven_sim::workload::app::{Call, KeyValueApp, Recorded, Ticket};
+use rivven_sim::workload::app::{Call, Recorded, Ticket};
+use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::workload::history::{History, Outcome};
 
 use self::cluster::{Cluster, Observer, id, link_to};
@@ -78,7 +79,7 @@ impl Observer<Recorded<KeyValue>> for Checkers {
     fn ended(&mut self, number: u64, node: &Node<Recorded<KeyValue>>, outputs: &[Output]) {
         outputs.iter().for_each(|output| self.output(number, output));
         node.assert_invariants();
-        self.executed(&KeyValueApp::new(&Shape::light(1)), number, &node.state_machine().take_executed());
+        self.executed(&DefaultApp::new(&Shape::light(1)), number, &node.state_machine().take_executed());
         self.settled(number, 0, node.standing(), node.indexes());
     }
 }

@@ -126,7 +126,9 @@ fn every_network_fault_kind_affects_quic() {
     }
     let effects = run_peers(network).effects();
     let is_possible = |kind: &&FaultKind| {
-        kind.is_of_network() && !kind.needs_messages() && **kind != FaultKind::Unreachable
+        kind.is_of_network()
+            && kind.is_of(rivven_sim::scenario::WorldKind::Turmoil)
+            && **kind != FaultKind::Unreachable
     };
     let kinds = FaultKind::ALL.iter().filter(is_possible);
     assert_eq!(kinds.clone().count(), faults.len());

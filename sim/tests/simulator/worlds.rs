@@ -15,7 +15,8 @@ use rivven_sim::scenario::shape::Store;
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::search::inevitable::{Question, ask};
 use rivven_sim::search::shrink::{as_test, blame, shrink};
-use rivven_sim::workload::app::{Application, Call, KeyValueApp, Ticket};
+use rivven_sim::workload::app::{Application, Call, Ticket};
+use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::pure::World;
 use rivven_sim::world::{Options, Report, contain};
 
@@ -147,13 +148,13 @@ fn shrink_prints_a_test_that_compiles() {
 }
 
 /// A world that keeps batches, some way into its run.
-fn on_the_way(events: u64) -> World<KeyValueApp> {
+fn on_the_way(events: u64) -> World<DefaultApp> {
     let mut scenarios = (1..).map(|seed| Scenario::draw(seed, WorldKind::Pure));
     let scenario = scenarios.find(|Scenario { shape, .. }| {
         shape.store == Store::Batches && shape.nodes == 5 && !shape.ends_early
     });
     let scenario = scenario.expect("one of so many");
-    let app = KeyValueApp::new(&scenario.shape);
+    let app = DefaultApp::new(&scenario.shape);
     let mut world = World::new(scenario, app, Options::default());
     for _ in 0..events {
         assert!(world.step());
@@ -176,7 +177,7 @@ fn fork_continues_like_the_original() {
 fn a_world_with_real_stores_cannot_be_forked() {
     let mut scenarios = (1..).map(|seed| Scenario::draw(seed, WorldKind::Pure));
     let scenario = scenarios.find(|scenario| scenario.shape.store != Store::Batches).expect("one of so many");
-    let app = KeyValueApp::new(&scenario.shape);
+    let app = DefaultApp::new(&scenario.shape);
     let mut world = World::new(scenario, app, Options::default());
     for _ in 0..1000 {
         world.step();
@@ -187,7 +188,7 @@ fn a_world_with_real_stores_cannot_be_forked() {
 #[test]
 fn unobserved_world_runs_identically() {
     let scenario = Scenario::draw(7, WorldKind::Pure);
-    let world = || World::new(scenario.clone(), KeyValueApp::new(&scenario.shape), Options::default());
+    let world = || World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
     let (watched, unwatched) = (world().run(), world().unwatched().run());
     assert_eq!(watched.history.operations(), unwatched.history.operations());
 }

@@ -80,6 +80,7 @@ use self::spares::{Spares, Supply};
 use super::folder::{Bytes as _, Folder};
 use super::storage::{Owner, SnapshotSaver, Storage, StorageError};
 use crate::id::{Offset, PartitionId};
+use crate::knobs::Knob;
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::{Read, Room, What};
 use crate::partition::replica::io::Batch;
@@ -243,7 +244,7 @@ impl<F: Folder> SegmentStorage<F> {
             snapshots,
             named,
             index: replay.index,
-            heads_cache: HeadsCache::new(INDEX_BYTES),
+            heads_cache: HeadsCache::new(Knob::IndexBytes.or(INDEX_BYTES)),
             mover: Mover::default(),
             reader: None,
             buffer: Vec::new(),

@@ -13,6 +13,7 @@ use super::logs::PayloadLocation;
 use super::spares::segment_name;
 use crate::driver::folder::Folder;
 use crate::id::Offset;
+use crate::knobs::Knob;
 use crate::partition::log::{BATCHES_PER_READ, Entry, Read};
 use crate::partition::records;
 use crate::partition::replica::io::Batch;
@@ -87,7 +88,9 @@ impl<F: Folder> SegmentStorage<F> {
             }
             for entry in next {
                 let bytes = entry.records.range().len();
-                let fits = entry.end() <= read.until && bytes <= left && found.len() < BATCHES_PER_READ;
+                let fits = entry.end() <= read.until
+                    && bytes <= left
+                    && found.len() < Knob::BatchesPerRead.or(BATCHES_PER_READ);
                 if !fits && !found.is_empty() {
                     return Ok(found);
                 }

@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use self::enrolling::{SILENCE, has_last_copy, is_enrolling, tend_enrollment};
+use self::enrolling::{has_last_copy, is_enrolling, silence, tend_enrollment};
 use crate::directory::Listing;
 use crate::id::{LogIndex, NodeId, PeerName, RequestId};
 use crate::node::context::{Context, UNCLAIMED};
@@ -71,10 +71,10 @@ impl MemberTracker {
         }
     }
 
-    /// Returns the members that have been active throughout the last [`SILENCE`].
+    /// Returns the members that have been active throughout the last [`silence`].
     fn steady_members(&self, cx: &Context) -> BTreeSet<NodeId> {
         let is_steady =
-            |node: &NodeId| self.active_since.get(node).is_some_and(|since| *since + SILENCE <= cx.now);
+            |node: &NodeId| self.active_since.get(node).is_some_and(|since| *since + silence() <= cx.now);
         self.active_members(cx).into_iter().filter(is_steady).collect()
     }
 
@@ -365,7 +365,7 @@ impl MemberTracker {
     /// Returns the change that retires a silent member, and passes its vote to its successor.
     fn retire(&self, cx: &Context, former: NodeId, successor: NodeId) -> Option<Change> {
         let membership = cx.membership()?;
-        if former == cx.config.id || cx.now < *self.heard.get(&former)? + SILENCE {
+        if former == cx.config.id || cx.now < *self.heard.get(&former)? + silence() {
             return None;
         }
         let step = if has_last_copy(cx, former) {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::controller::Control;
 use crate::id::{LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
+use crate::knobs::Knob;
 use crate::node::context::Context;
 use crate::node::part::Part;
 use crate::node::requests::replies::Question;
@@ -80,7 +81,8 @@ impl ReplicaHost {
 
     /// Takes the changed partitions that are passed on in this turn.
     fn next_changed(&mut self) -> BTreeSet<PartitionId> {
-        let first_left = self.changed.iter().nth(PASSED_ON_PER_TURN - self.passed_on).copied();
+        let first_left =
+            self.changed.iter().nth(Knob::PartitionsPerStep.or(PASSED_ON_PER_TURN) - self.passed_on).copied();
         let left = first_left.map(|first| self.changed.split_off(&first)).unwrap_or_default();
         let next = core::mem::replace(&mut self.changed, left);
         self.passed_on += next.len();
@@ -126,7 +128,7 @@ impl ReplicaHost {
         let ReplicaHost { replicas: Some(replicas), settled, .. } = self else {
             return false;
         };
-        *settled += replicas.settle_some(cx.now, SETTLED_PER_TURN - *settled);
+        *settled += replicas.settle_some(cx.now, Knob::PartitionsPerStep.or(SETTLED_PER_TURN) - *settled);
         let mut has_news = false;
         while let Some(wanted) = self.replicas.as_mut().and_then(Replicas::poll) {
             match wanted {

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::id::{BootId, NodeId, RequestId, Term};
+use crate::knobs::Knob;
 use crate::node::context::Context;
 use crate::node::features::forwards_travel_together;
 use crate::node::part::Part;
@@ -105,7 +106,9 @@ impl Forwards {
         let mut wanted = Vec::new();
         let mut bytes = 0;
         for (call, proposal) in leaving {
-            if bytes + proposal.length() > TOGETHER_BYTES_MAX && !wanted.is_empty() {
+            if bytes + proposal.length() > Knob::CommandBatchBytes.or(TOGETHER_BYTES_MAX)
+                && !wanted.is_empty()
+            {
                 let wanted = core::mem::take(&mut wanted);
                 cx.send_to(leader, Message::Forwards { term, wanted });
                 bytes = 0;

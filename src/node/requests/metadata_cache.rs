@@ -7,6 +7,7 @@ use super::metadata_watch::MetadataWatchers;
 use super::origin::Origin;
 use super::replies::Question;
 use crate::id::{LogIndex, RequestId};
+use crate::knobs::Knob;
 use crate::node::background::Work;
 use crate::node::context::Context;
 use crate::node::part::Part;
@@ -56,7 +57,7 @@ impl MetadataCache {
         {
             return Some(state.clone());
         }
-        if control.has_helper && cx.metadata().partitions() > PARTITIONS_AT_ONCE {
+        if control.has_helper && cx.metadata().partitions() > Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE) {
             self.readers.push(id);
             return None;
         }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::origin::Origin;
 use super::queue::Queue;
 use crate::id::{LogIndex, NodeId, RequestId, Term};
+use crate::knobs::Knob;
 use crate::node::context::Context;
 use crate::node::features::holds_proposals_until;
 use crate::node::part::Part;
@@ -64,7 +65,7 @@ impl Proposals {
                 continue;
             }
             let command = proposal.seal_into(&mut buffer, time);
-            if bytes + command.len() > PROPOSAL_BYTES_MAX && !chunk.is_empty() {
+            if bytes + command.len() > Knob::CommandBatchBytes.or(PROPOSAL_BYTES_MAX) && !chunk.is_empty() {
                 cx.handle_raft(raft::Input::Propose(core::mem::take(&mut chunk)));
                 bytes = 0;
             }

@@ -89,6 +89,7 @@ use self::watch::Watch;
 use super::metadata::{Command, Delta, Election, FenceReason, Metadata, NodeState, Outcome, Refusal, Why};
 use super::planner::steps;
 use crate::id::{LogIndex, NodeId, PartitionId};
+use crate::knobs::Knob;
 use crate::time::Instant;
 
 /// Timeouts and limits of the controller. All nodes of a cluster should use the same values.
@@ -433,7 +434,9 @@ impl Controller {
             let begins = Return { node, after: None, is_settled: true };
             let mut returning = self.returning.filter(|returning| returning.node == node).unwrap_or(begins);
             for id in metadata.partitions_behind(node, returning.after) {
-                if looked_at >= PARTITIONS_AT_ONCE || commands.len() >= ELECTIONS_AT_ONCE {
+                if looked_at >= Knob::PartitionsPerStep.or(PARTITIONS_AT_ONCE)
+                    || commands.len() >= ELECTIONS_AT_ONCE
+                {
                     self.returning = Some(returning);
                     return commands;
                 }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::search::{Search, SearchState, have_replicas, plan_evacuation};
 use super::{Controller, NodeObservation, Subject};
 use crate::id::{NodeId, PartitionEpoch, PartitionId};
+use crate::knobs::Knob;
 use crate::partition::metadata::{ActivePlan, Command, Metadata, NodeState, PLAN_PART, PlanPart};
 use crate::partition::planner::{Change, steps};
 use crate::time::Instant;
@@ -143,8 +144,8 @@ impl Controller {
             return None;
         }
         let part = PlanPart::First { last: metadata.last_plan() };
-        let is_last = changes.len() <= PLAN_PART;
-        let changes = changes.iter().take(PLAN_PART).cloned().collect();
+        let is_last = changes.len() <= Knob::PlanPart.or(PLAN_PART);
+        let changes = changes.iter().take(Knob::PlanPart.or(PLAN_PART)).cloned().collect();
         Some(Command::SubmitPlan { part, changes, is_last })
     }
 
@@ -162,8 +163,8 @@ impl Controller {
             *has_begun = true;
             let from = u32::try_from(so_far).unwrap_or(u32::MAX);
             let part = PlanPart::Further { plan: plan.id, from };
-            let is_last = changes.len() - so_far <= PLAN_PART;
-            let changes = changes.iter().skip(so_far).take(PLAN_PART).cloned().collect();
+            let is_last = changes.len() - so_far <= Knob::PlanPart.or(PLAN_PART);
+            let changes = changes.iter().skip(so_far).take(Knob::PlanPart.or(PLAN_PART)).cloned().collect();
             return Some(Command::SubmitPlan { part, changes, is_last });
         }
         self.moves.draft = None;
@@ -292,7 +293,7 @@ fn cancel_reassignments(changes: &[Change], metadata: &Metadata) -> Vec<Command>
 /// Checks that the last submitted part of a plan equals the same part of `changes`. The earlier parts were checked when
 /// they were the last.
 fn is_last_part(plan: &[Change], changes: &[Change]) -> bool {
-    let before = plan.len().saturating_sub(PLAN_PART);
+    let before = plan.len().saturating_sub(Knob::PlanPart.or(PLAN_PART));
     changes[before..] == plan[before..]
 }
 

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::search::SearchState;
 use crate::id::{NodeId, PartitionEpoch, PartitionId};
+use crate::knobs::Knob;
 use crate::partition::metadata::{ActivePlan, Command, PlanId, Refusal};
 use crate::partition::planner::Change;
 use crate::time::Instant;
@@ -63,7 +64,7 @@ impl Moves {
             return self.part(plan);
         }
         let rest = &plan.changes[passed.min(plan.changes.len())..];
-        &rest[..rest.len().min(PART)]
+        &rest[..rest.len().min(Knob::PartitionsPerStep.or(PART))]
     }
 
     /// Passes the current part of the plan, in which nothing is left to do. The next part follows at once, or the plan

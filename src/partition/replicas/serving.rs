@@ -8,6 +8,7 @@ use super::io::{Answer as Told, Consume, Delivery, Message, Output, PartitionReq
 use super::tail::BATCH_BYTES;
 use super::window::PROBE;
 use crate::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
+use crate::knobs::Knob;
 use crate::partition::log::Read;
 use crate::partition::records::RecordsError;
 use crate::partition::replica::Replica;
@@ -172,7 +173,7 @@ impl Replicas {
 
     /// Starts the next waiting read, unless the maximum is in progress.
     fn read_next(&mut self) {
-        if self.reads.len() - self.later_reads.len() < READS_MAX
+        if self.reads.len() - self.later_reads.len() < Knob::DiskReads.or(READS_MAX)
             && let Some((id, read)) = self.later_reads.pop_front()
         {
             self.outputs.push_back(Output::Read { id, read });

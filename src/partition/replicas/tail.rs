@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::effort;
 use crate::id::{Offset, PartitionId};
+use crate::knobs::Knob;
 use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::io::Batch;
 
@@ -133,7 +134,7 @@ impl Tail {
             left = left.saturating_sub(length);
             fits
         };
-        let later = self.batches.range(place..).take(BATCHES_PER_READ);
+        let later = self.batches.range(place..).take(Knob::BatchesPerRead.or(BATCHES_PER_READ));
         Some(later.map(|(_, batch)| batch).take_while(fits).cloned().collect())
     }
 }

@@ -6,12 +6,15 @@ use std::sync::{Arc, Mutex, OnceLock};
 use quinn::VarInt;
 use tokio::sync::Semaphore;
 
-use super::{Client, ClientConfig, OWN_REQUESTS_MAX, OwnNode, Shared};
+use super::connections::Connections;
+use super::{Client, ClientConfig, OWN_REQUESTS_MAX, OwnNode, Shared, Wire};
 use crate::client::{Namespace, Nodes};
 use crate::driver::{Handle, TokioClock};
 use crate::id::PeerName;
+use crate::node::Caller;
 use crate::quic::connection::endpoint::{self, Use};
 use crate::quic::{CertificateReloader, Credentials, EndpointError, Environment};
+use crate::rng::Seed;
 
 /// # Connecting
 impl Client {
@@ -34,22 +37,31 @@ impl Client {
         let (endpoint, renewable) = endpoint::open(environment, credentials, &Use::Client)?;
         let renewal = CertificateReloader::default();
         renewal.add(renewable);
+        let connections = Connections::new(endpoint, credentials.identity().cluster.clone());
+        let caller = credentials.identity().caller;
+        Ok(Client::over(Wire::Quic(connections), caller, renewal, config, environment.entropy))
+    }
+
+    pub(super) fn over(
+        wire: Wire,
+        caller: Caller,
+        renewal: CertificateReloader,
+        config: ClientConfig,
+        entropy: Seed,
+    ) -> Client {
         let shared = Shared {
             own_node: OnceLock::new(),
             has_transactions: AtomicBool::new(false),
             has_map: AtomicBool::new(false),
-            caller: credentials.identity().caller,
-            endpoint,
+            caller,
+            wire,
             renewal,
-            cluster: credentials.identity().cluster.clone(),
             clock: TokioClock::start(),
             patience: config.timeout,
-            node_connections: Mutex::default(),
-            failures: Arc::default(),
             nodes: Mutex::new(Nodes::new(config.addresses)),
-            jitter: Mutex::new(environment.entropy.stream("client backoff", 0)),
+            jitter: Mutex::new(entropy.stream("client backoff", 0)),
         };
-        Ok(Client { shared: Arc::new(shared), namespace: Namespace::default() })
+        Client { shared: Arc::new(shared), namespace: Namespace::default() }
     }
 
     /// Returns a client that adds `prefix`, such as `shop/`, to all of its keys.
@@ -69,7 +81,12 @@ impl Client {
     ///
     /// The outcome of requests in flight is unknown. The client cannot connect again.
     pub fn close(&self) {
-        self.shared.endpoint.close(VarInt::from_u32(0), b"the client was closed");
+        match &self.shared.wire {
+            Wire::Quic(connections) => {
+                connections.endpoint.close(VarInt::from_u32(0), b"the client was closed")
+            }
+            Wire::Simulated(transport, _) => transport.close(),
+        }
     }
 
     /// Returns a handle that replaces the client's certificate for new connections.

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, sleep_until, timeout_at};
 
+use crate::quic::signal::{SetOnDrop, Signal};
 use crate::quic::{Client, ClientError, ClientSession};
 
 /// Delay before a failed renewal is repeated.
@@ -65,10 +65,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 #[doc(alias("ttl", "keepalive", "ephemeral"))]
 pub struct Lease {
     session: ClientSession,
-    /// Closed when the lease is lost.
-    renewed: watch::Receiver<()>,
+    /// Whether the lease is no longer renewed.
+    stopped: Signal<bool>,
     /// For the lease of a guard: whether the guard's key was deleted, which counts as a loss of the lease.
-    place: Option<watch::Receiver<bool>>,
+    place: Option<Signal<bool>>,
     /// Maximum time to wait in the queue of a lock or another recipe; `None` waits indefinitely.
     patience: Option<Duration>,
     shared: Arc<Shared>,
@@ -111,17 +111,17 @@ impl Client {
         while session.time().until().is_none_or(|ends| ends <= self.now()) && self.now() < until {
             session = self.open_session(lifetime).await?;
         }
-        let (sender, renewed) = watch::channel(());
-        let task = tokio::spawn(renew(session.clone(), sender));
+        let stopped = Signal::new(false);
+        let task = tokio::spawn(renew(session.clone(), stopped.set_on_drop(true)));
         let shared =
             Shared { renewal: task.abort_handle(), places: AtomicU64::new(0), runtime: Handle::current() };
         let session = session.ending_when_dropped();
-        Ok(Lease { session, renewed, place: None, patience: None, shared: Arc::new(shared) })
+        Ok(Lease { session, stopped, place: None, patience: None, shared: Arc::new(shared) })
     }
 }
 
 /// Renews a session until it is lost.
-async fn renew(session: ClientSession, _renewed: watch::Sender<()>) {
+async fn renew(session: ClientSession, _stopped: SetOnDrop<bool>) {
     let client = session.client();
     while let Some(until) = session.time().until().filter(|until| client.now() < *until) {
         // Each command of the session renews it, too.
@@ -180,7 +180,7 @@ impl Lease {
     }
 
     /// Returns a clone of the lease that is also lost when the key of a guard is deleted.
-    pub(super) fn with_place(&self, place: watch::Receiver<bool>) -> Lease {
+    pub(super) fn with_place(&self, place: Signal<bool>) -> Lease {
         Lease { place: Some(place), ..self.clone() }
     }
 
@@ -197,7 +197,7 @@ impl Lease {
     /// Returns how long the lease remains valid without another renewal, or `None` if it is lost.
     #[must_use]
     pub fn remaining(&self) -> Option<Duration> {
-        if self.place.as_ref().is_some_and(|place| *place.borrow()) {
+        if self.place.as_ref().is_some_and(Signal::get) {
             return None;
         }
         let until = self.session.time().until()?;
@@ -209,26 +209,22 @@ impl Lease {
     /// Run the protected work in a `tokio::select!` with this future, so that the work is cancelled. This method is
     /// cancel safe.
     pub async fn lost(&self) {
-        let (mut renewed, mut place) = (self.renewed.clone(), self.place.clone());
         while let Some(remaining) = self.remaining() {
             tokio::select! {
                 biased;
                 () = sleep(remaining) => {}
-                closed = renewed.changed() => if closed.is_err() { return },
-                () = gone(&mut place) => return,
+                () = self.stopped.raised() => return,
+                () = gone(self.place.as_ref()) => return,
             }
         }
     }
 }
 
 /// Waits until the key of a guard is deleted. Never completes for a guard that was released.
-async fn gone(place: &mut Option<watch::Receiver<bool>>) {
-    let is_gone = match place {
-        Some(place) => place.wait_for(|gone| *gone).await.is_ok(),
-        None => false,
-    };
-    if !is_gone {
-        pending::<()>().await;
+async fn gone(place: Option<&Signal<bool>>) {
+    match place {
+        Some(place) => place.raised().await,
+        None => pending().await,
     }
 }
 

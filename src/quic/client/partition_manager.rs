@@ -18,13 +18,14 @@ mod follower;
 use core::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use self::follower::{Copy, Follower};
 use crate::client::{ClientError, PartitionError};
 use crate::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
+use crate::knobs::Knob;
 use crate::partition::controller::{Explanation, schedule};
 use crate::partition::hash::partition_of;
 use crate::partition::metadata::{
@@ -37,6 +38,7 @@ use crate::partition::planning;
 use crate::partition::retention::Retention;
 use crate::partition::{HashRing, RingError, RingNode};
 use crate::quic::Client;
+use crate::quic::signal::Signal;
 
 pub use self::follower::MetadataEvent;
 
@@ -207,7 +209,7 @@ pub struct PartitionManager {
     settings: PartitionSettings,
     copy: Arc<RwLock<Copy>>,
     /// Log index that the copy corresponds to.
-    at: watch::Receiver<LogIndex>,
+    at: Signal<LogIndex>,
     news: broadcast::Sender<MetadataEvent>,
     follower: JoinHandle<()>,
     /// Updates the copy on a refresh, concurrently with that task.
@@ -231,20 +233,12 @@ impl PartitionManager {
     pub async fn open(client: Client, settings: PartitionSettings) -> Result<PartitionManager, ClientError> {
         let (at, metadata) = client.metadata().await?;
         let copy = Arc::new(RwLock::new(Copy { at, metadata }));
-        let (sender, receiver) = watch::channel(at);
+        let at = Signal::new(at);
         let news = broadcast::channel(NEWS_KEPT).0;
-        let updates = Follower { client: client.clone(), copy: copy.clone(), at: sender, news: news.clone() };
+        let updates =
+            Follower { client: client.clone(), copy: copy.clone(), at: at.clone(), news: news.clone() };
         let follower = tokio::spawn(updates.clone().run());
-        Ok(PartitionManager {
-            client,
-            settings,
-            copy,
-            at: receiver,
-            news,
-            follower,
-            updates,
-            refreshed: None.into(),
-        })
+        Ok(PartitionManager { client, settings, copy, at, news, follower, updates, refreshed: None.into() })
     }
 
     /// Creates a topic, and places its replicas on the active nodes.
@@ -370,10 +364,10 @@ impl PartitionManager {
     #[doc(alias = "rebalance")]
     pub async fn start_plan(&self) -> Result<Option<PlanId>, PartitionError> {
         let changes: Vec<Change> = self.plan(Vec::new())?.changes;
-        let mut begun = None;
-        for (number, part) in changes.chunks(PLAN_PART).enumerate() {
-            let from = u32::try_from(number * PLAN_PART).unwrap_or(u32::MAX);
-            let is_last = number * PLAN_PART + part.len() == changes.len();
+        let (mut begun, length) = (None, Knob::PlanPart.or(PLAN_PART));
+        for (number, part) in changes.chunks(length).enumerate() {
+            let from = u32::try_from(number * length).unwrap_or(u32::MAX);
+            let is_last = number * length + part.len() == changes.len();
             let last = self.with_metadata(|metadata| metadata.last_plan());
             let which = begun.map_or(PlanPart::First { last }, |plan| PlanPart::Further { plan, from });
             let command = Command::SubmitPlan { part: which, changes: part.to_vec(), is_last };
@@ -517,11 +511,10 @@ impl PartitionManager {
 
     /// Waits, without a timeout, until at least `count` nodes are active and can host replicas.
     pub async fn wait_for_nodes(&self, count: usize) {
-        let mut at = self.at.clone();
         let is_active = |metadata: &Metadata| {
             metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count() >= count
         };
-        while !self.with_metadata(is_active) && at.changed().await.is_ok() {}
+        self.at.wait_for(|_| self.with_metadata(is_active).then_some(())).await;
     }
 
     /// Subscribes to changes of the metadata.
@@ -588,8 +581,7 @@ impl PartitionManager {
         let deadline = Instant::now() + self.client.patience();
         let ordered = self.client.propose_metadata(command).await?;
         // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
-        let mut at = self.at.clone();
-        let seen = at.wait_for(|at| *at >= ordered.at.index);
+        let seen = self.at.wait_for(|at| (at >= ordered.at.index).then_some(()));
         // After a timeout the copy is only behind. The command itself has been executed.
         let _ = timeout_at(deadline, seen).await;
         Ok(ordered.answer?)

@@ -16,7 +16,6 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
@@ -26,6 +25,7 @@ use super::watch::Watch;
 use crate::client::{Answered, Holding, Place, Queue, RECIPE_PREFIX, Rule, is_place, shares};
 use crate::id::LogIndex;
 use crate::kv::{Entry, Operation, Outcome, Range, Test, Transaction};
+use crate::quic::signal::Signal;
 use crate::quic::{Client, ClientError};
 
 /// Delay before a guard starts to watch its key. Most locks are released earlier.
@@ -170,17 +170,14 @@ impl Drop for LockGuard {
 }
 
 /// Watches the key of a guard until it is deleted.
-async fn follow_key(client: Client, mut holding: Holding, gone: watch::Sender<bool>) {
+async fn follow_key(client: Client, mut holding: Holding, gone: Signal<bool>) {
     sleep(FOLLOWED_AFTER).await;
     loop {
         let query = holding.query();
         let answer = |answer: &Answered| Ok(((), holding.answered(answer.applied, &answer.answer)?));
         match client.ask_map_for(&query, answer).await {
             Ok(()) => {}
-            Err(ClientError::LeaseLost) => {
-                gone.send_replace(true);
-                return;
-            }
+            Err(ClientError::LeaseLost) => return gone.set(true),
             Err(_) => sleep(PAUSE).await,
         }
     }
@@ -320,11 +317,11 @@ impl Lease {
             token = goes_on => token.map_err(of_lease)?,
             () = self.lost() => return Err(ClientError::LeaseLost),
         };
-        let (gone, place) = watch::channel(false);
+        let gone = Signal::new(false);
         let holding = Holding::new(taken.place.key().clone(), token);
         let follower =
-            self.runtime().spawn(follow_key(session.client().clone(), holding, gone)).abort_handle();
-        Ok(LockGuard { lease: self.with_place(place), taken, token, follower })
+            self.runtime().spawn(follow_key(session.client().clone(), holding, gone.clone())).abort_handle();
+        Ok(LockGuard { lease: self.with_place(gone), taken, token, follower })
     }
 
     /// Sets a text that identifies the owner of this lease, such as its host and process ID.

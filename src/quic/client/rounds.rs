@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::id::NodeId;
+use crate::quic::signal::{SetOnDrop, Signal};
 
 /// Maximum time that a round waits for the one before, in which a partition may be unable to commit.
 const WAIT_MAX: Duration = Duration::from_millis(50);
@@ -23,9 +23,9 @@ pub(super) struct Rounds(Mutex<BTreeMap<NodeId, Weak<Round>>>);
 
 /// Batches that leave together. The round is over when all of them have dropped it.
 pub(super) struct Round {
-    alive: watch::Sender<()>,
-    /// Closes when the round before is over.
-    before: Option<watch::Receiver<()>>,
+    over: SetOnDrop<bool>,
+    /// Whether the round before is over.
+    before: Option<Signal<bool>>,
     leaves_by: Instant,
     has_left: AtomicBool,
 }
@@ -34,8 +34,8 @@ impl Rounds {
     /// Waits until the next round for this node leaves.
     pub(super) async fn wait(&self, node: NodeId) -> Arc<Round> {
         let round = self.join(node);
-        if let Some(mut before) = round.before.clone() {
-            let _ = timeout_at(round.leaves_by, before.changed()).await;
+        if let Some(before) = &round.before {
+            let _ = timeout_at(round.leaves_by, before.raised()).await;
         }
         round.has_left.store(true, Ordering::Relaxed);
         round
@@ -46,10 +46,10 @@ impl Rounds {
         let last = all.entry(node).or_default();
         let before = match last.upgrade() {
             Some(open) if !open.has_left.load(Ordering::Relaxed) => return open,
-            before => before.map(|before| before.alive.subscribe()),
+            before => before.map(|before| before.over.signal.clone()),
         };
-        let (alive, leaves_by) = (watch::Sender::new(()), Instant::now() + WAIT_MAX);
-        let round = Arc::new(Round { alive, before, leaves_by, has_left: AtomicBool::new(false) });
+        let (over, leaves_by) = (Signal::new(false).set_on_drop(true), Instant::now() + WAIT_MAX);
+        let round = Arc::new(Round { over, before, leaves_by, has_left: AtomicBool::new(false) });
         *last = Arc::downgrade(&round);
         round
     }

@@ -4,7 +4,8 @@ use core::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::Client;
+use super::connections::Connections;
+use super::{Client, Wire};
 use crate::client::ClientError;
 use crate::enrollment::{Answer, Change, JoinRefusal, Order, TokenStatus};
 use crate::id::NodeId;
@@ -13,7 +14,7 @@ use crate::node::{Caller, Reply, Request};
 use crate::quic::tls::authority::Authority;
 use crate::quic::tls::credentials::{Credentials, CredentialsError};
 use crate::quic::tls::identity::Identity;
-use crate::quic::tls::token::JoinToken;
+use crate::quic::tls::token::{JoinToken, Secret, authority_hash};
 
 /// Pause before the leader is asked again whether a change is applied.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -47,11 +48,8 @@ impl Client {
     /// Fails if the cluster cannot be reached or rejects the request. The cluster may have stored the token anyway, but
     /// it cannot be used, because its secret is lost.
     pub async fn create_token(&self, uses: u32, lifetime: Duration) -> Result<JoinToken, TokenError> {
-        let unsigned =
-            || CredentialsError::Tls("none of the trusted CAs has signed this certificate".to_owned());
-        let authority = self.shared.endpoint.own_authority().ok_or_else(unsigned)?;
-        let token = JoinToken::generate(self.credentials().identity().cluster.clone(), authority);
-        let token = token.map_err(|error| CredentialsError::Tls(error.to_string()))?;
+        let token = self.draw_token()?;
+        let authority = token.authority;
         self.enroll(Order::Change(Change::Create { key: token.public_key(), authority, uses, lifetime }))
             .await?;
         Ok(token)
@@ -104,7 +102,31 @@ impl Client {
     }
 
     pub(in crate::quic) fn credentials(&self) -> Credentials {
-        self.shared.endpoint.credentials()
+        match &self.shared.wire {
+            Wire::Quic(connections) => connections.endpoint.credentials(),
+            Wire::Simulated(_, credentials) => credentials.clone(),
+        }
+    }
+
+    /// Generates a token that pins the CA of this client's certificate.
+    fn draw_token(&self) -> Result<JoinToken, CredentialsError> {
+        let failed = |reason: &str| CredentialsError::Tls(reason.to_owned());
+        let (credentials, mut secret) = (self.credentials(), Secret::default());
+        let authority = match &self.shared.wire {
+            Wire::Quic(Connections { endpoint, .. }) => {
+                endpoint
+                    .fill_randomly(&mut secret)
+                    .map_err(|_| failed("the system has no random numbers"))?;
+                endpoint.own_authority()
+            }
+            Wire::Simulated(..) => {
+                self.stream("join token").fill(&mut secret);
+                credentials.authorities.first().and_then(authority_hash)
+            }
+        };
+        let authority =
+            authority.ok_or_else(|| failed("none of the trusted CAs has signed this certificate"))?;
+        Ok(JoinToken::new(credentials.identity().cluster.clone(), authority, secret))
     }
 
     pub(in crate::quic) async fn enroll(&self, order: Order) -> Result<Answer, TokenError> {

@@ -20,10 +20,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::id::PeerName;
+use crate::quic::signal::Signal;
 
 /// A boxed future, as returned by trait objects.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -69,7 +69,7 @@ struct Name {
     /// Addresses in the last answer that had any.
     addresses: Vec<SocketAddr>,
     /// The lookup in progress.
-    lookup: Option<watch::Receiver<Option<Answer>>>,
+    lookup: Option<Signal<Option<Answer>>>,
 }
 
 /// Addresses of a name.
@@ -90,12 +90,8 @@ impl Names {
     ///
     /// The reason, if the name was never resolved, and cannot be now.
     pub(in crate::quic) async fn resolve(self: &Arc<Self>, name: &PeerName) -> Result<Found, Arc<io::Error>> {
-        let (mut lookup, earlier) = self.look_up(name);
-        let answer = async {
-            let answered = lookup.wait_for(Option::is_some).await;
-            let answer = answered.ok().and_then(|answer| answer.clone());
-            answer.unwrap_or_else(|| Err(Arc::new(io::Error::other("the lookup was cancelled"))))
-        };
+        let (lookup, earlier) = self.look_up(name);
+        let answer = lookup.wait_for(|answer| answer);
         let answer = if earlier.is_empty() {
             answer.await
         } else {
@@ -110,14 +106,15 @@ impl Names {
     }
 
     /// Begins a lookup, or joins the one in progress. Also returns the addresses of the last answer.
-    fn look_up(self: &Arc<Self>, name: &PeerName) -> (watch::Receiver<Option<Answer>>, Vec<SocketAddr>) {
+    fn look_up(self: &Arc<Self>, name: &PeerName) -> (Signal<Option<Answer>>, Vec<SocketAddr>) {
         let mut looked_up = self.looked_up();
         let known = looked_up.entry(name.clone()).or_default();
-        // A lookup whose resolver has panicked never ends.
-        if let Some(lookup) = known.lookup.clone().filter(|lookup| lookup.has_changed().is_ok()) {
+        // A lookup whose resolver has panicked has ended without being noted.
+        if let Some(lookup) = known.lookup.clone().filter(|lookup| lookup.get().is_none()) {
             return (lookup, known.addresses.clone());
         }
-        let (sender, lookup) = watch::channel(None);
+        let lookup = Signal::new(None);
+        let mut ends = lookup.set_on_drop(Some(Err(Arc::new(io::Error::other("the lookup was cancelled")))));
         known.lookup = Some(lookup.clone());
         let (names, name, answer) = (Arc::clone(self), name.clone(), self.resolver.resolve(name));
         let earlier = known.addresses.clone();
@@ -126,7 +123,8 @@ impl Names {
             let answer = timeout(LOOKUP_TIMEOUT, answer).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()));
             let answer = answer.map_err(Arc::new);
             names.note(name, &answer);
-            sender.send_replace(Some(answer));
+            ends.value = Some(answer);
+            drop(ends);
         });
         (lookup, earlier)
     }

@@ -15,10 +15,13 @@ pub(super) mod newcomer;
 pub(super) mod reception;
 
 use quinn::Connection;
+use rustls::pki_types::PrivateKeyDer;
 use serde::{Deserialize, Serialize};
 
 use crate::enrollment::{JoinRefusal, Newcomer};
-use crate::id::{NodeId, PeerName};
+use crate::id::{ClusterName, NodeId, PeerName};
+use crate::node::Caller;
+use crate::quic::{Credentials, Identity};
 use crate::wire::codec;
 
 #[derive(Deserialize, Serialize)]
@@ -52,6 +55,17 @@ pub struct Welcome {
     pub members: Vec<PeerName>,
     /// Settings that all nodes should share.
     pub settings: SharedSettings,
+}
+
+impl Welcome {
+    /// Returns the credentials of the node in a simulation, which has no files. `key` is its private key.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn credentials(&self, cluster: ClusterName, key: PrivateKeyDer<'static>) -> Credentials {
+        let authorities = self.authorities.iter().cloned().map(Into::into).collect();
+        let identity = Identity { caller: Caller::Node(self.node), cluster };
+        Credentials::new(authorities, vec![self.certificate.clone().into()], key, identity)
+    }
 }
 
 /// The settings that a joining node copies from the member that answered it.

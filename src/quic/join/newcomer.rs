@@ -2,15 +2,18 @@
 
 use core::time::Duration;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use quinn::Connection;
 use rcgen::{KeyPair, SigningKey as _};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Application, Outcome, Welcome, challenge};
-use crate::enrollment::{JoinRefusal, Newcomer};
+use super::reception::admit;
+use super::{Application, Outcome, SharedSettings, Welcome, challenge};
+use crate::enrollment::{JoinRefusal, Newcomer, PublicKey};
 use crate::id::{NodeId, PeerName};
+use crate::quic::Client;
 use crate::quic::connection::endpoint::Environment;
 use crate::quic::connection::endpoint::joining::{Applicant, NotConnected};
 use crate::quic::tls::token::JoinToken;
@@ -86,16 +89,38 @@ impl JoinConfig {
     pub async fn enroll(&self, environment: &Environment, key: &str) -> Result<Welcome, JoinError> {
         let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
         let applicant = Applicant::open(environment.clone(), self.token.clone())?;
+        let attempts = AtomicU64::new(0);
+        let attempt = || async {
+            let connection = self.connect(environment, &applicant, &attempts).await?;
+            exchange(&connection, &self.application(&connection, &key)?).await
+        };
+        let result = self.retry(attempt).await;
+        // So the member learns that the connection has ended, and why.
+        let _ = timeout_at(Instant::now() + PAUSE, applicant.quinn.wait_idle()).await;
+        result
+    }
+
+    /// Joins like [`enroll`](Self::enroll), in a simulation without TLS: `member` serves the request in this process.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`enroll`](Self::enroll).
+    #[doc(hidden)]
+    pub async fn enroll_simulated(&self, member: &Client, key: [u8; 32]) -> Result<Welcome, JoinError> {
+        self.retry(|| async { admit(self.newcomer(key), member, SharedSettings::default()).await.into() })
+            .await
+    }
+
+    /// Repeats an attempt until it succeeds, its failure is final, or the timeout expires.
+    async fn retry<F>(&self, attempt: impl Fn() -> F) -> Result<Welcome, JoinError>
+    where
+        F: Future<Output = Result<Welcome, JoinError>>,
+    {
         let (mut obstacle, mut since, mut is_reported) =
             ("no member answers".to_owned(), Instant::now(), false);
         let until = since + self.timeout.min(Duration::from_secs(u32::MAX.into()));
-        let mut attempts = 0;
-        let result = loop {
-            let attempt = async {
-                let connection = self.connect(environment, &applicant, &mut attempts).await?;
-                exchange(&connection, &self.application(&connection, &key)?).await
-            };
-            let error = match timeout_at(until, attempt).await {
+        loop {
+            let error = match timeout_at(until, attempt()).await {
                 Ok(Ok(welcome)) => break Ok(welcome),
                 Ok(Err(error)) => error,
                 Err(_) => break Err(JoinError::TooLate(obstacle)),
@@ -117,10 +142,16 @@ impl JoinConfig {
                 tracing::warn!("{obstacle}; still trying");
             }
             sleep(PAUSE).await;
-        };
-        // So the member learns that the connection has ended, and why.
-        let _ = timeout_at(Instant::now() + PAUSE, applicant.quinn.wait_idle()).await;
-        result
+        }
+    }
+
+    fn newcomer(&self, key: PublicKey) -> Newcomer {
+        Newcomer {
+            token: self.token.public_key(),
+            key,
+            address: self.address.clone(),
+            replaces: self.replaces,
+        }
     }
 
     /// Dials all addresses at once, and returns the first connection. The order changes, so no member is always the
@@ -129,7 +160,7 @@ impl JoinConfig {
         &self,
         environment: &Environment,
         applicant: &Applicant,
-        attempts: &mut u64,
+        attempts: &AtomicU64,
     ) -> Result<Connection, JoinError> {
         let (mut addresses, mut errors) = (Vec::new(), Vec::new());
         for name in &self.members {
@@ -138,12 +169,11 @@ impl JoinConfig {
                 Err(error) => errors.push(format!("{name}: {error}")),
             }
         }
-        let mut order = environment.entropy.stream("members", *attempts);
+        let mut order = environment.entropy.stream("members", attempts.load(Ordering::Relaxed));
         addresses.sort_by_cached_key(|_| order.draw());
         let mut dials = JoinSet::new();
         for address in addresses {
-            *attempts += 1;
-            let (applicant, attempt) = (applicant.clone(), *attempts);
+            let (applicant, attempt) = (applicant.clone(), attempts.fetch_add(1, Ordering::Relaxed) + 1);
             dials.spawn(async move { (address, applicant.connect(address, attempt).await) });
         }
         let mut stranger = None;
@@ -165,18 +195,23 @@ impl JoinConfig {
 
     fn application(&self, connection: &Connection, key: &KeyPair) -> Result<Application, JoinError> {
         let own = key.public_key_raw().try_into().map_err(|_| JoinError::Key)?;
-        let newcomer = Newcomer {
-            token: self.token.public_key(),
-            key: own,
-            address: self.address.clone(),
-            replaces: self.replaces,
-        };
+        let newcomer = self.newcomer(own);
         let signed = challenge(connection, &newcomer).ok_or(JoinRefusal::Forged)?;
         let signatures = [
             self.token.key_pair().sign(&signed).as_ref().to_vec(),
             key.sign(&signed).map_err(|_| JoinError::Key)?,
         ];
         Ok(Application { newcomer, signatures })
+    }
+}
+
+impl From<Outcome> for Result<Welcome, JoinError> {
+    fn from(outcome: Outcome) -> Result<Welcome, JoinError> {
+        match outcome {
+            Outcome::Welcome(welcome) => Ok(welcome),
+            Outcome::Refused(refusal) => Err(refusal.into()),
+            Outcome::Wait(reason) => Err(JoinError::TooLate(reason)),
+        }
     }
 }
 
@@ -188,9 +223,7 @@ async fn exchange(connection: &Connection, application: &Application) -> Result<
         codec::decode(&answer.read_to_end(ANSWER_BYTES_MAX).await.ok()?).ok()
     };
     match ask.await {
-        Some(Outcome::Welcome(welcome)) => Ok(welcome),
-        Some(Outcome::Refused(refusal)) => Err(refusal.into()),
-        Some(Outcome::Wait(reason)) => Err(JoinError::TooLate(reason)),
+        Some(outcome) => Outcome::into(outcome),
         None => Err(JoinError::TooLate(
             "the member has closed the connection; too many nodes may be joining at once".to_owned(),
         )),

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{Application, Outcome, SharedSettings, Welcome, challenge};
-use crate::enrollment::{Answer, JoinRefusal, Order};
+use crate::enrollment::{Answer, JoinRefusal, Newcomer, Order};
 use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
 use crate::quic::connection::endpoint::joining::REQUEST_BYTES_MAX;
@@ -81,6 +81,11 @@ async fn judge(
     if !is_proved {
         return Outcome::Refused(JoinRefusal::Forged);
     }
+    admit(newcomer, client, settings).await
+}
+
+/// Asks the leader to admit a joining node that has proved possession of its keys.
+pub(super) async fn admit(newcomer: Newcomer, client: &Client, settings: SharedSettings) -> Outcome {
     match timeout(LEADER_TIMEOUT, client.enroll(Order::Admit(newcomer))).await {
         Ok(Ok(Answer::Admitted(node, Some(certificate), members))) => {
             let authorities =

@@ -14,15 +14,17 @@ use tracing::Instrument as _;
 
 use crate::driver::recorder::{self, Recorder};
 use crate::driver::{
-    Clock, Driver, DriverError, Handle, Observer, Owner, SegmentStorage, StartReport, Storage, StorageError,
-    SystemFolder, ThreadDisk, TokioClock, Watched, inbox, open_or_quarantine, quarantine_store, watched,
+    Clock, Disk, Driver, DriverError, Handle, Observer, Owner, SegmentStorage, StartReport, Storage,
+    StorageError, SystemFolder, ThreadDisk, TokioClock, Watched, inbox, open_or_quarantine, quarantine_store,
+    watched,
 };
 use crate::flight::Key;
 use crate::id::{NodeId, PeerName};
 use crate::node::{Caller, Config, Durable, Node, StartError};
 use crate::quic::server::newcomers::Newcomers;
 use crate::quic::{
-    CertificateReloader, ConnectionLimits, Credentials, Environment, Identity, QuicTransport, TransportError,
+    BoxFuture, CertificateReloader, ConnectionLimits, Credentials, Environment, Identity, QuicTransport,
+    TransportError,
 };
 use crate::state_machine::StateMachine;
 
@@ -130,6 +132,11 @@ impl LaunchError {
     }
 }
 
+/// The event loop of a node.
+pub(super) type DriverTask = BoxFuture<Result<(), DriverError>>;
+/// The task that runs it.
+pub(super) type DriverHandle = JoinHandle<Result<(), DriverError>>;
+
 /// Ties the task of a node to a value that owns the node.
 #[derive(Default)]
 pub(super) struct Tether {
@@ -210,7 +217,8 @@ impl NodeBuilder {
         let gossip = gossip_bind.map(listen).transpose()?;
         drop(inside);
         let clock = TokioClock::start();
-        self.launch(Parts { seams, gossip, storage, durable, clock }, tether, state_machine, observer)
+        let parts = Parts { seams, gossip, storage, durable, clock };
+        self.launch(parts, (ThreadDisk::start, tokio::spawn), tether, state_machine, observer)
     }
 
     /// Starts the node like [`start`](NodeBuilder::start), but on the given sockets, store and clock.
@@ -232,12 +240,14 @@ impl NodeBuilder {
         St: Storage + Send + 'static,
         C: Clock + Send + 'static,
     {
-        self.launch(parts, Tether::default(), state_machine, observer)
+        self.launch(parts, (ThreadDisk::start, tokio::spawn), Tether::default(), state_machine, observer)
     }
 
-    fn launch<S, O, St, C>(
+    /// Starts the node. `start_disk` puts its store to work, and `spawn` runs its driver.
+    pub(super) fn launch<S, O, St, C, D>(
         self,
         parts: Parts<St, C>,
+        (start_disk, spawn): (impl FnOnce(St) -> io::Result<D>, impl FnOnce(DriverTask) -> DriverHandle),
         mut tether: Tether,
         state_machine: S,
         observer: O,
@@ -245,8 +255,8 @@ impl NodeBuilder {
     where
         S: StateMachine + Send + 'static,
         O: Observer<S> + Send + 'static,
-        St: Storage + Send + 'static,
         C: Clock + Send + 'static,
+        D: Disk + Send + 'static,
     {
         self.check_identity()?;
         // All tasks of the node start inside this span, so that each log line carries the node's ID.
@@ -279,14 +289,13 @@ impl NodeBuilder {
             let seams = gossip.ok_or(LaunchError::NoGossipSocket)?;
             transport = transport.with_gossip(&seams, &credentials)?;
         }
-        let disk =
-            ThreadDisk::start(storage).map_err(|error| system("cannot start the storage thread", error))?;
+        let disk = start_disk(storage).map_err(|error| system("cannot start the storage thread", error))?;
         let renewal = transport.certificate_reloader();
         let (watcher, watched) = watched();
         let driver = Driver::new(node, clock, transport, disk, (recorder, (watcher, observer)), receiver)
             .with_inputs(inputs);
         let run = async move { driver.run_until(tether.ends()).await };
-        let task = tokio::spawn(run.in_current_span());
+        let task = spawn(Box::pin(run.in_current_span()));
         Ok(RunningNode { handle, watched, task, renewal, recorder: trigger })
     }
 

@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
-use super::launch::{Tether, system};
-use crate::driver::{DriverError, Handle, Meter, Observer, Watched, recorder};
+use super::launch::{DriverHandle, DriverTask, Tether, system};
+use crate::driver::{Clock, Disk, DriverError, Handle, Meter, Observer, Watched, recorder};
 use crate::id::{ClusterName, NameError, NodeId, PeerName};
 use crate::kv::KeyValue;
 use crate::node::extension::NodeRequest;
@@ -24,7 +24,7 @@ use crate::quic::join::{SharedSettings, reception};
 use crate::quic::tls::authority::development_authority;
 use crate::quic::{
     CertificateReloader, Client, ClientConfig, Credentials, CredentialsError, EndpointError, Environment,
-    Identity, LaunchError, NodeBuilder, RunningNode, resolve,
+    Identity, LaunchError, NodeBuilder, Parts, RunningNode, resolve,
 };
 use crate::raft::{Timing, TimingError};
 use crate::state_machine::StateMachine;
@@ -304,6 +304,54 @@ impl RaftNode {
         let environment = Environment::system(SocketAddr::new(builder.bind.ip(), 0));
         let environment =
             environment.map_err(|error| system(&format!("cannot listen on {}", builder.bind), error))?;
+        let start = |builder: NodeBuilder, tether| async move {
+            // Reading the log blocks.
+            let started = spawn_blocking(move || {
+                builder.start_tethered(tether, state_machine, (observer, Meter::default()))
+            });
+            Ok(started.await.map_err(|_| RaftNodeError::Cancelled)??)
+        };
+        RaftNode::assemble(builder, environment, temporary, shared, start).await
+    }
+
+    /// Starts a node in the simulator, which supplies its sockets, disk and clock, and spawns its driver.
+    ///
+    /// `client` is the environment of the node's client. The node serves join requests.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`NodeBuilder::start_on`].
+    #[doc(hidden)]
+    pub async fn start_simulated<S, O, D, C>(
+        builder: NodeBuilder,
+        (parts, client): (Parts<D, C>, Environment),
+        spawn: impl FnOnce(DriverTask) -> DriverHandle,
+        state_machine: S,
+        observer: O,
+    ) -> Result<RaftNode, RaftNodeError>
+    where
+        S: StateMachine + Send + 'static,
+        O: Observer<S> + Send + 'static,
+        D: Disk + Send + 'static,
+        C: Clock + Send + 'static,
+    {
+        let start = |builder: NodeBuilder, tether| async move {
+            Ok(builder.launch(parts, (Ok, spawn), tether, state_machine, (observer, Meter::default()))?)
+        };
+        RaftNode::assemble(builder, client, None, Some(SharedSettings::default()), start).await
+    }
+
+    /// Opens the client of a node on `environment`, lets `start` start the node, and connects the two.
+    async fn assemble<F>(
+        builder: NodeBuilder,
+        environment: Environment,
+        temporary: Option<tempfile::TempDir>,
+        shared: Option<SharedSettings>,
+        start: impl FnOnce(NodeBuilder, Tether) -> F,
+    ) -> Result<RaftNode, RaftNodeError>
+    where
+        F: Future<Output = Result<RunningNode, RaftNodeError>>,
+    {
         let own_address = builder.config.address.clone();
         let addresses = [&own_address].into_iter().chain(&builder.config.peers).cloned().collect();
         let client = Client::open(
@@ -314,11 +362,7 @@ impl RaftNode {
         let (newcomers, reception) = shared.map(|settings| reception::open(client.clone(), settings)).unzip();
         let (owner, dropped) = oneshot::channel();
         let tether = Tether { owner: Some(dropped), _folder: temporary, newcomers };
-        // Reading the log blocks.
-        let started = spawn_blocking(move || {
-            builder.start_tethered(tether, state_machine, (observer, Meter::default()))
-        });
-        let running = started.await.map_err(|_| RaftNodeError::Cancelled)??;
+        let running = start(builder, tether).await?;
         client.attach(own_address, running.handle.clone());
         running.renewal.include(client.certificate_reloader());
         Ok(RaftNode { running, client, tasks: reception.into_iter().collect(), ended: None, _owner: owner })

@@ -79,7 +79,7 @@ impl Credentials {
         Ok(Credentials { authorities, chain, key: read_key(key)?, identity })
     }
 
-    pub(super) fn new(
+    pub(in crate::quic) fn new(
         authorities: Vec<CertificateDer<'static>>,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,

@@ -16,6 +16,9 @@ use crate::id::ClusterName;
 
 const PREFIX: &str = "rivven1-";
 
+/// The seed of a token's key pair.
+pub(in crate::quic) type Secret = [u8; 20];
+
 /// A secret that lets a new node join a cluster and get a certificate.
 ///
 /// Create one with [`Client::create_token`](crate::Client::create_token), and parse its text with [`str::parse`]. Treat
@@ -24,7 +27,7 @@ const PREFIX: &str = "rivven1-";
 pub struct JoinToken {
     pub(crate) cluster: ClusterName,
     pub(crate) authority: AuthorityHash,
-    secret: [u8; 20],
+    secret: Secret,
 }
 
 /// The error for a string that is not a valid [`JoinToken`].
@@ -33,6 +36,11 @@ pub struct JoinToken {
 pub struct MalformedToken;
 
 impl JoinToken {
+    pub(in crate::quic) fn new(cluster: ClusterName, authority: AuthorityHash, secret: Secret) -> JoinToken {
+        JoinToken { cluster, authority, secret }
+    }
+
+    #[cfg(any(test, feature = "config"))]
     pub(crate) fn generate(cluster: ClusterName, authority: AuthorityHash) -> std::io::Result<JoinToken> {
         let mut secret = [0; 20];
         getrandom::fill(&mut secret)?;

@@ -30,6 +30,11 @@ impl Records {
         self.told.clear();
     }
 
+    /// Records that all replicas are in sync, so that the earlier losses of disks no longer count.
+    pub fn is_whole(&mut self) {
+        self.lost.clear();
+    }
+
     /// Records that the disk of `node` was emptied. A partition that has lost `min_in_sync` disks is no longer
     /// checked, since they may have held the only copies of a record.
     pub fn emptied(&mut self, node: u64) {

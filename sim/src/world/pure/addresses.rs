@@ -1,14 +1,8 @@
-//! The IDs and gossip addresses of the nodes, by their numbers.
+//! The gossip addresses of the hosts.
 
 use core::net::{Ipv4Addr, SocketAddr};
 
-use rivven_cluster::id::NodeId;
-
 use crate::scenario::shape::GOSSIP_PORT;
-
-pub(super) fn node_id(node: u64) -> NodeId {
-    NodeId::new(node).expect("nodes are numbered from 1")
-}
 
 /// Returns the gossip address of a node.
 pub(super) fn address(node: u64) -> SocketAddr {

@@ -1,31 +1,35 @@
 //! The events of the pure world.
 
 use rivven_cluster::client::Failure;
-use rivven_cluster::id::WriteId;
-use rivven_cluster::node::{Input, Message, Reply, Request};
-use rivven_cluster::swim::{self, CallId, Question};
+use rivven_cluster::id::{PartitionId, WriteId};
+use rivven_cluster::node::{Caller, Input, Message, Reply, Request};
+use rivven_cluster::swim::{CallId, Question};
 
 use crate::world::names::Address;
 
-/// An event in the queue. `place` is the index of a fault in the plan.
+/// An event in the queue. `node` is the number of a host, and `place` the index of a fault in the plan.
 #[derive(Clone, Debug)]
 pub(super) enum Event {
-    /// A message arrives at a node.
-    Message { from: u64, to: u64, message: Message },
+    /// A message arrives at a host. `ids` are those of its sender and its receiver.
+    Message { ids: (u64, u64), to: u64, message: Message },
+    /// The link between two hosts can take more of the messages that wait for it.
+    LinkFree { path: (u64, u64) },
     /// A node dials a peer.
     Dial { node: u64, process: u64, peer: Address },
     /// A node detects that the process of a peer has ended.
     LinkLost { node: u64, process: u64, peer: Address },
     /// The disk of a node has completed a write.
     WriteDone { node: u64, process: u64, id: WriteId },
-    /// A snapshot, a read or a background job is done. The node receives its result as an input.
-    SnapshotDone { node: u64, process: u64, input: Input },
+    /// A process receives an input, such as the result of a read, a background job or a gossip request.
+    Input { node: u64, process: u64, input: Input },
+    /// The store of a node may have been idle for long enough to do its maintenance.
+    Tidy { node: u64, process: u64 },
+    /// A node checks whether its disk has room again.
+    Room { node: u64, process: u64 },
     /// A gossip datagram arrives.
     Datagram { from: u64, to: u64, bytes: Vec<u8> },
     /// A gossip question arrives. `asker` is the node that asks, its process, and the number of the call there.
     Asked { node: u64, asker: (u64, u64, CallId), question: Question },
-    /// A node receives the result of a gossip request, such as an answer, a timeout or a resolved name.
-    Gossip { node: u64, process: u64, input: swim::Input },
     /// A node reads its wall clock.
     Wall { node: u64, process: u64 },
     /// The timer of a node fires. Its deadline may have passed.
@@ -48,14 +52,10 @@ pub(super) enum Event {
     Outage { node: u64, process: u64 },
     /// A faulty member sends a forged message.
     Forge { place: usize },
-    /// An operator requests a change of the membership.
-    Operate { place: usize },
     /// An operator carries out a step of an operation on the whole cluster.
     Operation { place: usize },
-    /// The admin workload sends its next command.
-    Admin,
-    /// A producer or a consumer sends its next request.
-    Records,
+    /// The programs take a turn.
+    Programs,
     /// A node is restarted with another version.
     Version { node: u64 },
     /// A node has finished the work of its last step.
@@ -80,8 +80,10 @@ impl Event {
             Event::Dial { node, process, .. }
             | Event::LinkLost { node, process, .. }
             | Event::WriteDone { node, process, .. }
-            | Event::SnapshotDone { node, process, .. }
-            | Event::Gossip { node, process, .. }
+            | Event::Input { node, process, .. }
+            | Event::Tidy { node, process }
+            | Event::Room { node, process }
+            | Event::Wall { node, process }
             | Event::Timer { node, process } => Some((*node, Some(*process))),
             _ => None,
         }
@@ -98,9 +100,25 @@ pub(super) struct Attempt {
     pub(super) number: u64,
     /// Node that gets the request.
     pub(super) node: u64,
+    pub(super) caller: Caller,
+    /// Whether the client runs in the process of that node, so that there is no network between them.
+    pub(super) is_local: bool,
+    /// Partition whose records the request concerns.
+    pub(super) partition: Option<PartitionId>,
 }
 
 impl Attempt {
+    /// Creates an attempt of an ordinary client, over the network.
+    pub(super) fn new(client: u64, (request, number): (u64, u64), node: u64, content: &Request) -> Attempt {
+        let partition = if let Request::Ask { partition, .. } = content { Some(*partition) } else { None };
+        Attempt { client, request, number, node, caller: Caller::Client, is_local: false, partition }
+    }
+
+    /// Returns the lane of its client in the report. All programs share one.
+    pub(super) fn lane(self) -> u64 {
+        self.client.min(super::programs::FIRST_CLIENT)
+    }
+
     /// Returns a number that identifies the attempt among those of its client.
     pub(super) fn tells(self) -> u64 {
         self.request << 16 | self.number

@@ -11,7 +11,6 @@ use rivven_cluster::raft::{
 };
 use rivven_cluster::rng::Stream;
 
-use super::addresses::node_id;
 use super::event::Event;
 use super::process::Process;
 use super::{MILLISECOND, World};
@@ -20,6 +19,7 @@ use crate::faults::{Fault, FaultKind};
 use crate::reachable;
 use crate::runtime::choice::Draw;
 use crate::workload::app::Application;
+use crate::world::identities::node_id;
 
 /// Node ID that no member has.
 const STRANGER: u64 = 99;
@@ -76,11 +76,10 @@ impl<A: Application> World<A> {
         let process = self.host(victim).process.as_ref()?;
         let (standing, indexes) = (process.standing()?, process.indexes()?);
         let third = (1..=nodes).find(|node| *node != forger && *node != victim).unwrap_or(STRANGER);
-        let victim = Victim { id: node_id(victim), standing, indexes, third: node_id(third) };
-        let (from, to) = (node_id(forger), victim.id);
-        let (from, message) = invent(from, &victim, choices);
+        let [from, id, third] = [forger, victim, third].map(|host| node_id(self.roster.id(host)));
+        let (from, message) = invent(from, &Victim { id, standing, indexes, third }, choices);
         let told = message.clone();
-        self.deliver(to.value(), Input::Message { from, message: NodeMessage::Raft(message) });
+        self.deliver(victim, Input::Message { from, message: NodeMessage::Raft(message) });
         Some(told)
     }
 }

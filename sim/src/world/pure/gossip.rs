@@ -7,13 +7,14 @@ use rivven_cluster::id::PeerName;
 use rivven_cluster::node::Input;
 use rivven_cluster::swim::{self, CallId, Question, Target, WallSeconds};
 
-use super::addresses::{address, node_id, node_of};
+use super::addresses::{address, node_of};
 use super::event::Event;
 use super::{MICROSECOND, MILLISECOND, SECOND, World};
 use crate::faults::{Fate, FaultKind, Host};
 use crate::observe::trace::Record;
 pub(super) use crate::quic::clock::WALL;
 use crate::workload::app::Application;
+use crate::world::identities::node_id;
 use crate::world::names::Address;
 
 /// Interval at which a node reads its wall clock, in nanoseconds.
@@ -31,27 +32,26 @@ impl<A: Application> World<A> {
             return;
         }
         self.queue.push(now + WALL_INTERVAL, Event::Wall { node, process });
-        if self.host(node).waiting.is_none() {
-            self.read_wall_clock(node);
-        }
+        let input = self.read_wall_clock(node);
+        self.feed(node, input);
     }
 
-    fn read_wall_clock(&mut self, node: u64) {
+    fn read_wall_clock(&mut self, node: u64) -> Input {
         let seconds = i64::try_from(WALL + self.now / SECOND).unwrap_or(i64::MAX);
         let seconds = seconds.saturating_add(self.host(node).wall_ahead).max(0);
-        let wall = WallSeconds(u32::try_from(seconds).unwrap_or(u32::MAX));
-        self.feed(node, Input::WallClock(wall));
+        Input::WallClock(WallSeconds(u32::try_from(seconds).unwrap_or(u32::MAX)))
     }
 
     /// Sets the error of a node's wall clock, and lets the node read the clock.
     pub(super) fn set_wall_clock(&mut self, node: u64, ahead: i64, fault: u64) {
         self.host(node).wall_ahead = ahead;
-        self.checkers.misled(node);
+        self.checkers.misled(self.roster.id(node));
         let host = self.host(node);
-        if host.process.is_some() && host.waiting.is_none() {
+        if host.process.is_some() && !host.is_paused {
+            let process = host.started;
             self.effects.count(fault, FaultKind::WallClock);
-            self.read_wall_clock(node);
-            self.drain(node);
+            let input = self.read_wall_clock(node);
+            self.dispatch(Event::Input { node, process, input });
         }
     }
 
@@ -100,7 +100,7 @@ impl<A: Application> World<A> {
 
     fn tell_later(&mut self, micros: u64, node: u64, process: u64, input: swim::Input) {
         let at = self.now + micros * MICROSECOND;
-        self.queue.push(at, Event::Gossip { node, process, input });
+        self.queue.push(at, Event::Input { node, process, input: Input::Gossip(input) });
     }
 
     /// Returns the delay of each copy that arrives, in microseconds. It is empty if the message is lost. A stream

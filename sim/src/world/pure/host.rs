@@ -28,8 +28,10 @@ pub(super) struct Host<M> {
     pub(super) wall_ahead: i64,
     /// Whether a fault of the plan keeps the node from starting.
     pub(super) is_off: bool,
-    /// Whether the node is out for good: it was removed or lost, or it refuses to start on its disk.
-    pub(super) is_out: bool,
+    /// Whether a fault has installed the program of another application.
+    pub(super) is_impostor: bool,
+    /// Whether the process is receiving a batch of inputs.
+    pub(super) is_batching: bool,
     /// Events that wait until the process resumes. `Some` while the process is paused or busy.
     pub(super) waiting: Option<Vec<Event>>,
     /// Whether a fault pauses the process.
@@ -69,7 +71,8 @@ impl<M: StateMachine> Host<M> {
             clock: Skew::start(0),
             wall_ahead: 0,
             is_off: false,
-            is_out: false,
+            is_impostor: false,
+            is_batching: false,
             waiting: None,
             is_paused: false,
             works_until: 0,
@@ -88,6 +91,7 @@ impl<M: StateMachine> Host<M> {
 
     pub(super) fn fork<A: Application<Machine = M>>(&self, app: &A, is_watched: bool) -> Option<Host<M>> {
         let process = match &self.process {
+            Some(_) if self.is_impostor => return None,
             Some(process) => Some(process.fork(app, is_watched)?),
             None => None,
         };
@@ -99,7 +103,8 @@ impl<M: StateMachine> Host<M> {
             clock: self.clock,
             wall_ahead: self.wall_ahead,
             is_off: self.is_off,
-            is_out: self.is_out,
+            is_impostor: self.is_impostor,
+            is_batching: self.is_batching,
             waiting: self.waiting.clone(),
             is_paused: self.is_paused,
             works_until: self.works_until,

@@ -3,7 +3,7 @@
 use rivven_cluster::node::{Event, Message, Output, Reply};
 
 use super::process::Process;
-use super::{MILLISECOND, SECOND, World};
+use super::{MILLISECOND, SECOND, World, place};
 use crate::reachable;
 use crate::report::NodeView;
 use crate::workload::app::Application;
@@ -28,8 +28,7 @@ pub(super) fn concerns_partitions(output: &Output) -> bool {
 impl<A: Application> World<A> {
     /// Draws the present state of a node into the report.
     pub(super) fn draw(&mut self, node: u64) {
-        let place = usize::try_from(node - 1).unwrap_or_default();
-        if let Some(machine) = self.hosts[place].process.as_ref().and_then(Process::node) {
+        if let Some(machine) = self.hosts[place(node)].process.as_ref().and_then(Process::node) {
             self.trace.draw(|picture| picture.settled(self.now, node, NodeView::of(machine)));
         }
     }
@@ -38,8 +37,13 @@ impl<A: Application> World<A> {
     ///
     /// Peers and clients see only outputs. So the state after a step without one is checked together with the next steps.
     pub(super) fn judge_step(&mut self, node: u64, outputs: u64) {
-        let judged_at = self.host(node).judged_at;
-        if outputs > 0 || self.now >= judged_at + JUDGED_AFTER {
+        let (id, host) = (self.roster.id(node), &self.hosts[place(node)]);
+        let Some(process) = &host.process else { return };
+        self.checkers.stepped(id, process.standing(), process.indexes());
+        if let Some(machine) = process.node() {
+            self.checkers.judge_read_lease(id, machine, host.clock.local(self.now));
+        }
+        if outputs > 0 || self.now >= host.judged_at + JUDGED_AFTER {
             self.judge(node, outputs);
         }
     }
@@ -48,31 +52,33 @@ impl<A: Application> World<A> {
     ///
     /// Checks that look at all partitions run after steps whose outputs concern any, and otherwise from time to time.
     pub(super) fn judge(&mut self, node: u64, outputs: u64) {
-        let place = usize::try_from(node - 1).unwrap_or_default();
-        let is_crowded = self.scenario.shape.is_crowded();
-        let host = &mut self.hosts[place];
-        host.judged_at = self.now;
+        let (id, is_crowded) = (self.roster.id(node), self.scenario.shape.is_crowded());
+        let host = &mut self.hosts[place(node)];
         let interval = if is_crowded { SECOND } else { JUDGED_AFTER };
+        let is_due = self.now / interval != core::mem::replace(&mut host.judged_at, self.now) / interval;
         let looks_at_all = (host.has_news && !is_crowded) || self.now >= host.looked_at + interval;
         if looks_at_all {
             (host.looked_at, host.has_news) = (self.now, false);
         }
         let Some(process) = &mut host.process else { return };
         let executed = process.take_executed();
-        self.checkers.executed(&self.app, node, &executed);
+        self.checkers.executed(&self.app, id, &executed);
         if let (Some(machine), false) = (process.node(), executed.is_empty()) {
-            self.checkers.holds(&self.app, node, machine.state_machine().machine());
+            self.checkers.holds(&self.app, id, machine.state_machine().machine());
         }
         self.trace.draw(|picture| {
             executed.iter().for_each(|executed| picture.executed(self.now, node, &self.app, executed));
         });
-        self.checkers.sessions_ended(node, &process.take_ended());
-        self.checkers.settled(node, outputs, process.standing(), process.indexes());
+        if self.app.releases() > 1 && executed.iter().any(|executed| executed.version > 1) {
+            reachable!(self.marks, VersionRaised);
+        }
+        self.checkers.sessions_ended(id, &process.take_ended());
+        self.checkers.settled(id, outputs, process.standing(), process.indexes());
         if let Some(standing) = process.standing().filter(|_| process.has_committed_in_its_term()) {
-            self.checkers.shows_token(node, standing.term);
+            self.checkers.shows_token(id, standing.term);
         }
         let Some(machine) = process.node() else {
-            return self.checkers.shows_replicas(node, &process.shown_replicas());
+            return self.checkers.shows_replicas(id, &process.shown_replicas());
         };
         if looks_at_all {
             machine.assert_invariants();
@@ -80,12 +86,15 @@ impl<A: Application> World<A> {
         if machine.commands_waiting() > 0 {
             reachable!(self.marks, CommandsWaited);
         }
-        self.checkers.gossips(node, machine.gossip());
+        self.checkers.gossips(id, machine.gossip());
         if looks_at_all {
-            self.checkers.replicates(node, machine.replicas(), machine.metadata());
+            self.checkers.replicates(id, machine.replicas(), machine.metadata());
         }
-        if looks_at_all && self.checkers.knows(node, machine.metadata()) {
+        if looks_at_all && self.checkers.knows(id, machine.metadata()) {
             self.marks.observe_metadata(machine.metadata());
+        }
+        if is_due || machine.halted().is_some() {
+            self.checkers.examine(id, machine);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The pure world, which drives the sans-IO protocols from an event queue, without async, threads or sockets.
+//! The pure world, which drives the sans-IO protocols from an event queue, without threads or sockets.
 //!
 //! It runs much faster than real time, and its network is harsher than a real one: individual messages between nodes
 //! are lost, duplicated and reordered. QUIC would hide most of this, but the [`Node`] must tolerate it.
@@ -6,13 +6,13 @@
 //! ```text
 //!            ┌────────────── Queue: (time, event) ──────────────┐
 //!            │                                                  │
-//!   Message ─┤► network: network faults ─► fate                 │
-//!   Datagram ┤► gossip:  same faults, own random draws          │
-//!   Timer ───┤► nodes:   skewed clock ─► Node ─► outputs ───────┤► more events
-//!   WriteDone┤► disk:    batches, or a faulty real store        │
-//!   Answer ──┤► clients: the client machine, the history        │
-//!   Records ─┤► records: producers and consumers on nodes       │
-//!   Switch ──┤► play:    the plan of faults                     │
+//!   Message ─┤► network:  bandwidth and queue ─► faults ─► fate │
+//!   Datagram ┤► gossip:   same faults, own random draws         │
+//!   Timer ───┤► nodes:    skewed clock ─► Node ─► outputs ──────┤► more events
+//!   WriteDone┤► disks:    batches, or a faulty real store       │
+//!   Answer ──┤► clients:  the client machine, the history       │
+//!   Programs ┤► programs: the async client, on a paused clock   │
+//!   Switch ──┤► play:     the plan of faults                    │
 //!            └──────────────────────────────────────────────────┘
 //!                  every input and output ─► checkers, trace, coverage marks
 //! ```
@@ -23,21 +23,25 @@
 //! [`Node`]: rivven_cluster::node::Node
 
 mod addresses;
-mod admin;
 mod clients;
+mod decay;
+mod disks;
 mod event;
 mod forge;
 mod gossip;
 mod host;
 mod judge;
+mod lifecycle;
+mod links;
 mod network;
 mod nodes;
 mod operations;
-mod operator;
+mod orders;
 mod phases;
 mod play;
 mod process;
-mod records;
+mod programs;
+mod requests;
 mod versions;
 mod work;
 mod worker;
@@ -46,20 +50,20 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::flight::{Ring, Tape};
-use rivven_cluster::id::RequestId;
-use rivven_cluster::node::Input;
+use rivven_cluster::knobs::Knobs;
 use rivven_cluster::rng::Seed;
 
 use self::clients::Client;
 use self::event::Event;
 use self::host::Host;
-use self::process::Process;
-use self::records::Asked;
+use self::links::Link;
 use super::names::Names;
+use super::phases::Phases;
+use super::roster::Roster;
 use super::{Options, Report};
-use crate::checkers::{Checkers, Rule};
-use crate::faults::{Effects, Fault, NetworkFaults, lost_nodes};
-use crate::observe::coverage::{Coverage, Mark};
+use crate::checkers::Checkers;
+use crate::faults::{Effects, NetworkFaults};
+use crate::observe::coverage::Coverage;
 use crate::observe::trace::Trace;
 use crate::releases::Release;
 use crate::runtime::arrivals::Arrivals;
@@ -69,19 +73,19 @@ use crate::scenario::Scenario;
 use crate::storage::offline::Copy;
 use crate::workload::app::Application;
 use crate::workload::history::History;
-use crate::workload::records::Workload;
-use crate::workload::upgrades::Upgrades;
+use crate::workload::stage::Stage;
 
-/// Interval between the checks whether the run is over, in nanoseconds.
-const CHECK_INTERVAL: u64 = 100 * MILLISECOND;
 /// One second in nanoseconds.
 const SECOND: u64 = 1000 * MILLISECOND;
 /// One millisecond in nanoseconds.
 const MILLISECOND: u64 = 1_000_000;
 /// One microsecond in nanoseconds.
 const MICROSECOND: u64 = 1000;
-/// One run in this many also searches for a linearization of each register.
-const SAMPLE: u64 = 8;
+
+/// Returns the index of a host or a client, which are numbered from 1.
+fn place(number: u64) -> usize {
+    usize::try_from(number - 1).unwrap_or_default()
+}
 
 /// Returns the key of the random stream for the pauses of a client. The key of a node is its number.
 fn client_key(client: u64) -> u64 {
@@ -99,8 +103,9 @@ pub struct World<A: Application> {
     /// Release that the nodes run before their upgrade. `None` is the present one with a lower feature level.
     release: Option<Release>,
     app: A,
-    /// Releases of the application's program on each node.
-    upgrades: Upgrades,
+    roster: Roster,
+    knobs: Knobs,
+    phases: Phases,
     seed: Seed,
     /// Simulated time since the start, in nanoseconds.
     now: u64,
@@ -111,23 +116,27 @@ pub struct World<A: Application> {
     choices: Choices,
     hosts: Vec<Host<A::Machine>>,
     clients: Vec<Client<A::Memory>>,
+    /// `None` without programs, and once all have ended.
+    programs: Option<programs::Running>,
+    stage: Stage,
+    /// Clients with the hosts to which they are connected.
+    connected: BTreeSet<(u64, u64)>,
+    /// The link from each host to each other one, if bandwidth is limited.
+    links: BTreeMap<(u64, u64), Link>,
     arrivals: Arrivals,
     checkers: Checkers,
     history: History,
     trace: Trace,
     effects: Effects,
     marks: Coverage,
-    /// Membership changes that an operator has requested, by the index of the fault in the plan.
+    /// Forced recoveries that have begun, by the index of the fault in the plan.
     asked: BTreeSet<usize>,
     /// Host names that are valid at this time.
     names: Names,
-    /// The host that is a clone, and the node that it was copied from.
-    twin: Option<(u64, u64)>,
+    /// The host of which the spare one is a clone.
+    cloned: Option<u64>,
     /// Backups, by the index of the restore in the plan of faults.
     backups: BTreeMap<usize, Copy>,
-    /// State of the producers and consumers. Their requests in progress are in `asked_records`.
-    records: Workload,
-    asked_records: BTreeMap<RequestId, Asked>,
     events: u64,
     elections: u64,
     restarts: u64,
@@ -148,23 +157,19 @@ impl<A: Application> World<A> {
         let network_faults = NetworkFaults::new(seed.child("weather", 0), shape.nodes, low..high);
         let gossip_faults = NetworkFaults::new(seed.child("gossip weather", 0), shape.nodes, low..high);
         let hosts = (1..=shape.nodes + 1).map(|_| Host::new(shape.store)).collect();
-        let mut ignored = options.ignored;
-        if shape.is_crowded() {
-            // Checking thousands of replicas after each step would take hours.
-            ignored.insert(Rule::Records);
-        }
-        let mut checkers = Checkers::new(shape.founders(), ignored);
-        for window in &scenario.faults {
-            if let Fault::Forgery { node } = window.fault {
-                checkers.expect_forgeries_of(node);
-            }
-        }
+        let checkers =
+            Checkers::of(&scenario, &app, options.ignored).excusing_known_failures(!options.is_strict);
         let network_faults = network_faults.without_copies_for_clients();
-        let upgrades = Upgrades::draw(seed.child("upgrades", 0), shape, app.releases());
         let mut world = World {
             clients: Vec::new(),
+            roster: Roster::new(&scenario, &app),
+            knobs: shape.knobs(),
+            phases: Phases::default(),
+            programs: None,
+            stage: Stage::new(shape, &scenario.faults),
+            connected: BTreeSet::new(),
+            links: BTreeMap::new(),
             app,
-            upgrades,
             seed,
             now: 0,
             queue: Queue::default(),
@@ -180,10 +185,8 @@ impl<A: Application> World<A> {
             marks: Coverage::default(),
             asked: BTreeSet::new(),
             names: Names::default(),
-            twin: None,
+            cloned: None,
             backups: BTreeMap::new(),
-            records: Workload::new(seed.child("records", 0)),
-            asked_records: BTreeMap::new(),
             events: 0,
             elections: 0,
             restarts: 0,
@@ -206,10 +209,14 @@ impl<A: Application> World<A> {
         self
     }
 
-    /// Returns an equal world that continues independently. Returns `None` if the disks use a production store, which
-    /// cannot be copied while it is open, or if a node has just halted.
+    /// Returns an equal world that continues independently. Returns `None` if the disks use a production store or if
+    /// programs run, which cannot be copied, or if a node has just halted.
     #[must_use]
     pub fn fork(&self) -> Option<World<A>> {
+        if self.programs.is_some() {
+            return None;
+        }
+        let _knobs = self.knobs.enter();
         let hosts: Option<Vec<_>> =
             self.hosts.iter().map(|host| host.fork(&self.app, self.is_watched)).collect();
         Some(World {
@@ -217,7 +224,13 @@ impl<A: Application> World<A> {
             release: self.release.clone(),
             scenario: self.scenario.clone(),
             app: self.app.clone(),
-            upgrades: self.upgrades.clone(),
+            roster: self.roster.clone(),
+            knobs: self.knobs,
+            phases: self.phases,
+            programs: None,
+            stage: self.stage.clone(),
+            connected: self.connected.clone(),
+            links: self.links.clone(),
             seed: self.seed,
             now: self.now,
             queue: self.queue.clone(),
@@ -233,10 +246,8 @@ impl<A: Application> World<A> {
             marks: self.marks.clone(),
             asked: self.asked.clone(),
             names: self.names,
-            twin: self.twin,
+            cloned: self.cloned,
             backups: self.backups.clone(),
-            records: self.records.clone(),
-            asked_records: self.asked_records.clone(),
             events: self.events,
             elections: self.elections,
             restarts: self.restarts,
@@ -250,14 +261,18 @@ impl<A: Application> World<A> {
     /// Replaces every running node by a copy that is decoded from its encoded image. The copy must behave the same,
     /// down to each record of the trace. Returns the total length of the images in bytes.
     pub fn write_nodes_down(&mut self) -> usize {
-        let processes = self.hosts.iter_mut().filter_map(|host| host.process.as_mut());
+        let _knobs = self.knobs.enter();
+        let processes =
+            self.hosts.iter_mut().filter(|host| !host.is_impostor).filter_map(|host| host.process.as_mut());
         processes.map(|process| process.write_down(&self.app, self.is_watched)).sum()
     }
 
     /// Returns what was recorded of each running node since the last call. Starts to record the other nodes in a
     /// `new` ring.
     pub fn take_tapes(&mut self, new: impl Fn() -> Ring) -> Vec<Tape> {
-        let processes = self.hosts.iter_mut().filter_map(|host| host.process.as_mut());
+        let _knobs = self.knobs.enter();
+        let processes =
+            self.hosts.iter_mut().filter(|host| !host.is_impostor).filter_map(|host| host.process.as_mut());
         processes.filter_map(|process| process.take_tape(&new)).collect()
     }
 
@@ -276,7 +291,7 @@ impl<A: Application> World<A> {
                 return false;
             }
         }
-        !self.is_over && self.checkers.violation().is_none()
+        !self.is_over && !self.checkers.has_failed()
     }
 
     /// Replaces the seed of all later random draws: delays, losses, the calls of clients, the latency of disks, and
@@ -288,17 +303,20 @@ impl<A: Application> World<A> {
         self.gossip_faults.redraw(seed.child("gossip weather", 0));
         self.choices = Choices::new(seed.child("choices", 0));
         self.redraw_clients();
+        self.stage.redraw(seed.child("programs", 0));
     }
 
     /// Handles the next event. Returns `false` if the run is over.
     pub fn step(&mut self) -> bool {
-        if self.is_over || self.checkers.violation().is_some() {
+        if self.is_over || self.checkers.has_failed() {
             return false;
         }
         let Some((at, event)) = self.queue.pop() else { return false };
         debug_assert!(at >= self.now, "time goes forward");
         self.now = at;
         self.events += 1;
+        self.checkers.note_time(at);
+        let _knobs = self.knobs.enter();
         self.dispatch(event);
         true
     }
@@ -324,27 +342,23 @@ impl<A: Application> World<A> {
             hash: self.trace.hash(),
             undecided: self.undecided,
             forgiven: self.checkers.has_forgiven(),
+            known_failure: self.checkers.known_failure(),
             violation: self.checkers.violation().cloned(),
         }
     }
 
     fn set_the_stage(&mut self) {
-        // The last host is reserved for the clone of a node.
-        self.host(self.scenario.shape.nodes + 1).is_out = true;
         for node in 1..=self.scenario.shape.nodes {
             let delay = self.pause(node, 0, 200);
             let arrives = self.scenario.shape.arrives(node) * MILLISECOND;
             self.queue.push(arrives + delay, Event::Start { node });
         }
-        self.add_clients();
-        if self.scenario.shape.beat_interval > 0 {
-            self.queue.push(MILLISECOND, Event::Admin);
-            self.queue.push(MILLISECOND, Event::Records);
-        }
+        (1..=self.scenario.shape.clients).for_each(|client| self.add_client(client));
+        self.start_programs();
         if self.scenario.shape.backlog > 0 {
             self.queue.push(6000 * MILLISECOND, Event::Flood);
         }
-        for (at, node) in self.scenario.shape.changes_version().into_iter().chain(self.upgrades.steps()) {
+        for (at, node) in self.roster.version_changes() {
             self.queue.push(at * MILLISECOND, Event::Version { node });
         }
         self.plan_switches();
@@ -366,17 +380,19 @@ impl<A: Application> World<A> {
             }
         }
         match event {
-            Event::Message { from, to, message } => self.message_arrives(from, to, message),
+            Event::Message { ids, to, message } => self.message_arrives(ids, to, message),
+            Event::LinkFree { path } => self.link_is_free(path),
             Event::Dial { node, process, peer } => self.dial(node, process, peer),
             Event::LinkLost { node, process, peer } => self.link_is_lost(node, process, peer),
             Event::WriteDone { node, id, .. } => self.write_is_done(node, id),
-            Event::SnapshotDone { node, input, .. } => self.snapshot_is_done(node, input),
+            Event::Input { node, input, .. } => self.input_arrives(node, input),
+            Event::Tidy { node, process } => self.tidy(node, process),
+            Event::Room { node, process } => self.check_room(node, process),
             Event::Datagram { from, to, bytes } => self.datagram_arrives(from, to, bytes),
             Event::Asked { node, asker, question } => self.question_arrives(node, asker, question),
-            Event::Gossip { node, input, .. } => self.deliver(node, Input::Gossip(input)),
             Event::Wall { node, process } => {
                 self.tell_wall(node, process);
-                self.drain(node);
+                self.complete_step(node);
             }
             Event::Timer { node, .. } => self.timer_fires(node),
             Event::Request { node, attempt, request } => self.request_arrives(node, attempt, request),
@@ -388,71 +404,14 @@ impl<A: Application> World<A> {
             Event::Cut { place } => self.cut_power(place),
             Event::Outage { node, process } => self.outage(node, process),
             Event::Forge { place } => self.forge(place),
-            Event::Operate { place } => self.operate(place),
             Event::Operation { place } => self.go_on_with_operation(place),
-            Event::Admin => self.look_after_partitions(),
-            Event::Records => self.move_records(),
+            Event::Programs => self.run_programs(),
             Event::Version { node } => self.change_version(node),
             Event::Worked { node, process } => self.has_worked(node, process),
             Event::Flood => self.flood(),
             Event::Phase => self.end_phase(),
             Event::Check => self.check(),
         }
-    }
-
-    /// Ends the run when every client has its answer and every node that is not lost has caught up.
-    fn check(&mut self) {
-        if self.is_over {
-            return;
-        }
-        if self.is_watched {
-            for node in 1..=self.scenario.shape.nodes {
-                self.host(node).has_news = true;
-                self.judge(node, 0);
-            }
-        }
-        let lost = self.lost();
-        let run = (1..).zip(&self.hosts).all(|(node, host)| host.process.is_some() || lost.contains(&node));
-        let are_idle = run && self.records.is_idle();
-        let are_idle = are_idle && self.clients.iter().all(Client::is_idle);
-        let is_late = self.now >= self.scenario.shape.ends * MILLISECOND;
-        let converged =
-            if self.is_watched { self.checkers.have_converged(&self.scenario.shape, &lost) } else { Ok(()) };
-        let converged =
-            converged.and(are_idle.then_some(()).ok_or("a client or a node still works".to_owned()));
-        if converged.is_ok() {
-            self.finish();
-        } else if let (true, Err(what)) = (is_late, converged) {
-            self.checkers.broken(Rule::Liveness, format!("not caught up in the end: {what}"));
-            self.finish();
-        } else {
-            self.queue.push(self.now + CHECK_INTERVAL, Event::Check);
-        }
-    }
-
-    /// Returns the nodes that never serve again under their ID: those that were removed or refused to start, and
-    /// those whose disk was emptied or rolled back.
-    fn lost(&self) -> BTreeSet<u64> {
-        let affected = self.scenario.faults.iter().filter(|window| self.effects.had(window.id));
-        let out = (1..).zip(&self.hosts).filter(|(_, host)| host.is_out).map(|(node, _)| node);
-        let lost = lost_nodes(affected).into_iter().chain(out).chain(self.checkers.removed()).collect();
-        self.checkers.with_stranded(&self.scenario.shape, lost)
-    }
-
-    fn finish(&mut self) {
-        self.is_over = true;
-        if !self.is_watched {
-            return;
-        }
-        self.compare_states();
-        let is_sampled = self.scenario.seed.is_multiple_of(SAMPLE);
-        let (shape, history) = (&self.scenario.shape, &self.history);
-        self.undecided = self.checkers.finish(&self.app, shape, history, is_sampled).is_err();
-        for (mark, count) in self.checkers.coordination_marks() {
-            self.marks.note_all(mark, count);
-        }
-        let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
-        self.marks.note_all(Mark::ReadByLease, processes.map(Process::reads_by_lease).sum());
     }
 
     /// Draws a pause between `least` and `most` milliseconds, and returns it in nanoseconds. `key` selects the random

@@ -1,51 +1,111 @@
 //! The network of the pure world: decides the fate of each message, and connects the nodes.
 
-use rivven_cluster::node::{Input, LinkState, Message};
+use rivven_cluster::node::{Input, Lane, LinkState, Message, Peer};
 use rivven_cluster::wire::{self, Decoded, Frame};
 
-use super::addresses::node_id;
 use super::event::Event;
+use super::links::{Parcel, Sent};
 use super::{MICROSECOND, World, link_key};
-use crate::checkers::level_of;
+use crate::checkers::{Rule, level_of};
 use crate::faults::{Damage, Fate, Fault, FaultKind, Host};
 use crate::observe::trace::Record;
+use crate::reachable;
 use crate::workload::app::Application;
+use crate::world::identities::node_id;
 use crate::world::names::Address;
 
 impl<A: Application> World<A> {
-    /// Sends a message. Returns `false` if there is no connection to the receiver.
-    pub(super) fn send(&mut self, from: u64, to: u64, message: Message) -> bool {
-        let is_linked = self.host(from).process.as_ref().is_some_and(|process| process.is_linked(to));
-        if !is_linked {
-            return false;
+    /// Sends a message. Returns the ID of the receiver if the sender is to learn that it is unreachable.
+    pub(super) fn send(&mut self, from: u64, to: &Peer, message: Message) -> Option<u64> {
+        // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
+        let tells = message.lane() != Lane::Records;
+        let sender = self.identity(from);
+        let route = self.host(from).process.as_ref().and_then(|process| process.route(to));
+        let is_sent = route
+            .is_some_and(|(host, id)| self.transmit((from, host), Parcel::Message((sender, id), message)));
+        match to {
+            Peer::Node(id) if tells && !is_sent => Some(id.value()),
+            Peer::Node(_) | Peer::Address(_) => None,
         }
-        let fate = self.fate(from, to, || length_of(&message));
-        let Fate::Delivered { delay, overtakes, again, damage, misdelivered_to } = fate else { return true };
-        // A wrong receiver of an earlier version drops what it cannot decode. That is no violation.
-        if let Some(Host(misdelivered_to)) = misdelivered_to
-            && level_of(&message) <= self.host(misdelivered_to).features
-        {
-            let at = self.now + delay * MICROSECOND;
-            self.queue.push(at, Event::Message { from, to: misdelivered_to, message: message.clone() });
+    }
+
+    /// Hands a parcel to the link between two hosts. Returns `false` if its queue is full.
+    pub(super) fn transmit(&mut self, path: (u64, u64), parcel: Parcel) -> bool {
+        let kbits = self.scenario.shape.link_kbits;
+        if kbits == 0 {
+            self.leave(path, self.now, parcel);
+            return true;
         }
-        let Some(message) = damaged(message, damage) else { return true };
-        if let Some(again) = again {
-            let at = self.now + again * MICROSECOND;
-            self.queue.push(at, Event::Message { from, to, message: message.clone() });
+        let link = self.links.entry(path).or_default();
+        match link.send(self.now, kbits, parcel) {
+            Sent::Leaves(at, parcel) => self.leave(path, at, parcel),
+            Sent::Waits(due) => {
+                reachable!(self.marks, LinkQueued);
+                due.into_iter().for_each(|at| self.queue.push(at, Event::LinkFree { path }));
+                if let Some(what) = link.waste(kbits) {
+                    self.checkers
+                        .broken(Rule::Efficiency, format!("from host {} to {}, {what}", path.0, path.1));
+                }
+            }
+            Sent::Dropped(parcel) => {
+                self.discard(&parcel);
+                return false;
+            }
         }
-        let at = self.arrivals.schedule((Host(from), Host(to)), self.now + delay * MICROSECOND, overtakes);
-        self.queue.push(at, Event::Message { from, to, message });
         true
     }
 
-    /// Returns the arrival time of a message between a client and a node, or `None` if it is lost. The stream of a
-    /// client is neither damaged nor repeated, since QUIC prevents that.
-    pub(super) fn cross(&mut self, from: u64, to: u64, length: u64) -> Option<u64> {
-        let length = usize::try_from(length).unwrap_or(usize::MAX);
-        match self.fate(from, to, || length) {
+    /// Sends the next parcels that wait for a link.
+    pub(super) fn link_is_free(&mut self, path: (u64, u64)) {
+        let (done, next) = self.links.entry(path).or_default().take(self.now);
+        done.into_iter().for_each(|(at, parcel)| self.leave(path, at, parcel));
+        next.into_iter().for_each(|at| self.queue.push(at, Event::LinkFree { path }));
+    }
+
+    /// Drops the parcels that wait for the links of a host whose process has ended.
+    pub(super) fn clear_links(&mut self, node: u64) {
+        let own = self.links.iter_mut().filter(|((from, to), _)| *from == node || *to == node);
+        let parcels: Vec<Parcel> = own.flat_map(|(_, link)| link.clear()).collect();
+        parcels.iter().for_each(|parcel| self.discard(parcel));
+    }
+
+    fn discard(&mut self, parcel: &Parcel) {
+        if let Parcel::Request(attempt, ..) | Parcel::Reply(attempt, _) = parcel {
+            self.connection_breaks_soon(*attempt);
+        }
+    }
+
+    /// Decides the fate of a parcel whose last byte leaves at a time.
+    fn leave(&mut self, (from, to): (u64, u64), at: u64, parcel: Parcel) {
+        let Parcel::Message(ids, message) = parcel else { return self.carry((from, to), at, parcel) };
+        let fate = self.fate(from, to, || length_of(&message));
+        let Fate::Delivered { delay, overtakes, again, damage, misdelivered_to } = fate else { return };
+        // A wrong receiver of an earlier version drops what it cannot decode. That is no violation.
+        if let Some(Host(to)) = misdelivered_to
+            && level_of(&message) <= self.host(to).features
+        {
+            let ids = (ids.0, self.identity(to));
+            self.queue.push(at + delay * MICROSECOND, Event::Message { ids, to, message: message.clone() });
+        }
+        let Some(message) = damaged(message, damage) else { return };
+        if let Some(again) = again {
+            self.queue.push(at + again * MICROSECOND, Event::Message { ids, to, message: message.clone() });
+        }
+        let at = self.arrivals.schedule((Host(from), Host(to)), at + delay * MICROSECOND, overtakes);
+        self.queue.push(at, Event::Message { ids, to, message });
+    }
+
+    /// Returns the arrival time of a packet of a stream, or `None` if it is lost. It is neither damaged nor repeated, since
+    /// QUIC prevents that.
+    pub(super) fn cross(
+        &mut self,
+        (from, to): (u64, u64),
+        at: u64,
+        length: impl FnOnce() -> usize,
+    ) -> Option<u64> {
+        match self.fate(from, to, length) {
             Fate::Delivered { delay, overtakes, damage: None, .. } => {
-                let at = self.now + delay * MICROSECOND;
-                Some(self.arrivals.schedule((Host(from), Host(to)), at, overtakes))
+                Some(self.arrivals.schedule((Host(from), Host(to)), at + delay * MICROSECOND, overtakes))
             }
             Fate::Delivered { .. } | Fate::Dropped(_) => None,
         }
@@ -64,14 +124,17 @@ impl<A: Application> World<A> {
         fate
     }
 
-    pub(super) fn message_arrives(&mut self, from: u64, to: u64, message: Message) {
+    pub(super) fn message_arrives(&mut self, (sender, receiver): (u64, u64), to: u64, message: Message) {
+        if receiver != self.identity(to) {
+            // The connection was to the node that had this address before.
+            return;
+        }
         let needed = level_of(&message);
-        let from = node_id(self.identity(from));
-        let (input, understood) = (Input::Message { from, message }, self.host(to).features);
+        let (input, understood) = (Input::Message { from: node_id(sender), message }, self.host(to).features);
         if needed > understood {
             // The receiver drops a message that its version cannot decode.
             if self.host(to).process.is_some() {
-                self.checkers.input(to, &input);
+                self.checkers.input(self.roster.id(to), &input);
             }
             return;
         }
@@ -84,27 +147,27 @@ impl<A: Application> World<A> {
         if !self.host(node).process.as_ref().is_some_and(|process| process.dials.contains(&address)) {
             return;
         }
-        let peer = address.node;
-        let listens = self.host(peer).process.is_some() && self.host(peer).waiting.is_none();
-        let both_ways = self.cross(node, peer, 0).and_then(|_| self.cross(peer, node, 0));
+        let (peer, now) = (address.node, self.now);
+        let listens = self.host(peer).process.is_some() && !self.host(peer).is_paused;
+        let both_ways = self.cross((node, peer), now, || 0).and_then(|_| self.cross((peer, node), now, || 0));
         if !listens || both_ways.is_none() || !self.names.lead_to(address) {
             let delay = self.pause(link_key(node, peer), 100, 500);
-            return self.queue.push(self.now + delay, Event::Dial { node, process, peer: address });
+            return self.queue.push(now + delay, Event::Dial { node, process, peer: address });
         }
-        if let Some(process) = &mut self.host(node).process {
-            process.links.insert(address);
+        let id = self.identity(peer);
+        let before = self.host(node).process.as_mut().and_then(|process| process.links.insert(address, id));
+        if before.is_some_and(|before| before != id) {
+            self.feed(node, link_down(address));
         }
         if address.is_second() {
             self.count_kind(FaultKind::TwoNames);
         }
-        let state = LinkState::Up { node: node_id(peer) };
-        self.deliver(node, Input::Link { name: address.name(), state });
+        self.deliver(node, Input::Link { name: address.name(), state: LinkState::Up { node: node_id(id) } });
     }
 
     /// Schedules the first attempt of a node to connect to an address. The node retries until it hangs up.
     pub(super) fn plan_dial(&mut self, node: u64, address: Address) {
-        let place = usize::try_from(node - 1).unwrap_or_default();
-        let Some(process) = &mut self.hosts[place].process else { return };
+        let Some(process) = &mut self.host(node).process else { return };
         process.dials.insert(address);
         let process = process.number;
         let delay = self.pause(link_key(node, address.node), 1, 60);
@@ -128,10 +191,16 @@ impl<A: Application> World<A> {
         if let Some(process) = &mut self.host(node).process {
             process.links.remove(&address);
         }
-        let state = LinkState::Down { reason: "the connection was lost".to_owned() };
-        self.deliver(node, Input::Link { name: address.name(), state });
+        self.deliver(node, link_down(address));
         let delay = self.pause(link_key(node, peer), 100, 500);
         self.queue.push(self.now + delay, Event::Dial { node, process, peer: address });
+    }
+}
+
+fn link_down(address: Address) -> Input {
+    Input::Link {
+        name: address.name(),
+        state: LinkState::Down { reason: "the connection was lost".to_owned() },
     }
 }
 

@@ -1,14 +1,10 @@
 //! Operator actions on the whole cluster in the pure world: forced recovery, restore, relocation and replaced disks.
 
-use rivven_cluster::driver::Owner;
 use rivven_cluster::driver::backup::BackupError;
-use rivven_cluster::id::RequestId;
-use rivven_cluster::node::{Caller, Input, Reply, Request};
-use rivven_cluster::partition::metadata::Outcome;
-use rivven_cluster::session::Proposal;
+use rivven_cluster::node::Input;
+use rivven_cluster::raft::Membership;
 use rivven_cluster::time::WallSeconds;
 
-use super::addresses::node_id;
 use super::event::Event;
 use super::gossip::WALL;
 use super::{MILLISECOND, World};
@@ -17,19 +13,13 @@ use crate::faults::{Fault, FaultKind, Window};
 use crate::runtime::choice::Draw;
 use crate::storage::block_device::Cut;
 use crate::storage::offline::Held;
-use crate::workload::admin::move_replicas;
 use crate::workload::app::Application;
+use crate::world::identities::{node_id, owner};
 
 /// Interval at which an operator checks whether the cluster can tolerate the action, in nanoseconds.
 const INTERVAL: u64 = 150 * MILLISECOND;
 /// Time that a node gets to leave before it is stopped, in nanoseconds.
 const LEAVING: u64 = 200 * MILLISECOND;
-/// First request ID of the reassignments.
-const REQUESTS: u64 = 1 << 62;
-
-fn owner(node: u64) -> Owner {
-    Owner { cluster: "simulated".parse().expect("a sound name"), node: node_id(node) }
-}
 
 impl<A: Application> World<A> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
@@ -44,12 +34,13 @@ impl<A: Application> World<A> {
             Fault::Restore { node } if self.is_member(*node) => {
                 let is_in_order = self.choices.choose(Draw::Fault, self.scenario.faults[place].id, 2) == 1;
                 if is_in_order {
-                    self.deliver(*node, Input::Leave);
+                    let process = self.host(*node).started;
+                    self.dispatch(Event::Input { node: *node, process, input: Input::Leave });
                 }
                 let delay = if is_in_order { LEAVING } else { 0 };
                 self.queue.push(self.now + delay, Event::Operation { place });
             }
-            Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } | Fault::Reassignments => {
+            Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } | Fault::Decay => {
                 self.queue.push(self.now, Event::Operation { place });
             }
             Fault::Clone { node } => self.clone_machine(*node),
@@ -84,9 +75,8 @@ impl<A: Application> World<A> {
                 self.go_on_alone(*node, window, held);
             }
             Fault::Clone { .. } => {
-                let copy = self.scenario.shape.nodes + 1;
-                self.end_process(copy, Cut::Killed);
-                self.host(copy).is_out = true;
+                self.end_process(self.roster.spare(), Cut::Killed);
+                self.roster.stop(self.roster.spare());
             }
             Fault::TwoNames => self.names.are_two = false,
             Fault::Relocation => {
@@ -124,11 +114,7 @@ impl<A: Application> World<A> {
                     self.queue.push(self.now + INTERVAL, Event::Operation { place });
                 }
             }
-            Fault::Reassignments => {
-                self.move_replicas();
-                let pause = self.choices.stream(Draw::Fault, window.id).between(20, 400);
-                self.queue.push(self.now + pause * MILLISECOND, Event::Operation { place });
-            }
+            Fault::Decay => self.decay(place),
             _ => {}
         }
     }
@@ -136,6 +122,10 @@ impl<A: Application> World<A> {
     fn wall(&self) -> WallSeconds {
         let seconds = WALL + self.now / (1000 * MILLISECOND);
         WallSeconds(u32::try_from(seconds).unwrap_or(u32::MAX))
+    }
+
+    fn members_of(&self, node: u64) -> Option<&Membership> {
+        self.hosts[super::place(node)].process.as_ref()?.membership()
     }
 
     fn is_member(&self, node: u64) -> bool {
@@ -148,13 +138,13 @@ impl<A: Application> World<A> {
             return;
         }
         self.end_process(node, Cut::Killed);
+        self.roster.retire(node);
         let host = self.host(node);
-        (host.is_out, host.is_paused, host.waiting) = (true, false, None);
+        (host.is_paused, host.waiting) = (false, None);
     }
 
     fn start_soon(&mut self, node: u64) {
-        let delay = self.pause(node, 10, 300);
-        self.queue.push(self.now + delay, Event::Start { node });
+        self.start_within(node, 10, 300);
     }
 
     fn is_refused(&mut self, node: u64, error: &BackupError) {
@@ -202,47 +192,31 @@ impl<A: Application> World<A> {
         self.start_soon(node);
     }
 
-    /// Returns the node ID that a host uses. A clone uses the ID of the original.
+    /// Returns the host whose software a host runs: itself, unless it is a clone.
+    pub(super) fn original(&self, host: u64) -> u64 {
+        self.cloned.filter(|_| host == self.roster.spare()).unwrap_or(host)
+    }
+
+    /// Returns the node ID that a host uses. The checkers know a clone by the number of its host instead.
     pub(super) fn identity(&self, host: u64) -> u64 {
-        self.twin.filter(|(copy, _)| *copy == host).map_or(host, |(_, node)| node)
+        self.roster.id(self.original(host))
     }
 
     /// Clones the machine of a stopped node and starts both copies. Both vote under one ID, which Raft does not
     /// tolerate. The only requirement is that one of them reports the conflict.
     fn clone_machine(&mut self, node: u64) {
         self.end_process(node, Cut::Killed);
-        let copy = self.scenario.shape.nodes + 1;
+        let copy = self.roster.spare();
         let (image, started) = (self.host(node).disk.image(), self.host(node).started);
         let host = self.host(copy);
         host.disk.replace(image);
-        (host.started, host.is_out) = (started, false);
-        self.twin = Some((copy, node));
+        host.started = started;
+        self.roster.start(copy);
+        self.cloned = Some(node);
         self.checkers.ignore(copy);
         self.checkers.forgive();
         self.start_soon(node);
         self.start_soon(copy);
-    }
-
-    /// Asks a random node to start a reassignment or to end one.
-    fn move_replicas(&mut self) {
-        let choices = self.choices.stream(Draw::Admin, 1);
-        let node = choices.below(self.scenario.shape.nodes) + 1;
-        let host = &self.hosts[usize::try_from(node - 1).unwrap_or_default()];
-        let process = host.process.as_ref().filter(|_| host.waiting.is_none());
-        let wanted = process.and_then(|process| move_replicas(process.metadata()?, choices));
-        if let Some(command) = wanted {
-            let request = Request::Propose(Proposal::Metadata(Box::new(command)));
-            let id = RequestId::new(REQUESTS + self.events);
-            self.deliver(node, Input::Request { id, from: Caller::Operator, request });
-        }
-    }
-
-    /// Counts a reassignment that has started or ended on request.
-    pub(super) fn note_reassignment(&mut self, id: RequestId, reply: &Reply) {
-        let is_done = matches!(reply, Reply::Ordered { answer, .. } if **answer == Ok(Outcome::Changed));
-        if id.value() >= REQUESTS && is_done {
-            self.count_kind(FaultKind::Reassignments);
-        }
     }
 
     /// Counts an effect of the fault of this kind. A plan has at most one of each such kind.

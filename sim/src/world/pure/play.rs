@@ -1,6 +1,7 @@
 //! Starts and ends the faults of the plan, and applies their effects to the nodes of the pure world.
 
 use super::event::Event;
+use super::process::Process;
 use super::{MICROSECOND, MILLISECOND, World};
 use crate::faults::{Fault, FaultKind, Window};
 use crate::observe::trace::Record;
@@ -8,6 +9,7 @@ use crate::runtime::choice::Draw;
 use crate::storage::block_device::{Cut, DiskFaults};
 use crate::workload::app::Application;
 use crate::world::disk::Ended;
+use crate::world::stored::SEGMENT_BYTES;
 
 /// Longest time that a power loss waits for the next write, in nanoseconds.
 const PATIENCE: u64 = 200 * MILLISECOND;
@@ -52,6 +54,17 @@ impl<A: Application> World<A> {
                 self.queue.push(now + PATIENCE, Event::Cut { place });
             }
             Fault::Restart { node } => self.take_down(*node, window),
+            Fault::WrongProgram { node } => self.install_impostor(*node),
+            Fault::Divergence { node } => {
+                if let Some(machine) = self.host(*node).process.as_ref().and_then(Process::node) {
+                    machine.state_machine().diverge();
+                    self.checkers.expect_divergence();
+                }
+            }
+            Fault::DiskFills { node } => {
+                let room = self.choices.choose(Draw::Fault, window.id, 2 * SEGMENT_BYTES);
+                self.host(*node).disk.limit(Some(room));
+            }
             Fault::DiskWiped { node } => {
                 self.host(*node).is_off = true;
                 self.end_process(*node, Cut::Killed);
@@ -75,13 +88,9 @@ impl<A: Application> World<A> {
                 self.checkers.clocks_are_uneven();
                 self.host(*node).clock.jump(now, ahead * MILLISECOND);
                 let host = self.host(*node);
-                let (runs, is_awake) = (host.process.is_some(), host.waiting.is_none());
-                if runs {
+                if let Some(process) = host.process.as_ref().map(|process| process.number) {
                     self.effects.count(window.id, FaultKind::ClockJump);
-                }
-                if runs && is_awake {
-                    self.fire_due(*node);
-                    self.drain(*node);
+                    self.dispatch(Event::Timer { node: *node, process });
                 }
             }
             Fault::ClockDrift { node, ppm } => {
@@ -99,10 +108,6 @@ impl<A: Application> World<A> {
                 self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = Some(by));
             }
             Fault::Forgery { .. } => self.queue.push(now, Event::Forge { place }),
-            Fault::Removal { .. }
-            | Fault::Demotion { .. }
-            | Fault::HandOver { .. }
-            | Fault::JointRemoval { .. } => self.queue.push(now, Event::Operate { place }),
             _ => self.begin_operation(place, &window.fault),
         }
     }
@@ -121,6 +126,25 @@ impl<A: Application> World<A> {
                 let host = self.host(*node);
                 (host.pending_crash, host.is_off) = (None, false);
                 self.start(*node);
+            }
+            Fault::WrongProgram { node } if self.host(*node).is_impostor => {
+                self.end_process(*node, Cut::Killed);
+                let host = self.host(*node);
+                (host.is_impostor, host.is_off) = (false, false);
+                self.start(*node);
+            }
+            Fault::Divergence { node } => {
+                let machine = self.host(*node).process.as_ref().and_then(Process::node);
+                if machine.is_some_and(|machine| machine.state_machine().converge() > 0) {
+                    self.effects.count(window.id, FaultKind::Divergence);
+                    self.checkers.has_diverged(self.roster.id(*node));
+                }
+            }
+            Fault::DiskFills { node } => {
+                if self.host(*node).disk.has_lacked_room() {
+                    self.effects.count(window.id, FaultKind::DiskFills);
+                }
+                self.host(*node).disk.limit(None);
             }
             Fault::Pause { node } => {
                 self.host(*node).is_paused = false;
@@ -141,11 +165,21 @@ impl<A: Application> World<A> {
                 if self.effects.had(window.id) {
                     // The node finds the misdirected write when it reads its disk again, so it restarts.
                     self.end_process(*node, Cut::Killed);
-                    let delay = self.pause(*node, 50, 300);
-                    self.queue.push(now + delay, Event::Start { node: *node });
+                    self.start_within(*node, 50, 300);
                 }
             }
             _ => self.end_operation(place, window),
+        }
+    }
+
+    /// Counts an effect of the latest fault of this kind at a node.
+    pub(super) fn count_effect(&mut self, node: u64, kind: FaultKind) {
+        let now = self.now / MILLISECOND;
+        let windows = self.scenario.faults.iter();
+        let mut matching =
+            windows.filter(|window| window.fault.target() == Some(node) && window.fault.kind() == kind);
+        if let Some(window) = matching.rfind(|window| window.begins <= now) {
+            self.effects.count(window.id, kind);
         }
     }
 
@@ -154,6 +188,17 @@ impl<A: Application> World<A> {
         let mut disk_faults = disk.disk_faults();
         change(&mut disk_faults);
         disk.set_disk_faults(disk_faults);
+    }
+
+    /// Restarts a node with the program of another application. Its log must name its own, or nothing could tell them apart.
+    fn install_impostor(&mut self, node: u64) {
+        let machine = self.host(node).process.as_ref().and_then(Process::node);
+        if machine.is_some_and(|machine| machine.rules_in_force().is_some()) && self.app.impostor().is_some()
+        {
+            self.end_process(node, Cut::Killed);
+            self.host(node).is_impostor = true;
+            self.start(node);
+        }
     }
 
     /// Stops the process of a node until the fault ends.
@@ -199,8 +244,7 @@ impl<A: Application> World<A> {
     pub(super) fn outage(&mut self, node: u64, process: u64) {
         if self.host(node).runs(process) {
             self.end_process(node, Cut::Lost);
-            let delay = self.pause(node, 50, 300);
-            self.queue.push(self.now + delay, Event::Start { node });
+            self.start_within(node, 50, 300);
         }
     }
 

@@ -1,17 +1,16 @@
 //! One process of a node: the state machines, its connections, and the requests that it has not answered yet.
 
-use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use rivven_cluster::driver::HeldQueries;
 use rivven_cluster::effort;
 use rivven_cluster::flight::{Reason, Ring, Tape};
-use rivven_cluster::id::{PartitionId, RequestId};
+use rivven_cluster::id::{LogIndex, PartitionId, RequestId};
 use rivven_cluster::machine::Machine;
 use rivven_cluster::node::{
-    BackgroundJob, Config, Durable, Halt, Image, Input, Limits, Node, Output, StartError,
+    BackgroundJob, Config, Durable, Halt, Image, Input, Node, Output, Peer, Reply, Request, StartError,
 };
-use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::raft::{Indexes, Membership, SoftState};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::state_machine::{Frozen, StateMachine};
@@ -19,14 +18,13 @@ use rivven_cluster::swim::CallId;
 use rivven_cluster::time::Instant;
 use rivven_cluster::wire::codec;
 
-use super::addresses::node_id;
 use super::event::Attempt;
+use super::requests::Claim;
 use crate::checkers::ReplicaState;
 use crate::releases::ReleasedNode;
 use crate::releases::protocol::{self, Files, Turn};
-use crate::scenario::shape::Shape;
 use crate::workload::app::{Application, Executed, Recorded, SessionEnd};
-use crate::world::names::{Address, Names};
+use crate::world::names::Address;
 
 /// What a process runs.
 enum Program<M> {
@@ -45,15 +43,21 @@ pub(super) struct Process<M> {
     /// Recording of the latest inputs and outputs, if it was requested.
     ring: Option<Ring>,
     /// Clients that wait for an answer, by request.
-    pub(super) requests: BTreeMap<RequestId, Attempt>,
+    pub(super) requests: BTreeMap<RequestId, (Attempt, Option<Claim>)>,
+    /// Watches that the driver holds back.
+    held: HeldQueries<Attempt>,
+    /// End of a graceful shutdown at the latest, in the world's time.
+    pub(super) leaves_by: Option<u64>,
+    /// Time at which the store does its maintenance, unless another write comes first.
+    pub(super) tidies_at: Option<u64>,
     last_request: RequestId,
     /// Gossip questions without an answer: the node that asked, its process, and the number of the call there.
     pub(super) asked: BTreeMap<CallId, (u64, u64, CallId)>,
     last_call: u64,
     /// Addresses that the process wants to be connected to.
     pub(super) dials: BTreeSet<Address>,
-    /// Addresses that the process is connected to.
-    pub(super) links: BTreeSet<Address>,
+    /// Addresses that the process is connected to, with the ID of the node there.
+    pub(super) links: BTreeMap<Address, u64>,
     /// Time of the next timer, in the world's time.
     pub(super) timer_at: Option<u64>,
     /// Whether a node of an earlier release waits for a write.
@@ -74,13 +78,7 @@ pub(super) struct Start {
 
 impl<M: StateMachine> Process<M> {
     /// Starts a process.
-    pub(super) fn start<A: Application<Machine = M>>(
-        number: u64,
-        start: Start,
-        app: &A,
-        is_watched: bool,
-    ) -> Result<Process<M>, StartError> {
-        let machine = Recorded::new(app.machine_of(start.release), is_watched);
+    pub(super) fn start(number: u64, start: Start, machine: Recorded<M>) -> Result<Process<M>, StartError> {
         let node = Node::start(start.config, start.seed, start.durable, machine, start.now)?;
         Ok(Process { release: start.release, ..Process::new(number, Program::Present(Box::new(node))) })
     }
@@ -98,11 +96,14 @@ impl<M: StateMachine> Process<M> {
             program,
             ring: None,
             requests: BTreeMap::new(),
+            held: HeldQueries::default(),
+            leaves_by: None,
+            tidies_at: None,
             last_request: RequestId::default(),
             asked: BTreeMap::new(),
             last_call: 0,
             dials: BTreeSet::new(),
-            links: BTreeSet::new(),
+            links: BTreeMap::new(),
             timer_at: None,
             is_writing: false,
         }
@@ -119,6 +120,9 @@ impl<M: StateMachine> Process<M> {
             program: Program::Present(Box::new(node)),
             ring: None,
             requests: self.requests.clone(),
+            held: self.held.clone(),
+            leaves_by: self.leaves_by,
+            tidies_at: self.tidies_at,
             last_request: self.last_request,
             asked: self.asked.clone(),
             last_call: self.last_call,
@@ -169,6 +173,11 @@ impl<M: StateMachine> Process<M> {
         }
     }
 
+    /// Returns the next deadline of the node or of a watch.
+    pub(super) fn wakes_at(&self) -> Option<Instant> {
+        self.deadline().into_iter().chain(self.held.deadline()).min()
+    }
+
     pub(super) fn halted(&self) -> Option<&Halt> {
         match &self.program {
             Program::Present(node) => node.halted(),
@@ -217,11 +226,6 @@ impl<M: StateMachine> Process<M> {
         released.1.replicas.iter().map(state).collect()
     }
 
-    /// Returns the metadata, as far as the node shows it.
-    pub(super) fn metadata(&self) -> Option<&Metadata> {
-        self.node().map(Node::metadata)
-    }
-
     /// Returns the commands that were executed since the last call.
     pub(super) fn take_executed(&mut self) -> Vec<Executed> {
         match &mut self.program {
@@ -255,9 +259,13 @@ impl<M: StateMachine> Process<M> {
         self.node().map_or(0, |node| node.status().stats.reads_by_lease)
     }
 
-    /// Checks that the process is connected to `peer`.
-    pub(super) fn is_linked(&self, peer: u64) -> bool {
-        self.links.iter().any(|address| address.node == peer)
+    /// Returns the host and the ID of a peer, if the process is connected to it.
+    pub(super) fn route(&self, to: &Peer) -> Option<(u64, u64)> {
+        let mut links = self.links.iter().map(|(address, id)| (address.node, *id));
+        match to {
+            Peer::Node(node) => links.find(|(_, id)| *id == node.value()),
+            Peer::Address(name) => links.find(|(host, _)| *host == Address::of(name).node),
+        }
     }
 
     pub(super) fn handle(&mut self, now: Instant, input: Input) {
@@ -297,11 +305,29 @@ impl<M: StateMachine> Process<M> {
         output
     }
 
-    /// Records that the node has no further output.
-    pub(super) fn settled(&mut self) {
-        if let (Some(ring), Program::Present(node)) = (&mut self.ring, &self.program) {
+    /// Records that the node has no further output. Returns the replies to the watches that are due.
+    pub(super) fn settled(&mut self, now: Instant) -> Vec<(Attempt, Reply)> {
+        let Program::Present(node) = &self.program else { return Vec::new() };
+        if let Some(ring) = &mut self.ring {
             ring.settled(node);
         }
+        self.held.settle(applied(node), node.state_machine(), now)
+    }
+
+    /// Returns a reply with its receiver, unless it is that to a watch with nothing to report.
+    pub(super) fn hold(
+        &mut self,
+        reply: (RequestId, Reply),
+        attempt: Attempt,
+        now: Instant,
+    ) -> Option<(Attempt, Reply)> {
+        let Program::Present(node) = &self.program else { return Some((attempt, reply.1)) };
+        self.held.reply(reply, attempt, (applied(node), node.state_machine()), now)
+    }
+
+    /// Returns all clients that wait for a reply.
+    pub(super) fn callers(&self) -> impl Iterator<Item = Attempt> {
+        self.requests.values().map(|(attempt, _)| *attempt).chain(self.held.callers().copied())
     }
 
     /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
@@ -343,9 +369,12 @@ impl<M: StateMachine> Process<M> {
     }
 
     /// Assigns an ID to the request of a client and records who waits for the answer.
-    pub(super) fn admit(&mut self, attempt: Attempt) -> RequestId {
+    pub(super) fn admit(&mut self, attempt: Attempt, request: &Request) -> RequestId {
         self.last_request = self.last_request.next();
-        self.requests.insert(self.last_request, attempt);
+        self.requests.insert(self.last_request, (attempt, Claim::of(request)));
+        if let Program::Present(node) = &self.program {
+            self.held.note(self.last_request, request, node.state_machine());
+        }
         self.last_request
     }
 
@@ -366,22 +395,6 @@ fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M, is_watched: b
     machine
 }
 
-/// Returns the configuration of a node that gossips at this address.
-pub(super) fn configure(
-    shape: &Shape,
-    (node, gossips_at): (u64, SocketAddr),
-    features: u16,
-    names: Names,
-) -> Config {
-    Config {
-        id: node_id(node),
-        address: names.own(node).name(),
-        peers: shape.peers(node).into_iter().map(|peer| names.listed(node, peer).name()).collect(),
-        timing: shape.timing(),
-        limits: Limits { feature_level_max: features, ..shape.limits() },
-        flow: shape.flow(),
-        votes: shape.votes(node),
-        gossip: shape.gossip(node, gossips_at),
-        partitioning: shape.partitioning(node, features),
-    }
+fn applied<M: StateMachine>(node: &Node<M>) -> LogIndex {
+    node.indexes().map(|indexes| indexes.applied).unwrap_or_default()
 }

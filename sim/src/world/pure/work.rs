@@ -2,7 +2,8 @@
 //!
 //! Code takes no simulated time. A node that is busy for a second would therefore send its heartbeats as if nothing
 //! had happened. To prevent that, the work of each step is counted ([`effort`]), and the node handles no other event
-//! for as long as the work would take.
+//! for as long as the work would take. Now and then it is also descheduled. Whatever arrives meanwhile is passed to it as
+//! one batch, as the production driver does.
 
 use rivven_cluster::effort;
 use rivven_cluster::id::{RequestId, TopicId};
@@ -11,11 +12,17 @@ use rivven_cluster::partition::metadata::Command;
 use rivven_cluster::session::Proposal;
 
 use super::event::Event;
-use super::{MILLISECOND, World};
+use super::{MICROSECOND, MILLISECOND, World};
+use crate::reachable;
+use crate::runtime::choice::Draw;
 use crate::workload::app::Application;
 
 /// Shortest work that keeps a node busy, in nanoseconds. Shorter steps take no time.
 const SHORT: u64 = MILLISECOND;
+/// A node is descheduled after one in this many steps.
+const STALL_IN: u64 = 8;
+/// Maximum number of inputs in a batch, as in the driver.
+const BATCH_MAX: usize = 1024;
 /// Number of commands that are proposed together. The next ones follow after [`BURST_INTERVAL`] nanoseconds.
 const BURST: u64 = 500;
 const BURST_INTERVAL: u64 = 30 * MILLISECOND;
@@ -26,11 +33,15 @@ impl<A: Application> World<A> {
     /// Keeps a node busy for as long as the work of its last step takes.
     pub(super) fn charge(&mut self, node: u64, effort: u64) {
         if self.is_watched {
-            self.checkers.works(node, effort);
+            self.checkers.works(self.roster.id(node), effort);
         }
         let unit = u64::try_from(effort::UNIT.as_nanos()).unwrap_or(u64::MAX);
-        let cost = effort.saturating_mul(unit);
-        if cost < SHORT {
+        let mut cost = Some(effort.saturating_mul(unit)).filter(|cost| *cost >= SHORT).unwrap_or_default();
+        let most = self.scenario.shape.stall_micros;
+        if most > 0 && self.choices.stream(Draw::Stall, node).chance(1, STALL_IN) {
+            cost += self.choices.choose(Draw::Stall, node, most * MICROSECOND);
+        }
+        if cost == 0 {
             return;
         }
         let until = self.now + cost;
@@ -55,9 +66,19 @@ impl<A: Application> World<A> {
         if host.is_paused || host.works_until > now {
             return;
         }
-        for event in host.waiting.take().unwrap_or_default() {
-            self.dispatch(event);
+        let mut batch = host.waiting.take().unwrap_or_default();
+        if batch.is_empty() {
+            return;
         }
+        let rest = batch.split_off(batch.len().min(BATCH_MAX));
+        host.is_batching = true;
+        if batch.len() > 1 {
+            reachable!(self.marks, InputsBatched);
+        }
+        batch.into_iter().for_each(|event| self.dispatch(event));
+        self.host(node).is_batching = false;
+        self.complete_step(node);
+        rest.into_iter().for_each(|event| self.dispatch(event));
     }
 
     /// Sends the leader hundreds of commands that change nothing. A follower that is away for a moment then lacks
@@ -75,8 +96,7 @@ impl<A: Application> World<A> {
             self.feed(node, Input::Request { id, from: Caller::Client, request });
         }
         self.flooded += BURST;
-        self.fire_due(node);
-        self.drain(node);
+        self.complete_step(node);
     }
 
     fn leads(&mut self, node: u64) -> bool {

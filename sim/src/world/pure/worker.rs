@@ -13,10 +13,10 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::session::Proposal;
 use rivven_cluster::time::Instant;
 
-use super::clients::Program;
 use super::{MILLISECOND, World};
 use crate::observe::trace::Record;
 use crate::reachable;
+use crate::scenario::conditions::Traffic;
 use crate::workload::app::{Application, Call, Ticket};
 use crate::workload::history::Outcome;
 
@@ -101,7 +101,7 @@ impl<A: Application> World<A> {
     pub(super) fn work(&mut self, place: usize, has_faults: bool, is_over: bool) -> u64 {
         let (now, at) = (self.now, self.instant());
         let client = &mut self.clients[place];
-        let Program::Works(worker) = &mut client.program else { return u64::MAX };
+        let worker = &mut client.worker;
         if let Some(under_way) = &worker.under_way {
             if now < under_way.cancels_at {
                 return under_way.cancels_at;
@@ -111,6 +111,9 @@ impl<A: Application> World<A> {
             let why = || Outcome::Failed { reason: "the program did not want to wait".to_owned() };
             self.conclude(place, if is_command { Outcome::Unknown } else { why() });
             return self.work(place, has_faults, is_over);
+        }
+        if let Some(until) = self.scenario.shape.rests_until(Traffic::Log, now / MILLISECOND) {
+            worker.rests_until = until * MILLISECOND;
         }
         if now < worker.rests_until || is_over {
             return if is_over { u64::MAX } else { worker.rests_until };
@@ -145,7 +148,7 @@ impl<A: Application> World<A> {
     pub(super) fn call_is_done(&mut self, place: usize, id: u64, result: Result<Reply, ClientError>) {
         let at = self.instant();
         let client = &mut self.clients[place];
-        let Program::Works(worker) = &mut client.program else { return };
+        let worker = &mut client.worker;
         if worker.is_idle() || id != worker.request() {
             return;
         }
@@ -177,7 +180,7 @@ impl<A: Application> World<A> {
     /// Records the outcome of a call, which may be unknown, and schedules the next one.
     fn conclude(&mut self, place: usize, outcome: Outcome) {
         let now = self.now;
-        let Program::Works(worker) = &mut self.clients[place].program else { return };
+        let worker = &mut self.clients[place].worker;
         let Some(UnderWay { call, .. }) = worker.under_way.take() else { return };
         let ticket = worker.ticket;
         let told = match &outcome {

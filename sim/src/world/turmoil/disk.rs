@@ -12,6 +12,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::Frozen;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::host::Shared;
 use super::plan::NodeFaults;
 use crate::checkers::Checkers;
 use crate::faults::FaultKind;
@@ -21,18 +22,19 @@ use crate::world::disk::NodeDisk;
 
 /// The disk of one process.
 pub(super) struct SimDisk {
-    pub(super) node: u64,
-    pub(super) disk: Arc<Mutex<NodeDisk>>,
-    pub(super) latency: Stream,
-    pub(super) shape: Shape,
-    pub(super) node_faults: Arc<Mutex<NodeFaults>>,
-    pub(super) checkers: Arc<Mutex<Checkers>>,
+    host: u64,
+    node: u64,
+    disk: Arc<Mutex<NodeDisk>>,
+    latency: Stream,
+    shape: Shape,
+    node_faults: Arc<Mutex<NodeFaults>>,
+    checkers: Arc<Mutex<Checkers>>,
     /// Operations in progress, with the time at which each one completes.
-    pub(super) under_way: Vec<(Instant, Work)>,
+    under_way: Vec<(Instant, Work)>,
 }
 
 /// An operation of the disk.
-pub(super) enum Work {
+enum Work {
     /// A write. The store reports its result on completion.
     Write(WriteId),
     /// Another operation, with its result.
@@ -40,13 +42,24 @@ pub(super) enum Work {
 }
 
 impl SimDisk {
+    pub(super) fn new<A>(
+        host: u64,
+        shared: &Shared<A>,
+        disk: Arc<Mutex<NodeDisk>>,
+        latency: Stream,
+    ) -> SimDisk {
+        let (node, shape) = (lock(&shared.roster).id(host), shared.shape.clone());
+        let (node_faults, checkers) = (Arc::clone(&shared.node_faults), Arc::clone(&shared.checkers));
+        SimDisk { host, node, disk, latency, shape, node_faults, checkers, under_way: Vec::new() }
+    }
+
     fn draw_latency(&mut self) -> Duration {
         let (least, most) = self.shape.write_micros;
         let mut micros = self.latency.between(least, most);
         if self.latency.chance(1, self.shape.slow_write_in) {
             micros += self.latency.below(self.shape.slow_write * 1000);
         }
-        if let Some(most) = lock(&self.node_faults).slow(self.node) {
+        if let Some(most) = lock(&self.node_faults).slow(self.host) {
             micros += self.latency.below(most * 1000);
         }
         Duration::from_micros(micros)
@@ -57,7 +70,7 @@ impl SimDisk {
         let was_aiming = disk.disk_faults().misdirects_by.is_some();
         let result = work(&mut disk);
         if was_aiming && disk.disk_faults().misdirects_by.is_none() {
-            lock(&self.node_faults).count_effect(self.node, FaultKind::Misdirection);
+            lock(&self.node_faults).count_effect(self.host, FaultKind::Misdirection);
             lock(&self.checkers).suspect(self.node);
         }
         result
@@ -100,6 +113,14 @@ impl Disk for SimDisk {
             sleep(takes).await;
             job.run()
         })
+    }
+
+    fn verify_at_next_start(&mut self) {
+        self.work(NodeDisk::verify_at_next_start);
+    }
+
+    async fn close(&mut self) {
+        self.work(NodeDisk::close);
     }
 
     async fn completed(&mut self) -> Completion {

@@ -4,18 +4,17 @@
 //! in steps of one millisecond, which makes this world much slower than the pure world. It finds bugs in the code
 //! between the sans-IO protocols and the network.
 
-mod admin;
+mod clients;
 mod clock;
-mod coordination;
 mod disk;
 mod host;
 mod net;
 mod operations;
-mod operator;
+mod orders;
 mod pause;
 mod phases;
 mod plan;
-mod records;
+mod probe;
 mod renewal;
 mod run;
 mod worker;

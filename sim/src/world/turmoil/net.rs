@@ -7,15 +7,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rivven_cluster::id::PeerName;
-use rivven_cluster::quic::{BoxFuture, Resolver};
+use rivven_cluster::quic::{BoxFuture, Environment, Resolver};
+use rivven_cluster::rng::Seed;
 use tokio::time::sleep;
 
-use super::clock::sim_nanos;
+use super::clock::{SimWall, sim_nanos};
 use super::host::host_name;
+use super::pause::{PausableRuntime, Turnstile};
 use super::plan::NodeFaults;
 use crate::faults::{FaultKind, Host, NetworkFaults};
 use crate::observe::trace::Trace;
-use crate::quic::socket::Datagrams;
+use crate::quic::entropy::provider;
+use crate::quic::socket::{Datagrams, SimSocket};
 use crate::runtime::lock::lock;
 use crate::scenario::shape::SLOW_LOOKUP;
 use crate::world::names::{Address, Names};
@@ -49,6 +52,24 @@ impl Wires {
         }
     }
 
+    /// Opens a socket on a host, with all else that an endpoint needs.
+    pub(super) fn environment(
+        &self,
+        host: Host,
+        port: u16,
+        entropy: Seed,
+        turnstile: Turnstile,
+    ) -> io::Result<Environment> {
+        Ok(Environment {
+            socket: Arc::new(SimSocket::bind(host, port, self.datagrams.clone())?),
+            runtime: Arc::new(PausableRuntime(turnstile)),
+            resolver: Arc::new(SimResolver(self.clone())),
+            crypto: provider(),
+            wall: Arc::new(SimWall),
+            entropy,
+        })
+    }
+
     /// Sets the IP address of a host.
     pub(super) fn place(&self, address: IpAddr, host: Host) {
         self.datagrams.place(address, host);
@@ -61,7 +82,7 @@ fn now() -> u64 {
 }
 
 /// Resolves the names of simulated hosts.
-pub(super) struct SimResolver(pub(super) Wires);
+struct SimResolver(Wires);
 
 impl Resolver for SimResolver {
     fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {

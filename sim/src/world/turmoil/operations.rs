@@ -1,10 +1,6 @@
 //! Operator actions on the whole cluster in the turmoil world, which affect hosts and disks.
 
-use std::collections::BTreeSet;
-
-use rivven_cluster::driver::Owner;
 use rivven_cluster::driver::backup::BackupError;
-use rivven_cluster::id::NodeId;
 use rivven_cluster::time::WallSeconds;
 use turmoil::Sim;
 
@@ -16,6 +12,7 @@ use crate::runtime::lock::lock;
 use crate::storage::block_device::Cut;
 use crate::storage::offline::{Copy, Held};
 use crate::workload::app::Application;
+use crate::world::identities::owner;
 
 /// Time after the last fault in which a cluster should have formed, in milliseconds.
 const FORMING_TIME: u64 = 5000;
@@ -23,8 +20,6 @@ const FORMING_TIME: u64 = 5000;
 /// Progress of the operator's action.
 #[derive(Default)]
 pub(super) struct Operation {
-    /// Nodes that never come back.
-    pub(super) gone: BTreeSet<u64>,
     /// Whether the forced recovery has started. It does only if the survivor is a member.
     has_begun: bool,
     backup: Option<Copy>,
@@ -32,11 +27,6 @@ pub(super) struct Operation {
     founder: Option<usize>,
     /// Whether the operator has checked that the cluster has formed.
     has_checked: bool,
-}
-
-fn owner(node: u64) -> Owner {
-    let node = NodeId::new(node).expect("nodes are numbered from 1");
-    Owner { cluster: "simulated".parse().expect("a sound name"), node }
 }
 
 impl<A> Run<A>
@@ -156,7 +146,7 @@ where
         let shape = self.scenario.shape.clone();
         for other in (1..=shape.nodes).filter(|other| *other != node && !shape.succeeds(*other)) {
             self.crash(sim, other, Cut::Killed);
-            self.operation.gone.insert(other);
+            lock(&self.shared.roster).retire(other);
         }
     }
 

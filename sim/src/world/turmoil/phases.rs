@@ -1,71 +1,20 @@
-//! The phases of a run in the turmoil world, which end early when the cluster serves its clients again.
+//! The quiet phases of a run in the turmoil world, and its end.
 
-use core::time::Duration;
+use std::collections::BTreeSet;
 
-use tokio::sync::watch;
-use tokio::time::timeout;
+use turmoil::Sim;
 
-use super::clock::sim_nanos;
 use super::run::Run;
 use crate::runtime::lock::lock;
 use crate::workload::app::Application;
 use crate::workload::history::{History, Outcome};
+use crate::world::phases::{INTERVAL, Service};
 
-/// Interval between the checks whether a phase can end, in milliseconds.
-const INTERVAL: u64 = 100;
-/// Shortest quiet phase, in milliseconds.
-const SHORTEST: u64 = 1000;
-
-/// End of a phase. It may move to an earlier time while tasks wait for it.
-#[derive(Clone)]
-pub(super) struct End(watch::Sender<u64>);
-
-impl End {
-    /// Creates an end at a time in milliseconds since the start.
-    pub(super) fn at(time: u64) -> End {
-        End(watch::Sender::new(time))
-    }
-
-    pub(super) fn move_to(&self, time: u64) {
-        self.0.send_replace(time);
-    }
-
-    fn left(&self) -> Duration {
-        Duration::from_millis(self.0.borrow().saturating_sub(sim_nanos() / 1_000_000))
-    }
-
-    pub(super) fn is_over(&self) -> bool {
-        self.left().is_zero()
-    }
-
-    /// Waits until the phase is over.
-    pub(super) async fn reached(&self) {
-        let mut end = self.0.subscribe();
-        while !self.is_over() {
-            let _ = timeout(self.left(), end.changed()).await;
-        }
-    }
-
-    /// Waits for a result, but not beyond the end of the phase.
-    pub(super) async fn before<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            biased;
-            done = work => Some(done),
-            () = self.reached() => None,
-        }
-    }
-}
-
-/// Returns the number of clients of which a call was answered that began at this time or later, in milliseconds.
-fn served(history: &History, clients: u64, since: u64) -> usize {
-    let is_served = |client: u64| {
-        let latest = history.operations().iter().rev();
-        let mut latest = latest.take_while(|operation| operation.called >= since * 1_000_000);
-        latest.any(|operation| {
-            operation.ticket.client == client && matches!(operation.outcome, Outcome::Done { .. })
-        })
-    };
-    (1..=clients).filter(|client| is_served(*client)).count()
+/// Returns the time at which a client sent the last call that was answered, in milliseconds.
+fn served(history: &History, client: u64) -> u64 {
+    let mut own = history.operations().iter().rev().filter(|operation| operation.ticket.client == client);
+    own.find(|operation| matches!(operation.outcome, Outcome::Done { .. }))
+        .map_or(0, |operation| operation.called / 1_000_000)
 }
 
 impl<A> Run<A>
@@ -81,22 +30,39 @@ where
         if !shape.ends_early || !is_quiet || !self.now.is_multiple_of(INTERVAL) {
             return;
         }
-        let has_minority = self.now < shape.quorum_until;
-        let since = if has_minority { shape.faults_until } else { shape.quorum_until };
-        let wanted = usize::try_from(shape.clients).unwrap_or(usize::MAX);
-        // A cluster forms only with all of its founders.
-        let cannot_form = has_minority && lock(&self.shared.counts).0 == 0;
-        let are_served = || served(&lock(&self.shared.history), shape.clients, since) >= wanted;
-        if !cannot_form && (self.now < since + SHORTEST || !are_served()) {
-            return;
+        let since = (1..=shape.clients).map(|client| served(&lock(&self.shared.history), client)).min();
+        let service =
+            Service { has_elected: lock(&self.shared.counts).0 > 0, since: since.unwrap_or(u64::MAX) };
+        let planned = shape.quorum_until;
+        self.phases.advance(shape, self.now, &service, &self.shared.stage, &mut lock(&self.shared.checkers));
+        if shape.quorum_until != planned {
+            self.heal_minority(planned);
         }
-        if has_minority {
-            let until = core::mem::replace(&mut shape.quorum_until, self.now);
-            self.shared.quorum_until.move_to(self.now);
-            self.heal_minority(until);
-        } else {
-            shape.work_until = self.now;
-            self.shared.work_until.move_to(self.now);
+    }
+
+    /// Checks whether the run is over: a rule is broken, or the workload has ended and every node has caught up.
+    pub(super) fn is_over(&mut self, sim: &mut Sim<'_>) -> bool {
+        let has_failed = lock(&self.shared.checkers).has_failed();
+        if has_failed || self.now < self.scenario.shape.work_until || !self.now.is_multiple_of(INTERVAL) {
+            return has_failed;
         }
+        let (present, is_idle) = (self.present(), !sim.is_host_running("clients"));
+        self.phases.can_end(
+            &self.scenario.shape,
+            self.now,
+            &present,
+            is_idle,
+            &mut lock(&self.shared.checkers),
+        )
+    }
+
+    /// Returns the nodes that must catch up in the end.
+    pub(super) fn present(&self) -> BTreeSet<u64> {
+        let node_faults = lock(&self.shared.node_faults);
+        lock(&self.shared.roster).present(
+            &self.scenario,
+            &lock(&node_faults.effects),
+            &lock(&self.shared.checkers),
+        )
     }
 }

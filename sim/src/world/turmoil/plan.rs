@@ -13,8 +13,8 @@ pub(super) struct NodeFaults {
     last: BTreeMap<(u64, FaultKind), Window>,
     /// The active faults among them.
     active: BTreeMap<(u64, FaultKind), Window>,
-    /// The operator's action on the whole cluster, once it has begun.
-    operation: Option<Window>,
+    /// IDs of the operations on the whole cluster that have begun.
+    operations: BTreeMap<FaultKind, u64>,
     /// Effects of all faults. The network shares them, and counts the effects of its own faults.
     pub(super) effects: Arc<Mutex<Effects>>,
 }
@@ -23,7 +23,7 @@ impl NodeFaults {
     /// Records that a fault begins or ends.
     pub(super) fn set(&mut self, window: &Window, begins: bool) {
         if begins && window.fault.kind().is_operation() {
-            self.operation = Some(window.clone());
+            self.operations.insert(window.fault.kind(), window.id);
         }
         let Some(node) = window.fault.target() else { return };
         let key = (node, window.fault.kind());
@@ -42,10 +42,10 @@ impl NodeFaults {
         true
     }
 
-    /// Counts an effect of the operator's action on the whole cluster, if it is of this kind.
+    /// Counts an effect of the operation of this kind, if it has begun.
     pub(super) fn count_operation(&mut self, kind: FaultKind) {
-        if let Some(window) = self.operation.as_ref().filter(|window| window.fault.kind() == kind) {
-            lock(&self.effects).count(window.id, kind);
+        if let Some(id) = self.operations.get(&kind) {
+            lock(&self.effects).count(*id, kind);
         }
     }
 

@@ -4,15 +4,16 @@
 //! with the next interruption.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
-use std::error::Error;
-use std::sync::Mutex;
 
-use rivven_cluster::quic::{Authority, CertificateReloader, Credentials, Identity};
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::{CertificateReloader, Credentials};
 use rivven_cluster::rng::Seed;
 
 use super::clock::sim_nanos;
-use crate::runtime::lock::lock;
+use crate::world::identities::credentials;
+
+/// Maximum time until a node or a client has its new certificate, in milliseconds.
+const LATE_MAX: u64 = 300;
 
 /// Times of the steps of one run, in milliseconds. Without any, the first authority stays.
 ///
@@ -30,42 +31,28 @@ impl Renewals {
     }
 
     /// Returns the credentials that a node or client has now.
-    pub(super) fn credentials(self, identity: &Identity) -> Result<Credentials, Box<dyn Error>> {
-        at_step(identity, self.done())
+    pub(super) fn credentials(self, caller: Caller) -> Credentials {
+        at_step(caller, self.done())
     }
 
-    /// Replaces the credentials with each step that is still due, `late` milliseconds after it. Never returns.
-    pub(super) async fn follow(self, identity: Identity, reloader: CertificateReloader, late: u64) {
+    /// Replaces the credentials a little after each step that is still due. Never returns.
+    pub(super) async fn follow(self, caller: Caller, reloader: CertificateReloader, seed: Seed) {
+        let late = seed.stream("new certificates", 0).below(LATE_MAX);
         for (step, at) in (1..).zip(self.steps.into_iter().flatten()).skip(self.done()) {
             let wait = (at + late).saturating_sub(sim_nanos() / 1_000_000);
             tokio::time::sleep(Duration::from_millis(wait)).await;
-            let credentials = at_step(&identity, step).expect("they can be issued");
-            reloader.renew(&credentials).expect("they are sound");
+            reloader.renew(&at_step(caller, step)).expect("they are sound");
         }
         core::future::pending().await
     }
 }
 
-fn at_step(identity: &Identity, step: usize) -> Result<Credentials, Box<dyn Error>> {
-    let (old, new) = (issue(identity, 0)?, issue(identity, 1)?);
-    Ok(match step {
+fn at_step(caller: Caller, step: usize) -> Credentials {
+    let (old, new) = (credentials(caller, 0), credentials(caller, 1));
+    match step {
         0 => old,
         1 => old.trusting(&new),
         2 => new.trusting(&old),
         _ => new,
-    })
-}
-
-/// Returns the credentials of one of the two authorities. A holder keeps them when it restarts, as a real one does.
-fn issue(identity: &Identity, authority: u64) -> Result<Credentials, Box<dyn Error>> {
-    static ISSUED: Mutex<BTreeMap<(String, u64), Credentials>> = Mutex::new(BTreeMap::new());
-    let mut issued = lock(&ISSUED);
-    let key = (identity.to_string(), authority);
-    if let Some(credentials) = issued.get(&key) {
-        return Ok(credentials.clone());
     }
-    let authority = Authority::for_simulation("simulated", Seed::new(authority))?;
-    let credentials = authority.issue(identity.clone())?;
-    issued.insert(key, credentials.clone());
-    Ok(credentials)
 }

@@ -2,23 +2,23 @@
 
 use core::cmp::Reverse;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::UNIX_EPOCH;
 
 use turmoil::Sim;
 
 use super::super::{Options, Report};
+use super::clients::run_clients;
 use super::clock::SkewedClock;
-use super::host::{Hardware, Shared, States, host_name, run_clients, run_node};
+use super::host::{Hardware, Shared, host_name, run_node};
 use super::net::Wires;
 use super::operations::Operation;
 use super::pause::Turnstile;
-use super::phases::End;
 use super::plan::NodeFaults;
 use super::renewal::Renewals;
 use crate::checkers::{Checkers, Rule};
-use crate::faults::{Fault, FaultKind, Host, NetworkFaults, Window, lost_nodes};
+use crate::faults::{Fault, FaultKind, Host, NetworkFaults, Window};
 use crate::observe::coverage::Coverage;
 use crate::observe::trace::{Record, Trace};
 use crate::quic::entropy;
@@ -27,10 +27,13 @@ use crate::runtime::lock::lock;
 use crate::scenario::Scenario;
 use crate::scenario::shape::Store;
 use crate::storage::block_device::{Cut, DiskFaults};
-use crate::workload::app::{Application, KeyValueApp};
+use crate::workload::app::Application;
+use crate::workload::default_app::DefaultApp;
 use crate::workload::history::{History, Outcome};
-use crate::workload::upgrades::Upgrades;
+use crate::workload::stage::Stage;
 use crate::world::disk::{Ended, NodeDisk};
+use crate::world::phases::Phases;
+use crate::world::roster::Roster;
 use crate::world::stored::Image;
 
 /// Longest time that a power loss waits for the next write, in milliseconds.
@@ -45,7 +48,8 @@ pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
 
 /// Runs a scenario with a tick of any length. A longer tick is faster but less exact.
 pub fn run_with_tick(scenario: &Scenario, options: Options, report: &mut Report, tick: Duration) {
-    let mut run = Run::prepare(scenario, KeyValueApp::new(&scenario.shape), options);
+    let _knobs = scenario.shape.knobs().enter();
+    let mut run = Run::prepare(scenario, DefaultApp::new(&scenario.shape), options);
     run.play(tick);
     run.report(report);
 }
@@ -77,6 +81,9 @@ pub(super) struct Run<A> {
     returning: BTreeMap<u64, u64>,
     images: BTreeMap<usize, Image>,
     pub(super) operation: Operation,
+    pub(super) phases: Phases,
+    /// Host whose node is shutting down on an operator's order.
+    pub(super) stopping: Option<u64>,
     pub(super) now: u64,
     undecided: bool,
 }
@@ -95,10 +102,8 @@ where
         let node_faults = Arc::new(Mutex::new(NodeFaults::default()));
         let trace = Trace::new(options.trace, options.picture).off_if(options.is_untraced);
         let trace = Arc::new(Mutex::new(trace));
-        let mut checkers = Checkers::new(shape.founders(), options.ignored);
-        if shape.coordinators > 0 && app.coordinates() {
-            checkers.expect_coordination(scenario.has_even_clocks());
-        }
+        let checkers =
+            Checkers::of(scenario, &app, options.ignored).excusing_known_failures(!options.is_strict);
         let checkers = Arc::new(Mutex::new(checkers));
         let wires = Wires::new(Arc::clone(&network_faults), Arc::clone(&node_faults), Arc::clone(&trace));
         lock(&wires.names).are_slow = shape.slow_names;
@@ -108,23 +113,21 @@ where
         let renewals = Renewals { steps: shape.renews_certificates.then(|| [2 * part, 4 * part, 6 * part]) };
         // A disk of atomic batches would not test the production store.
         let store = if shape.store == Store::Batches { Store::Segments } else { shape.store };
-        let hardware = (0..shape.nodes).map(|_| Hardware {
+        let hardware = (0..=shape.nodes).map(|_| Hardware {
             disk: Arc::new(Mutex::new(NodeDisk::new(store))),
             clock: SkewedClock::start(),
             turnstile: Turnstile::default(),
             started: Arc::default(),
+            stop: Arc::default(),
         });
         let hardware = hardware.collect();
-        let requests = scenario.faults.iter().filter(|window| window.fault.kind().is_request());
-        let relocates = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
-        let upgrades = Upgrades::draw(seed.child("upgrades", 0), &shape, app.releases());
         let shared = Shared {
             seed,
-            quorum_until: End::at(shape.quorum_until),
-            work_until: End::at(shape.work_until),
+            roster: Arc::new(Mutex::new(Roster::new(scenario, &app))),
+            stage: Stage::new(&shape, &scenario.faults),
+            enrolled: Arc::default(),
             shape,
             app,
-            upgrades,
             wires,
             renewals,
             node_faults,
@@ -135,9 +138,6 @@ where
             recordings: options.recordings,
             counts: Arc::default(),
             states: Arc::default(),
-            requests: requests.cloned().collect(),
-            relocates,
-            out: Arc::default(),
         };
         Run {
             scenario: scenario.clone(),
@@ -149,6 +149,8 @@ where
             returning: BTreeMap::new(),
             images: BTreeMap::new(),
             operation: Operation::default(),
+            phases: Phases::default(),
+            stopping: None,
             now: 0,
             undecided: false,
         }
@@ -167,6 +169,7 @@ where
             self.now = u64::try_from(sim.elapsed().as_millis()).unwrap_or(u64::MAX);
             self.end_phase();
             self.switch_faults(&mut sim);
+            self.serve_programs(&mut sim);
             if let Err(error) = sim.step() {
                 lock(&self.shared.checkers).broken(Rule::Invariant, format!("a host stopped: {error}"));
             }
@@ -175,52 +178,23 @@ where
     }
 
     fn populate(&self, sim: &mut Sim<'_>) {
-        for (number, hardware) in (1..).zip(&self.hardware) {
+        // Even an idle host costs time in each tick.
+        let needs_spare = self.scenario.faults.iter().any(|window| window.fault == Fault::ScaleUp);
+        for (number, hardware) in (1..=self.scenario.shape.nodes + u64::from(needs_spare)).zip(&self.hardware)
+        {
             let (shared, hardware) = (self.shared.clone(), hardware.clone());
             sim.host(host_name(number), move || run_node(shared.clone(), number, hardware.clone()));
             self.shared.wires.place(sim.lookup(host_name(number)), Host(number));
         }
-        let shared = self.shared.clone();
-        sim.client("clients", async move { run_clients(shared).await });
+        sim.client("clients", run_clients(self.shared.clone(), self.scenario.clone()));
         self.shared.wires.place(sim.lookup("clients"), Host::CLIENTS);
-    }
-
-    /// Checks whether the run is over: a rule is broken, or the workload has ended and every node has caught up.
-    fn is_over(&mut self, sim: &mut Sim<'_>) -> bool {
-        let mut checkers = lock(&self.shared.checkers);
-        if checkers.violation().is_some() {
-            return true;
-        }
-        let is_working = self.now < self.scenario.shape.work_until || sim.is_host_running("clients");
-        let lost = self.lost(&checkers);
-        let converged = if is_working {
-            Err("a client still works".to_owned())
-        } else {
-            checkers.have_converged(&self.scenario.shape, &lost)
-        };
-        let Err(what) = converged else { return true };
-        if self.now < self.scenario.shape.ends {
-            return false;
-        }
-        checkers.broken(Rule::Liveness, format!("not caught up in the end: {what}"));
-        true
-    }
-
-    /// Returns the nodes that never serve again under their ID: those that were removed or refused to start, and
-    /// those whose disk was emptied or rolled back.
-    fn lost(&self, checkers: &Checkers) -> BTreeSet<u64> {
-        let node_faults = lock(&self.shared.node_faults);
-        let affected = self.scenario.faults.iter().filter(|window| node_faults.had_effect(window.id));
-        let out = lock(&self.shared.out).clone().into_iter().chain(self.operation.gone.iter().copied());
-        let lost = lost_nodes(affected).into_iter().chain(out).chain(checkers.removed()).collect();
-        checkers.with_stranded(&self.scenario.shape, lost)
     }
 
     fn finish(&mut self) {
         let is_sampled = self.scenario.seed.is_multiple_of(SAMPLE);
-        let history = lock(&self.shared.history);
+        let (present, history) = (self.present(), lock(&self.shared.history));
         let mut checkers = lock(&self.shared.checkers);
-        if checkers.violation().is_some() {
+        if checkers.has_failed() {
             return;
         }
         let shape = &self.scenario.shape;
@@ -228,8 +202,8 @@ where
         for (mark, count) in checkers.coordination_marks() {
             lock(&self.shared.marks).note_all(mark, count);
         }
-        let lost = self.lost(&checkers);
-        compare_states(&lock(&self.shared.states), &lost, &mut checkers);
+        lock(&self.shared.states).retain(|node, _| present.contains(node));
+        checkers.compare_states(&lock(&self.shared.states));
         let phase = shape.faults_until * 1_000_000..shape.quorum_until * 1_000_000;
         let is_quorum = |at: u64| {
             self.scenario.faults.iter().any(|window| {
@@ -284,13 +258,6 @@ where
             self.returning.iter().filter(|(_, at)| **at <= self.now).map(|(node, _)| *node).collect();
         for node in due {
             self.returning.remove(&node);
-            self.bounce(sim, node);
-        }
-    }
-
-    /// Restarts a host, unless its node is lost for good.
-    fn bounce(&self, sim: &mut Sim<'_>, node: u64) {
-        if !self.operation.gone.contains(&node) {
             sim.bounce(host_name(node));
         }
     }
@@ -365,13 +332,13 @@ where
             Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
                 let has_crashed = self.pending_crash.remove(node).is_none();
                 if has_crashed {
-                    self.bounce(sim, *node);
+                    sim.bounce(host_name(*node));
                 }
             }
             Fault::Restart { node }
             | Fault::DiskWiped { node }
             | Fault::OldDisk { node, .. }
-            | Fault::BitRot { node } => self.bounce(sim, *node),
+            | Fault::BitRot { node } => sim.bounce(host_name(*node)),
             Fault::Pause { node } => self.hardware(*node).turnstile.open(),
             Fault::ClockDrift { node, .. } => self.hardware(*node).clock.drift(self.now * 1_000_000, 0),
             Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
@@ -459,18 +426,9 @@ where
             hash: trace.hash(),
             undecided: self.undecided,
             forgiven: checkers.has_forgiven(),
+            known_failure: checkers.known_failure(),
             violation: checkers.violation().cloned(),
         };
-    }
-}
-
-/// Checks that all nodes that are not lost have equal states, since equal logs give equal states.
-fn compare_states(states: &States, damaged: &BTreeSet<u64>, checkers: &mut Checkers) {
-    let mut sound = states.iter().filter(|(node, _)| !damaged.contains(node));
-    let Some((first, expected)) = sound.next() else { return };
-    if let Some((other, _)) = sound.find(|(_, state)| state.0 == expected.0 && state.1 != expected.1) {
-        let what = format!("nodes {first} and {other} executed the same commands and differ");
-        checkers.broken(Rule::StateMachineSafety, what);
     }
 }
 

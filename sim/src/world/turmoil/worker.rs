@@ -9,11 +9,12 @@ use rivven_cluster::rng::Seed;
 use tokio::time::timeout;
 
 use super::clock::sim_nanos;
-use super::phases::End;
 use crate::observe::trace::{Record, Trace};
 use crate::runtime::lock::lock;
+use crate::scenario::conditions::Traffic;
 use crate::workload::app::{Application, Call, Ticket};
 use crate::workload::history::{History, Outcome};
+use crate::workload::stage::Actor;
 
 /// Lifetime of a session. Some of them expire while their clients wait for a leader.
 const SESSION_LIFETIME: Duration = Duration::from_secs(5);
@@ -25,11 +26,7 @@ pub(super) struct Worker<A> {
     pub(super) client: Client,
     pub(super) history: Arc<Mutex<History>>,
     pub(super) trace: Arc<Mutex<Trace>>,
-    /// Shortest and longest pause between two calls, in milliseconds.
-    pub(super) think: (u64, u64),
-    /// End of the faults. Until then, some calls are cancelled.
-    pub(super) faults_until: End,
-    pub(super) until: End,
+    pub(super) actor: Actor,
 }
 
 impl<A: Application> Worker<A> {
@@ -39,11 +36,11 @@ impl<A: Application> Worker<A> {
         let mut memory = A::Memory::default();
         let mut ticket = Ticket { client: self.number, operation: 0 };
         let mut session = None;
-        while !self.until.is_over() {
+        while !self.actor.is_over() {
             ticket.operation += 1;
             let call = self.app.call(&mut memory, ticket, &mut choices);
             lock(&self.history).call(ticket, call.clone(), sim_nanos());
-            let cancels = !self.faults_until.is_over() && choices.chance(1, 50);
+            let cancels = self.actor.fails_one_in(50);
             let patience = if cancels { choices.between(1, 300) } else { u64::from(u32::MAX) };
             let called = carry_out(&self.client, ticket, &call, &mut session);
             let outcome = match (timeout(Duration::from_millis(patience), called).await, &call) {
@@ -55,8 +52,9 @@ impl<A: Application> Worker<A> {
                 self.app.told(&mut memory, &call, answer);
             }
             self.conclude(ticket, outcome);
-            let (least, most) = self.think;
+            let (least, most) = self.actor.shape().think;
             tokio::time::sleep(Duration::from_millis(choices.between(least, most))).await;
+            self.actor.rest(Traffic::Log).await;
         }
     }
 

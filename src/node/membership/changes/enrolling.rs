@@ -2,12 +2,12 @@
 //!
 //! A cluster cannot know that the disk of an unresponsive member is not in use elsewhere. A host that has lost its disk
 //! therefore gets a new ID, and a mistake costs the former member its membership but not its data. Once the joining
-//! node has caught up and the former member has been silent for [`SILENCE`], one joint change promotes the joining node
+//! node has caught up and the former member has been silent for [`silence`], one joint change promotes the joining node
 //! and removes the former member. Promoting it earlier would enlarge the quorum while a voter is down. The controller
 //! then moves the replicas, and the admission stays open until the joining node has them.
 //!
 //! A former member with the only complete copy of a partition loses its vote and its other replicas, but stays a
-//! member. A former member that responds again for [`SILENCE`] is not replaced, and the joining node becomes an
+//! member. A former member that responds again for [`silence`] is not replaced, and the joining node becomes an
 //! additional member.
 
 use core::time::Duration;
@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 
 use crate::enrollment::{Answer, Change, JoinRefusal, Newcomer, Order};
 use crate::id::NodeId;
+use crate::knobs::Knob;
 use crate::node::context::Context;
 use crate::node::extension;
 use crate::node::{Caller, Rejection, Reply};
@@ -23,12 +24,17 @@ use crate::session::Note;
 
 /// Feature level from which all members understand the entries.
 const ENROLLMENT: u16 = 4;
-/// Time for which this leader must not have heard a member that is to be retired.
-pub(super) const SILENCE: Duration = Duration::from_secs(30);
+/// Time for which this leader must not have heard a member that is to be retired, in milliseconds.
+const SILENCE_MILLIS: usize = 30_000;
 /// Maximum age of the last time in the log while a token is valid. A restart of all nodes prolongs it by this at most.
 const TICK: Duration = Duration::from_secs(60);
 /// Maximum length of a certificate, in bytes.
 const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
+
+/// Returns the time for which this leader must not have heard a member that is to be retired.
+pub(super) fn silence() -> Duration {
+    Duration::from_millis(u64::try_from(Knob::ReplacementMillis.or(SILENCE_MILLIS)).unwrap_or(u64::MAX))
+}
 
 /// Answers a node or an operator. `active` has the members that this leader has heard recently.
 pub(in crate::node) fn answer_enrollment(
@@ -109,7 +115,7 @@ fn enroll(cx: &mut Context, change: Change) -> Result<Answer, JoinRefusal> {
 }
 
 /// Closes an admission that is complete, or records the time. `steady` has the members that have answered throughout the last
-/// [`SILENCE`].
+/// [`silence`].
 pub(super) fn tend_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
     if !is_enrolling(cx) || !cx.has_applied_decisions() {
         return;

@@ -3,11 +3,12 @@
 use core::time::Duration;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use tokio::sync::{broadcast, watch};
+use tokio::sync::broadcast;
 use tokio::time::sleep;
 
 use crate::id::LogIndex;
 use crate::partition::metadata::{Delta, Metadata};
+use crate::quic::signal::Signal;
 use crate::quic::{Client, Followed};
 
 /// Delay before the client contacts an unreachable cluster again.
@@ -33,14 +34,14 @@ pub(super) struct Copy {
 pub(super) struct Follower {
     pub(super) client: Client,
     pub(super) copy: Arc<RwLock<Copy>>,
-    pub(super) at: watch::Sender<LogIndex>,
+    pub(super) at: Signal<LogIndex>,
     pub(super) news: broadcast::Sender<MetadataEvent>,
 }
 
 impl Follower {
     pub(super) async fn run(self) {
         loop {
-            let after = *self.at.borrow();
+            let after = self.at.get();
             match self.client.watch_metadata(after).await {
                 Ok(Some(followed)) => self.execute(followed),
                 Ok(None) => match self.client.metadata().await {
@@ -66,7 +67,7 @@ impl Follower {
             }
         }
         copy.at = copy.at.max(applied);
-        self.at.send_if_modified(|at| core::mem::replace(at, copy.at) != copy.at);
+        self.at.set(copy.at);
     }
 
     pub(super) fn replace(&self, at: LogIndex, metadata: Metadata) {
@@ -74,7 +75,7 @@ impl Follower {
         if at > copy.at {
             *copy = Copy { at, metadata };
             let _ = self.news.send(MetadataEvent::FetchedAnew(at));
-            self.at.send_replace(at);
+            self.at.set(at);
         }
     }
 }

@@ -42,6 +42,14 @@ impl Endpoint {
         self.source().1
     }
 
+    /// Fills `bytes` from the random source of TLS.
+    pub(in crate::quic) fn fill_randomly(
+        &self,
+        bytes: &mut [u8],
+    ) -> Result<(), rustls::crypto::GetRandomFailed> {
+        self.source().0.crypto.secure_random.fill(bytes)
+    }
+
     /// Returns the hash of the authority that has signed the certificate of this endpoint.
     pub(in crate::quic) fn own_authority(&self) -> Option<AuthorityHash> {
         let (TlsSettings { crypto, wall, .. }, mut credentials) = self.source();

@@ -103,10 +103,10 @@ fn member_is_replaced_only_after_silence_timeout() {
     cluster.pass(SECOND * 3);
     assert_eq!(admit(&mut cluster, 1, former.value()), Ok(4));
     cluster.start(4, KeyValue::default()).unwrap();
-    cluster.pass(SILENCE / 2);
+    cluster.pass(silence() / 2);
     assert_eq!(voters(&cluster), [1, 2, 3], "a fourth voter would raise the quorum while one is dead");
     assert_eq!(cluster.nodes[&4].health().ready, Err(NotReady::PredecessorVotes(former)));
-    cluster.pass(SILENCE);
+    cluster.pass(silence());
     assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
     assert!(voters(&cluster).contains(&4));
     assert!(cluster.nodes[&1].membership().unwrap().removed().contains(&former));
@@ -131,9 +131,9 @@ fn losing_joining_node_keeps_quorum_and_next_one_replaces_both() {
     let mut cluster = with_token();
     let former = lose_a_follower(&mut cluster);
     cluster.start(4, KeyValue::default()).unwrap();
-    cluster.pass(SILENCE / 3);
+    cluster.pass(silence() / 3);
     cluster.stop(4);
-    cluster.pass(SILENCE * 2);
+    cluster.pass(silence() * 2);
     cluster.execute("two of three voters are up");
     assert_eq!(admit(&mut cluster, 2, 4), Ok(5));
     cluster.start(5, KeyValue::default()).unwrap();
@@ -152,9 +152,9 @@ fn joining_node_becomes_ready_if_predecessor_returns_permanently() {
     let former = lose_a_follower(&mut cluster);
     cluster.start(4, KeyValue::default()).unwrap();
     cluster.start(former, KeyValue::default()).unwrap();
-    cluster.pass(SILENCE / 2);
+    cluster.pass(silence() / 2);
     assert_eq!(voters(&cluster), [1, 2, 3], "it may fail again");
-    cluster.pass(SILENCE);
+    cluster.pass(silence());
     assert_eq!((voters(&cluster), cluster.nodes[&4].health().ready), (vec![1, 2, 3, 4], Ok(())));
 }
 
@@ -164,7 +164,7 @@ fn joining_node_becomes_ready_if_predecessor_returns_as_learner() {
     let former = lose_a_follower(&mut cluster);
     cluster.ask(cluster.leader(), Caller::Operator, Request::ChangeMembers(vec![Step::Demote(id(former))]));
     [former, 4].into_iter().for_each(|node| start_with_replicas(&mut cluster, node));
-    cluster.pass(SILENCE * 2);
+    cluster.pass(silence() * 2);
     assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
     assert!(cluster.nodes[&4].cx.cluster_state.enrollment().admissions.is_empty());
 }
@@ -191,7 +191,7 @@ fn with_replicas() -> Cluster<KeyValue> {
     create_topic(&mut cluster, "orders", &[1, 2, 3]);
     let (partition, _) = cluster.nodes[&cluster.leader()].metadata().all_partitions().next().unwrap();
     let records = encode(&[Record { key: None, value: "tea".into() }]);
-    let produce = Produce { acks: Acks::All, timeout: SILENCE, count: 1, stamp: None, records };
+    let produce = Produce { acks: Acks::All, timeout: silence(), count: 1, stamp: None, records };
     let ask = PartitionRequest::Produce(produce);
     cluster.pass(SECOND);
     let reply = cluster.ask(1, Caller::Client, Request::Ask { partition, epoch: None, ask });
@@ -204,12 +204,12 @@ fn with_replicas() -> Cluster<KeyValue> {
 fn assert_takes_over(cluster: &mut Cluster<KeyValue>, former: u64) {
     start_with_replicas(cluster, 4);
     cluster.loses = Box::new(|to, message| to == 4 && message.lane() == Lane::Records);
-    cluster.pass(SILENCE * 2);
+    cluster.pass(silence() * 2);
     assert!(voters(cluster).contains(&4));
     let readiness: Vec<_> = cluster.nodes.values().map(|node| node.health().ready).collect();
     assert_eq!(readiness, [Ok(()), Ok(()), Err(NotReady::TakingOver(id(former)))]);
     cluster.loses = Box::new(|_, _| false);
-    cluster.pass(SILENCE);
+    cluster.pass(silence());
     assert_eq!(cluster.nodes[&4].health().ready, Ok(()));
     let mut partitions = cluster.nodes[&4].metadata().all_partitions();
     assert_eq!(partitions.next().unwrap().1.in_sync, [id(1), id(5 - former), id(4)]);
@@ -238,7 +238,7 @@ fn the_newest_member_is_not_ready_until_it_has_the_replicas_of_a_removed_one() {
     let former = if cluster.leader() == 3 { 2 } else { 3 };
     cluster.stop(former);
     cluster.ask(cluster.leader(), Caller::Operator, Request::ChangeMembers(vec![Step::Remove(id(former))]));
-    cluster.pass(SILENCE);
+    cluster.pass(silence());
     cluster.nodes.values().for_each(|node| assert_eq!(node.health().ready, Ok(())));
     assert_takes_over(&mut cluster, former);
 }

@@ -1,75 +1,51 @@
-//! The operator of the turmoil world: the production client with an operator's certificate.
+//! An operator who changes the membership, transfers the leadership or moves replicas, for one fault of the plan.
 
 use core::time::Duration;
-use std::sync::{Arc, Mutex};
 
 use rivven_cluster::id::NodeId;
-use rivven_cluster::node::{Members, Part};
+use rivven_cluster::node::{Caller, Members, Part};
 use rivven_cluster::partition::metadata::Outcome;
 use rivven_cluster::quic::{Client, ClientError};
 use rivven_cluster::raft::Step;
-use rivven_cluster::rng::Stream;
+use tokio::time::sleep;
 
-use super::clock::sim_nanos;
-use super::phases::End;
-use super::plan::NodeFaults;
-use crate::checkers::Checkers;
+use super::admin::move_replicas;
+use super::stage::{Act, Actor};
 use crate::faults::{Fault, Window};
-use crate::runtime::lock::lock;
-use crate::workload::admin::move_replicas;
 
 /// Interval between the requests.
 const INTERVAL: Duration = Duration::from_millis(150);
 
-/// An operator and the fault of the plan that it carries out.
-pub(super) struct Operator {
-    pub(super) client: Client,
-    pub(super) window: Window,
-    pub(super) node_faults: Arc<Mutex<NodeFaults>>,
-    pub(super) checkers: Arc<Mutex<Checkers>>,
-    pub(super) choices: Stream,
-    /// End of the requests to remove several voters.
-    pub(super) until: End,
+/// Requests the change of a fault until it is done or the fault ends. The removal of several voters is requested until it is
+/// done.
+pub(super) async fn request(actor: Actor, window: Window) {
+    actor.wait_until(window.begins).await;
+    let (client, mut ends) = (actor.open(Caller::Operator), window.ends);
+    if let Fault::JointRemoval { nodes } = &window.fault {
+        actor.report(Act::Removes(nodes.clone()));
+        ends = u64::MAX;
+    }
+    while actor.millis_elapsed() < ends {
+        if window.fault == Fault::Reassignments {
+            reassign(&actor, &client, &window).await;
+        } else if ask(&client, &window.fault).await == Ok(true) {
+            return actor.count(&window);
+        } else {
+            sleep(INTERVAL).await;
+        }
+    }
 }
 
-impl Operator {
-    /// Requests the change of the fault until it is done or the fault ends.
-    pub(super) async fn work(mut self) {
-        let now = sim_nanos() / 1_000_000;
-        tokio::time::sleep(Duration::from_millis(self.window.begins.saturating_sub(now))).await;
-        let ends = if let Fault::JointRemoval { nodes } = &self.window.fault {
-            lock(&self.checkers).wants_removed(nodes);
-            self.until.clone()
-        } else {
-            End::at(self.window.ends)
-        };
-        while !ends.is_over() {
-            if self.window.fault == Fault::Reassignments {
-                self.move_replicas().await;
-                continue;
-            }
-            if let Ok(true) = ask(&self.client, &self.window.fault).await {
-                return self.count();
-            }
-            tokio::time::sleep(INTERVAL).await;
-        }
+/// Requests the next reassignment, or the end of one.
+async fn reassign(actor: &Actor, client: &Client, window: &Window) {
+    if let Ok((_, metadata)) = client.metadata().await
+        && let Some(command) = actor.draw(|choices| move_replicas(&metadata, choices))
+        && let Ok(ordered) = client.propose_metadata(command).await
+        && ordered.answer == Ok(Outcome::Changed)
+    {
+        actor.count(window);
     }
-
-    fn count(&self) {
-        lock(&lock(&self.node_faults).effects).count(self.window.id, self.window.fault.kind());
-    }
-
-    /// Requests the next reassignment, or the end of one.
-    async fn move_replicas(&mut self) {
-        if let Ok((_, metadata)) = self.client.metadata().await
-            && let Some(command) = move_replicas(&metadata, &mut self.choices)
-            && let Ok(ordered) = self.client.propose_metadata(command).await
-            && ordered.answer == Ok(Outcome::Changed)
-        {
-            self.count();
-        }
-        tokio::time::sleep(Duration::from_millis(self.choices.between(20, 400))).await;
-    }
+    sleep(actor.millis(20, 400)).await;
 }
 
 /// Requests the change of a fault. Returns `true` if the change is done.

@@ -1,0 +1,89 @@
+//! Raft thesis §6.4: a read index covers every entry that was committed when the read began.
+//!
+//! A client notices a stale read only if the missing entry has changed what it reads. This checker compares each read index,
+//! and each applied index at which a read is answered, with the commit index of the whole cluster.
+
+use std::collections::BTreeMap;
+
+use rivven_cluster::id::{LogIndex, RequestId};
+use rivven_cluster::node::{CallId, Input, Message, Output, Reply, Request};
+
+use super::{Rule, Verdict, broken};
+
+/// Checks whether a request for a read index is a readiness probe, on which no read depends.
+pub fn is_probe(call: CallId) -> bool {
+    call.number >> 63 == 1
+}
+
+/// Remembers the commit index of the cluster at the start of each read.
+#[derive(Clone, Default)]
+pub struct ReadIndexes {
+    reads: BTreeMap<(u64, RequestId), LogIndex>,
+    /// Requests for a read index, by the node that sent them, its boot number, and their number.
+    calls: BTreeMap<(u64, u64, u64), LogIndex>,
+}
+
+fn key(call: CallId) -> (u64, u64, u64) {
+    (call.node.value(), call.boot.value(), call.number)
+}
+
+impl ReadIndexes {
+    /// Records that a process of `node` started. Its requests have new IDs.
+    pub fn started(&mut self, node: u64) {
+        self.reads.retain(|(of, _), _| *of != node);
+    }
+
+    /// Records an input of `node`. `committed` is the highest commit index of any node.
+    pub fn input(&mut self, node: u64, input: &Input, committed: LogIndex) {
+        if let Input::Request { id, request: Request::Query { .. } | Request::Metadata, .. } = input {
+            self.reads.insert((node, *id), committed);
+        }
+    }
+
+    /// Checks an output of `node`.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "no other output concerns reads")]
+    pub fn output(&mut self, node: u64, output: &Output, committed: LogIndex) -> Verdict {
+        let (due, found, what) = match output {
+            Output::Send { message: Message::ReadIndex(call), .. } if !is_probe(*call) => {
+                self.calls.entry(key(*call)).or_insert(committed);
+                return Ok(());
+            }
+            Output::Send { message: Message::ReadIndexAt { call, index }, .. } => {
+                (self.calls.get(&key(*call)).copied(), *index, "grants the read index")
+            }
+            Output::Reply { id, reply: Reply::Answer { applied, .. } | Reply::Metadata { applied, .. } } => {
+                (self.reads.remove(&(node, *id)), Some(*applied), "answers a read at index")
+            }
+            _ => return Ok(()),
+        };
+        match due.zip(found).filter(|(due, found)| found < due) {
+            None => Ok(()),
+            Some((due, found)) => broken(
+                Rule::ReadIndexes,
+                format!("node {node} {what} {found}, but {due} was committed before the read began"),
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::node::Caller;
+
+    use super::*;
+
+    #[test]
+    fn answer_from_before_the_commit_index_is_a_violation() {
+        let passes = |applied| {
+            let (mut checker, id) = (ReadIndexes::default(), RequestId::new(1));
+            checker.input(
+                1,
+                &Input::Request { id, from: Caller::Client, request: Request::Metadata },
+                LogIndex::new(5),
+            );
+            let reply = Reply::Answer { applied: LogIndex::new(applied), answer: "".into() };
+            checker.output(1, &Output::Reply { id, reply }, LogIndex::new(9)).is_ok()
+        };
+        assert_eq!([passes(5), passes(4)], [true, false]);
+    }
+}

@@ -1,0 +1,164 @@
+//! (Ours, operating) A node reports that it is ready only if the conditions of the manual hold.
+//!
+//! An operator stops the next node as soon as this one is ready. A false signal costs the quorum or a partition only if the
+//! timing is unlucky, so the checker judges the signal itself, on every node and all the time.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use rivven_cluster::id::{LogIndex, NodeId};
+use rivven_cluster::partition::metadata::{FEATURE_LEVEL, Metadata, NodeState, Partition};
+use rivven_cluster::raft::Membership;
+
+use super::{Rule, Verdict, broken};
+
+/// Longest time for which a successful catch-up check counts: six seconds, on the slowest clock.
+const VALID: Duration = Duration::from_secs(11);
+
+/// What a node knows when it reports that it is ready.
+pub struct Ready<'a> {
+    /// Last index that it has applied.
+    pub applied: LogIndex,
+    /// The members of its cluster.
+    pub members: &'a Membership,
+    /// Its metadata.
+    pub metadata: &'a Metadata,
+}
+
+/// Remembers what each node must have caught up with.
+#[derive(Clone, Default)]
+pub struct Readiness {
+    /// The commit index of the cluster over the last [`VALID`].
+    commits: VecDeque<(Duration, LogIndex)>,
+    /// Commit index of the cluster when the process of each node started.
+    started: BTreeMap<u64, LogIndex>,
+    /// Time at which each node last took a commit index from a deposed leader.
+    misled: BTreeMap<u64, Duration>,
+    /// Nodes that know of damage in their records.
+    damaged: BTreeSet<u64>,
+}
+
+impl Readiness {
+    /// Records that the commit index of the cluster has advanced.
+    pub fn committed(&mut self, index: LogIndex, now: Duration) {
+        self.commits.push_back((now, index));
+        while self.commits.get(1).is_some_and(|(at, _)| *at + VALID <= now) {
+            self.commits.pop_front();
+        }
+    }
+
+    /// Records that a process of `node` started, and whether its store has found damaged records.
+    pub fn started(&mut self, node: u64, is_damaged: bool) {
+        self.started.insert(node, self.commits.back().map(|(_, index)| *index).unwrap_or_default());
+        self.damaged.remove(&node);
+        self.damaged.extend(is_damaged.then_some(node));
+    }
+
+    /// Records that `node` takes the commit index of a leader that has a successor. It cannot know that.
+    pub fn misled(&mut self, node: u64, now: Duration) {
+        self.misled.insert(node, now);
+    }
+
+    /// Records that `node` has found damaged records.
+    pub fn damaged(&mut self, node: u64) {
+        self.damaged.insert(node);
+    }
+
+    /// Checks a node that reports that it is ready. It replaces the nodes in `predecessors`.
+    pub fn judge(&self, node: NodeId, ready: &Ready<'_>, predecessors: &[NodeId], now: Duration) -> Verdict {
+        let Ready { applied, members, metadata } = ready;
+        let violation =
+            |why: String| broken(Rule::Readiness, format!("node {node} is ready, although {why}"));
+        let earlier = self.commits.front().filter(|(at, _)| *at + VALID <= now).map(|(_, index)| index);
+        let is_misled = self.misled.get(&node.value()).is_some_and(|at| now < *at + VALID);
+        if let Some(due) =
+            earlier.max(self.started.get(&node.value())).filter(|due| applied < *due && !is_misled)
+        {
+            return violation(format!(
+                "it has applied only {applied}, and {due} was committed before its last check"
+            ));
+        }
+        if let Some(former) = predecessors.iter().find(|former| members.is_voter(**former)) {
+            return violation(format!("its predecessor {former} is a voter"));
+        }
+        let lacks = |record: &Partition| record.leader.is_some() && !record.in_sync.contains(&node);
+        let is_arriving = |record: &Partition| {
+            record.reassignment.as_ref().is_some_and(|moving| !moving.original.contains(&node))
+        };
+        if let Some(id) = find(metadata, node, |record| lacks(record) && !is_arriving(record)) {
+            return violation(format!("it is not in sync for {id}"));
+        }
+        let takers =
+            metadata.nodes().filter(|(other, record)| members.contains(*other) && !record.is_draining);
+        if takers.map(|(other, _)| other).max() == Some(node)
+            && let Some(id) = members.removed().iter().find_map(|former| find(metadata, *former, lacks))
+        {
+            return violation(format!("a removed member still has a replica of {id}"));
+        }
+        if self.damaged.contains(&node.value()) && can_be_rebuilt(node, members, metadata) {
+            return violation("it is about to be rebuilt".to_owned());
+        }
+        Ok(())
+    }
+}
+
+/// Finds a partition of a node, and describes it.
+fn find(metadata: &Metadata, node: NodeId, is_it: impl Fn(&Partition) -> bool) -> Option<String> {
+    let mut held = metadata.partitions_of(node).filter_map(|id| Some((id, metadata.partition(id)?)));
+    held.find(|(_, record)| is_it(record)).map(|(id, record)| format!("{id}: {record:?}"))
+}
+
+/// Checks that a cluster is so healthy that it can certainly spare a node.
+fn can_be_rebuilt(node: NodeId, members: &Membership, metadata: &Metadata) -> bool {
+    let is_active = |voter: &NodeId| {
+        metadata
+            .node(*voter)
+            .is_some_and(|record| record.state == NodeState::Active && record.features == FEATURE_LEVEL)
+    };
+    let is_settled = !members.is_joint() && members.learners().is_empty() && members.suspended().is_empty();
+    let is_thin =
+        |record: &Partition| record.replicas.len() < 3 || record.in_sync.len() < record.replicas.len();
+    is_settled
+        && members.voters().len() >= 3
+        && members.voters().iter().all(is_active)
+        && find(metadata, node, is_thin).is_none()
+}
+
+/// Checks a node that halts in order to discard its damaged store: two other replicas of each partition must be in sync.
+pub fn judge_rebuild(node: NodeId, members: &Membership, metadata: &Metadata) -> Verdict {
+    let others: BTreeSet<NodeId> = metadata
+        .nodes()
+        .filter(|(other, record)| *other != node && record.state == NodeState::Active)
+        .map(|(other, _)| other)
+        .collect();
+    let unregistered = members.members().filter(|member| metadata.node(*member).is_none());
+    let is_thin = |record: &Partition| record.in_sync.iter().filter(|other| **other != node).count() < 2;
+    let obstacle = if members.is_quorum(&others.into_iter().chain(unregistered).collect()) {
+        find(metadata, node, is_thin).map(|id| format!("too few replicas are in sync for {id}"))
+    } else {
+        Some("the active voters are no quorum without it".to_owned())
+    };
+    obstacle.map_or(Ok(()), |why| {
+        broken(Rule::Rebuild, format!("node {node} discards its store, although {why}"))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ready_node_has_applied_what_was_committed_before_its_start_and_has_replaced_its_predecessor() {
+        let [former, node] = [1, 2].map(|id| NodeId::new(id).unwrap());
+        let (members, metadata, mut checker) =
+            (Membership::of_voters([former, node]), Metadata::default(), Readiness::default());
+        checker.committed(LogIndex::new(7), Duration::ZERO);
+        checker.started(2, false);
+        checker.committed(LogIndex::new(9), Duration::from_secs(1));
+        let passes = |applied, predecessors: &[NodeId], seconds| {
+            let ready = Ready { applied: LogIndex::new(applied), members: &members, metadata: &metadata };
+            checker.judge(node, &ready, predecessors, Duration::from_secs(seconds)).is_ok()
+        };
+        assert_eq!([passes(7, &[], 2), passes(6, &[], 2), passes(9, &[former], 2)], [true, false, false]);
+    }
+}

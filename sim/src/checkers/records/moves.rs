@@ -1,0 +1,47 @@
+//! KIP-455: when a reassignment ends, the remaining replicas have enough complete copies.
+//!
+//! The copies are counted in the logs that the nodes have written, whatever the metadata says about them.
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::partition::metadata::Metadata;
+
+use super::{Records, Rule, Verdict, broken};
+
+impl Records {
+    /// Checks the partitions that `node` leads and whose reassignments have ended since its last check.
+    pub(super) fn judge_moves(&mut self, node: u64, metadata: &Metadata) -> Verdict {
+        let Some(own) = NodeId::new(node) else { return Ok(()) };
+        for id in metadata.partitions_of(own) {
+            let (Some(record), Some(topic)) = (metadata.partition(id), metadata.topic(id.topic)) else {
+                continue;
+            };
+            if let Some(moving) = &record.reassignment {
+                self.placed.entry((node, id)).or_default().clone_from(&moving.target);
+                continue;
+            }
+            let has_arrived = self.placed.remove(&(node, id)).is_some_and(|target| target == record.replicas);
+            let is_judged = has_arrived
+                && record.leader == Some(own)
+                && !self.may_have_lost(id)
+                && !self.lost.contains_key(&id);
+            let Some(committed) = self.committed.get(&id).filter(|_| is_judged) else { continue };
+            // Later leaders may have committed more, on replicas that this node does not know yet.
+            let end = committed
+                .batches
+                .iter()
+                .rfind(|(_, (_, epoch))| *epoch <= record.leader_epoch)
+                .map(|(first, _)| *first);
+            let is_complete = |replica: &&NodeId| {
+                let log = self.logs.get(&replica.value()).and_then(|logs| logs.get(id));
+                end.is_none() || log.map(|log| log.end()) > end
+            };
+            let lowest = self.minimum.get(&id).copied().unwrap_or(topic.spec.min_in_sync.into());
+            let complete = record.replicas.iter().filter(is_complete).count();
+            if complete < lowest.min(record.replicas.len()) {
+                let what = format!("the move of {id} has ended with {complete} complete copies: {record:?}");
+                return broken(Rule::CompleteCopies, what);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,215 @@
+//! A model of the key-value store, without paging, structural sharing or indexes, that keeps all of its changes.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rivven_cluster::history::Change;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::kv::{
+    Command, DELETED_MAX, Entry, HELD_MAX, INDEXES, Operation, Outcome, Page, Range, Refusal, SYSTEM_KEYS,
+    SYSTEM_PREFIX, TRANSACTIONS, Test, Transacted, Transaction,
+};
+
+/// Keys, each with its entry and its version.
+pub(super) type Keys = BTreeMap<Bytes, (Entry, u64)>;
+
+/// A log entry with a command.
+#[derive(Clone, Copy)]
+pub struct Applied {
+    /// Index of the entry.
+    pub at: LogIndex,
+    /// The session in which the command was sent.
+    pub session: Option<LogIndex>,
+    /// Feature level of the cluster.
+    pub level: u16,
+}
+
+/// The keys that commands without a ticket have set.
+#[derive(Clone, Default)]
+pub(super) struct Model {
+    keys: Keys,
+    /// All changes, in the order of the log.
+    pub(super) changes: Vec<Change<Entry>>,
+    /// Version of the key after each change.
+    pub(super) versions: Vec<u64>,
+    /// The first transaction, with which the history begins.
+    pub(super) first: Option<Applied>,
+    level: u16,
+}
+
+impl Model {
+    /// Executes a plain command.
+    pub(super) fn execute(&mut self, applied: Applied, command: Command) {
+        self.level = applied.level;
+        match command {
+            Command::Put { key, value } => _ = self.put(applied, key, value, false),
+            Command::CompareAndSet { key, expected, value }
+                if self.entry(&key).map(|entry| &entry.value) == expected.as_ref() =>
+            {
+                self.put(applied, key, value, false);
+            }
+            Command::CompareAndSet { .. } | Command::Get { .. } => {}
+        }
+    }
+
+    pub(super) fn transact(
+        &mut self,
+        applied: Applied,
+        transaction: Transaction,
+    ) -> Result<Transacted, Refusal> {
+        self.level = applied.level;
+        let has_versions = transaction.conditions.iter().any(|(_, test)| matches!(test, Test::Version(_)));
+        if self.level < TRANSACTIONS {
+            return Err(Refusal::FeatureLevel { level: self.level });
+        } else if self.level < SYSTEM_KEYS && has_versions {
+            return Err(Refusal::Malformed);
+        }
+        let is_met = transaction.conditions.iter().all(|(key, test)| self.meets(key, test));
+        let operations = if is_met { transaction.then } else { transaction.otherwise };
+        self.check_limits(applied.session, &operations)?;
+        self.first.get_or_insert(applied);
+        let outcomes = operations.into_iter().map(|operation| self.operate(applied, operation)).collect();
+        Ok(Transacted { is_met, at: applied.at, outcomes })
+    }
+
+    /// Deletes the keys of a session that ends at an index.
+    pub(super) fn session_ended(&mut self, at: LogIndex, session: LogIndex) {
+        let held: Vec<Bytes> = self.held_by(session).cloned().collect();
+        held.into_iter().for_each(|key| _ = self.set(at, key, None));
+    }
+
+    fn entry(&self, key: &[u8]) -> Option<&Entry> {
+        self.keys.get(key).map(|(entry, _)| entry)
+    }
+
+    fn held_by(&self, session: LogIndex) -> impl Iterator<Item = &Bytes> {
+        self.keys.iter().filter(move |(_, (entry, _))| entry.session == Some(session)).map(|(key, _)| key)
+    }
+
+    /// Iterates over the keys of a range. One that begins before the keys of the recipes does not mean them.
+    fn keys_in(&self, range: &Range) -> impl Iterator<Item = (&Bytes, &Entry)> {
+        let skips_system = self.level >= SYSTEM_KEYS && range.contains(b"rivven.");
+        let is_meant = move |key: &Bytes| {
+            range.contains(key) && !(skips_system && key.starts_with(SYSTEM_PREFIX.as_bytes()))
+        };
+        self.keys.iter().filter(move |(key, _)| is_meant(key)).map(|(key, (entry, _))| (key, entry))
+    }
+
+    fn meets(&self, key: &Bytes, test: &Test) -> bool {
+        let entry = self.entry(key);
+        match test {
+            Test::Absent => entry.is_none(),
+            Test::Present => entry.is_some(),
+            Test::Value(value) => entry.is_some_and(|entry| entry.value == *value),
+            Test::CreatedAt(at) => entry.is_some_and(|entry| entry.created == *at),
+            Test::ModifiedAt(at) => entry.is_some_and(|entry| entry.modified == *at),
+            Test::UnchangedAfter(at) => entry.is_none_or(|entry| entry.modified <= *at),
+            Test::Version(version) => self.keys.get(key).map_or(0, |(_, version)| *version) == *version,
+            _ => unreachable!("no simulated client uses another condition"),
+        }
+    }
+
+    fn check_limits(&self, session: Option<LogIndex>, operations: &[Operation]) -> Result<(), Refusal> {
+        let (mut held, mut deleted) = (0, 0);
+        for operation in operations {
+            if let Operation::Put { key, is_held: true, .. } = operation {
+                let session = session.ok_or(Refusal::NoSession)?;
+                held += usize::from(self.entry(key).is_none_or(|entry| entry.session != Some(session)));
+            } else if let Operation::Delete(range) = operation {
+                deleted += self.keys_in(range).count();
+                if deleted > Knob::DeletedKeys.or(DELETED_MAX) {
+                    return Err(Refusal::TooManyKeys);
+                }
+            }
+        }
+        let is_full =
+            |session| held > 0 && self.held_by(session).count() + held > Knob::SessionKeys.or(HELD_MAX);
+        if session.is_some_and(is_full) { Err(Refusal::SessionFull) } else { Ok(()) }
+    }
+
+    fn operate(&mut self, applied: Applied, operation: Operation) -> Outcome {
+        match operation {
+            Operation::Put { key, value, is_held } => Outcome::Put(self.put(applied, key, value, is_held)),
+            Operation::Delete(range) => {
+                let keys: Vec<Bytes> = self.keys_in(&range).map(|(key, _)| key.clone()).collect();
+                let count = keys.len();
+                keys.into_iter().for_each(|key| _ = self.set(applied.at, key, None));
+                Outcome::Deleted(u64::try_from(count).unwrap_or(u64::MAX))
+            }
+            Operation::Scan(scan) => {
+                let entries =
+                    self.keys_in(&scan.range).map(|(key, entry)| (key.clone(), entry.clone())).collect();
+                Outcome::Scanned(Page { entries, at: applied.at, next: None })
+            }
+            _ => unreachable!("no simulated client uses another operation"),
+        }
+    }
+
+    fn put(&mut self, applied: Applied, key: Bytes, value: Bytes, is_held: bool) -> Option<Entry> {
+        let has_indexes = self.level >= INDEXES;
+        // Earlier feature levels have no indexes before the first transaction.
+        let modified = if has_indexes || self.first.is_some() { applied.at } else { LogIndex::default() };
+        let before = self.entry(&key);
+        // No write takes the key of a recipe from its session.
+        let owner = before
+            .and_then(|entry| entry.session)
+            .filter(|_| has_indexes && key.starts_with(SYSTEM_PREFIX.as_bytes()));
+        let session = owner.or(applied.session.filter(|_| is_held));
+        let entry =
+            Entry { value, created: before.map_or(modified, |entry| entry.created), modified, session };
+        self.set(applied.at, key, Some(entry))
+    }
+
+    fn set(&mut self, at: LogIndex, key: Bytes, after: Option<Entry>) -> Option<Entry> {
+        let (before, version) = self.keys.remove(&key).unzip();
+        let version = version.filter(|_| self.level >= SYSTEM_KEYS).unwrap_or_default() + 1;
+        self.keys.extend(after.clone().map(|entry| (key.clone(), (entry, version))));
+        self.changes.push(Change { at, key, before: before.clone(), after });
+        self.versions.push(version);
+        before
+    }
+}
+
+/// Replays the changes of a model.
+pub(super) struct Replay<'a> {
+    model: &'a Model,
+    /// Number of changes that `keys` has.
+    done: usize,
+    pub(super) keys: Keys,
+}
+
+impl Replay<'_> {
+    pub(super) fn of(model: &Model) -> Replay<'_> {
+        Replay { model, done: 0, keys: Keys::new() }
+    }
+
+    /// Returns an independent replay at the same point.
+    pub(super) fn branch(&self) -> Self {
+        Replay { model: self.model, done: self.done, keys: self.keys.clone() }
+    }
+
+    /// Returns the index of the next change.
+    pub(super) fn next_at(&self) -> Option<LogIndex> {
+        self.model.changes.get(self.done).map(|change| change.at)
+    }
+
+    /// Applies all changes up to an index.
+    pub(super) fn advance(&mut self, until: LogIndex) {
+        while let Some(change) = self.model.changes.get(self.done).filter(|change| change.at <= until) {
+            match &change.after {
+                Some(entry) => {
+                    self.keys.insert(change.key.clone(), (entry.clone(), self.model.versions[self.done]))
+                }
+                None => self.keys.remove(&change.key),
+            };
+            self.done += 1;
+        }
+    }
+
+    /// Returns the entries of a range.
+    pub(super) fn entries(&self, range: &Range) -> Vec<(Bytes, Entry)> {
+        let found = self.keys.iter().filter(|(key, _)| range.contains(key));
+        found.map(|(key, (entry, _))| (key.clone(), entry.clone())).collect()
+    }
+}

@@ -1,0 +1,28 @@
+//! Known failures: violations whose cause is understood, and whose fix is planned.
+//!
+//! A run that reaches one of them ends there and does not fail. A sweep counts such runs, and `run --strict` reports a
+//! violation instead. Each entry has a seed that shows it, and a test fails when that seed no longer does. The entry must then be deleted.
+
+use crate::checkers::{Rule, Violation};
+
+/// A violation that the library is known to have.
+#[derive(Debug, Eq, PartialEq)]
+pub struct KnownFailure {
+    /// Name in the output of a sweep.
+    pub name: &'static str,
+    /// What goes wrong.
+    pub cause: &'static str,
+    /// A seed of the pure world that shows it.
+    pub seed: u64,
+    rule: Rule,
+    /// Words by which the description of the violation is recognized.
+    words: &'static str,
+}
+
+/// All known failures.
+pub const ALL: &[KnownFailure] = &[];
+
+/// Returns the known failure that a violation shows.
+pub(crate) fn find(violation: &Violation) -> Option<&'static KnownFailure> {
+    ALL.iter().find(|known| known.rule == violation.rule && violation.what.contains(known.words))
+}

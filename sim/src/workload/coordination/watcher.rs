@@ -1,0 +1,58 @@
+//! The watcher: follows a range of keys, sometimes far behind, and sometimes with a new watch from its last position.
+
+use rivven_cluster::Client;
+use rivven_cluster::client::{ClientError, Queue, RECIPE_PREFIX};
+use rivven_cluster::kv::Range;
+use tokio::time::timeout;
+
+use super::keys::Keys;
+use super::recipes::NAME;
+use crate::checkers::{Observation, Watched};
+use crate::observe::coverage::Mark;
+use crate::scenario::conditions::Traffic;
+use crate::workload::stage::{Actor, Phase};
+
+/// Watches until the history lacks its position. `name` is unique in the run.
+pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
+    let keys = Keys::draw(actor, client);
+    let range = match actor.below(6) {
+        0 => Range::key(keys.account(actor)),
+        1 => keys.all(),
+        2 | 3 if !keys.has_prefix() => Range::prefix(RECIPE_PREFIX),
+        4 if !keys.has_prefix() => Range::prefix(Queue::Election.prefix(NAME)),
+        5 if !keys.has_prefix() => Range::prefix(Queue::Service.prefix(NAME)),
+        _ => keys.accounts(),
+    };
+    let opened = if range == Range::prefix(Queue::Election.prefix(NAME)) {
+        client.watch_election(NAME).await
+    } else if range == Range::prefix(Queue::Service.prefix(NAME)) {
+        client.watch_instances(NAME).await
+    } else {
+        keys.client.watch(range.clone(), None).await
+    };
+    let Ok(mut watch) = opened else { return };
+    while actor.works_on(Traffic::Log) {
+        let after = watch.after();
+        // A watch that stops waiting misses nothing.
+        match actor.before(Phase::Over, timeout(actor.millis(50, 7000), watch.next())).await {
+            Some(Ok(Ok(changes))) => {
+                let (range, changes) = (keys.range_in_store(range.clone()), keys.changes_in_store(changes));
+                actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
+            }
+            Some(Ok(Err(ClientError::Refused(_)))) => {
+                let range = keys.range_in_store(range);
+                actor.observe(Observation::Compacted { range, after, until: actor.moment().last });
+                return actor.reach(Mark::WatchCompacted);
+            }
+            Some(Ok(Err(_))) => actor.pause(50, 500).await,
+            Some(Err(_)) | None => {}
+        }
+        actor.pause(1, if actor.one_in(10) { 4000 } else { 200 }).await;
+        if actor.one_in(10)
+            && let Ok(resumed) = keys.client.watch(range.clone(), Some(watch.after())).await
+        {
+            watch = resumed;
+            actor.reach(Mark::WatchContinued);
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! The typed state machine of the built-in application: a ledger of accounts, in two releases.
+//!
+//! The second release adds version 2. In it, a transfer costs a fee, accounts can be closed, and snapshots have another
+//! layout. The ledger also has two defects that programs trigger on purpose: a query that panics, and a state that it
+//! cannot decode from its own snapshot.
+
+use rivven_cluster::Replicated;
+use rivven_cluster::kv::KeyValue;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::shared_map::SharedMap;
+use rivven_cluster::state_machine::{Context, RestoreError, Rules};
+use rivven_cluster::wire::codec;
+use serde::{Deserialize, Serialize};
+
+/// Message of the query that panics.
+pub const DEFECT: &str = "the ledger has a defect";
+/// Number of accounts.
+const ACCOUNTS: u64 = 12;
+
+/// The ledger as it is in a release, 1 or 2.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Ledger<const RELEASE: u16> {
+    balances: SharedMap<String, u64>,
+    /// Sum of all deposits.
+    deposited: u64,
+    encoding: Encoding,
+    /// Sum of all fees, and of the balances of closed accounts.
+    fees: u64,
+}
+
+/// Whether the state can be decoded from its snapshot. It only ever moves to a later variant.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub enum Encoding {
+    /// It can.
+    #[default]
+    Sound,
+    /// It cannot.
+    Garbled,
+    /// It can again.
+    Repaired,
+}
+
+/// A command. Its result is the balance of the first account that it names.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub enum Command {
+    /// Adds an amount to an account.
+    Deposit(String, u64),
+    /// Moves an amount from the first account to the second, if the first one has it.
+    Transfer(String, String, u64),
+    /// Breaks or repairs the encoding of the state.
+    Encode(Encoding),
+    /// Closes an account. It needs version 2.
+    Close(String),
+}
+
+/// A query.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub enum Query {
+    /// Returns the balance of an account.
+    Balance(String),
+    /// Returns the sum of all deposits, and waits until it differs from this one.
+    Deposited(u64),
+    /// Panics.
+    Poison,
+}
+
+fn account(choices: &mut Stream) -> String {
+    format!("account {}", choices.below(ACCOUNTS))
+}
+
+impl Command {
+    /// Draws a command that leaves the encoding alone.
+    pub fn draw(choices: &mut Stream) -> Command {
+        match choices.below(8) {
+            0 => Command::Close(account(choices)),
+            1..4 => Command::Deposit(account(choices), choices.between(1, 100)),
+            _ => Command::Transfer(account(choices), account(choices), choices.between(1, 50)),
+        }
+    }
+}
+
+impl Query {
+    /// Draws a query for a balance.
+    pub fn draw(choices: &mut Stream) -> Query {
+        Query::Balance(account(choices))
+    }
+}
+
+impl<const RELEASE: u16> Ledger<RELEASE> {
+    /// Checks that no money has appeared or vanished.
+    ///
+    /// # Errors
+    ///
+    /// Returns the sums if they differ.
+    pub fn audit(&self) -> Result<(), String> {
+        let (held, deposited) =
+            (self.balances.iter().map(|(_, balance)| balance).sum::<u64>() + self.fees, self.deposited);
+        (held == deposited).then_some(()).ok_or_else(|| format!("the ledger holds {held} of {deposited}"))
+    }
+
+    fn balance(&self, account: &str) -> u64 {
+        self.balances.get(account).copied().unwrap_or_default()
+    }
+
+    fn credit(&mut self, account: String, amount: u64) -> u64 {
+        let balance = self.balance(&account) + amount;
+        self.balances.insert(account, balance);
+        balance
+    }
+}
+
+impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
+    type Command = Command;
+    type Answer = u64;
+    type Query = Query;
+    type Reply = u64;
+
+    fn rules() -> Rules {
+        Rules::new("ledger", 1..=RELEASE).formerly(KeyValue::NAME)
+    }
+
+    fn needs(command: &Command) -> u16 {
+        if matches!(command, Command::Close(_)) { 2 } else { 1 }
+    }
+
+    fn apply(&mut self, context: &Context, command: Command) -> u64 {
+        assert!(
+            context.version <= RELEASE,
+            "release {RELEASE} applies a command of version {}",
+            context.version
+        );
+        match command {
+            Command::Deposit(account, amount) => {
+                self.deposited += amount;
+                self.credit(account, amount)
+            }
+            Command::Transfer(from, to, amount) => {
+                let fee = u64::from(context.version >= 2);
+                if let Some(left) = self.balance(&from).checked_sub(amount + fee) {
+                    self.balances.insert(from.clone(), left);
+                    self.credit(to, amount);
+                    self.fees += fee;
+                }
+                self.balance(&from)
+            }
+            Command::Encode(encoding) => {
+                self.encoding = self.encoding.max(encoding);
+                0
+            }
+            Command::Close(account) => {
+                assert!(context.version >= 2, "an account is closed under version 1");
+                self.fees += self.balances.remove(&account).unwrap_or_default();
+                0
+            }
+        }
+    }
+
+    fn query(&self, query: Query) -> u64 {
+        match query {
+            Query::Balance(account) => self.balance(&account),
+            Query::Deposited(_) => self.deposited,
+            // Unlike `panic!`, this prints nothing.
+            Query::Poison => std::panic::resume_unwind(Box::new(DEFECT)),
+        }
+    }
+
+    fn waits(&self, query: &Query) -> bool {
+        matches!(query, Query::Deposited(seen) if *seen == self.deposited)
+    }
+
+    fn save(&self, version: u16) -> Vec<u8> {
+        match version {
+            1 => codec::encode(&(self.deposited, self.encoding, &self.balances)),
+            _ => codec::encode(self),
+        }
+    }
+
+    fn load(version: u16, state: &[u8]) -> Result<Self, RestoreError> {
+        let first = |(deposited, encoding, balances)| Ledger { balances, deposited, encoding, fees: 0 };
+        let decoded = match version {
+            1 => codec::decode_state(state).map(first),
+            _ if version <= RELEASE => codec::decode_state(state),
+            _ => return Err(RestoreError(format!("release {RELEASE} cannot read version {version}"))),
+        };
+        let ledger = decoded.map_err(|error| RestoreError(error.to_string()))?;
+        (ledger.encoding != Encoding::Garbled)
+            .then_some(ledger)
+            .ok_or(RestoreError("it is garbled".to_owned()))
+    }
+}

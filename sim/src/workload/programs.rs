@@ -1,0 +1,64 @@
+//! Selects the programs of a run, and runs them.
+
+use std::sync::Arc;
+
+use rivven_cluster::quic::BoxFuture;
+use tokio::task::JoinSet;
+
+use super::app::Application;
+use super::stage::{Site, Stage};
+use super::{admin, coordination, group, operator, procedures, records};
+use crate::faults::{Fault, Window};
+use crate::scenario::Scenario;
+
+/// The programs of a run, which have not started yet.
+pub(crate) struct Programs(Vec<BoxFuture<()>>);
+
+impl Programs {
+    /// Selects the programs of a scenario. Those that need the key-value store run only if the application has it.
+    pub(crate) fn of(
+        scenario: &Scenario,
+        app: &impl Application,
+        stage: &Stage,
+        site: &Arc<dyn Site>,
+    ) -> Programs {
+        let (shape, seed) = (&scenario.shape, scenario.root().child("programs", 0));
+        let actor = || stage.actor(site, seed);
+        let mut all: Vec<BoxFuture<()>> = Vec::new();
+        if shape.beat_interval > 0 {
+            let has_procedure = stage.operator().is_some();
+            all.push(Box::pin(admin::administer(actor(), has_procedure)));
+            all.push(Box::pin(records::Workload::new(actor).run()));
+        }
+        if app.coordinates() {
+            let plan = coordination::Plan::draw(&mut seed.stream("coordination", 0));
+            all.extend((0..shape.coordinators).map(|number| plan.program(actor(), number)));
+            let plan = group::Plan::draw(&mut seed.stream("group", 0));
+            all.extend((0..shape.group_members).map(|_| plan.program(actor())));
+        }
+        let is_procedure = |window: &&Window| window.fault.kind().is_procedure();
+        let planned: Vec<Window> = scenario.faults.iter().filter(is_procedure).cloned().collect();
+        if !planned.is_empty() {
+            all.push(Box::pin(procedures::follow(actor(), planned)));
+        }
+        for window in scenario.faults.iter().cloned() {
+            if window.fault.kind().is_request() {
+                all.push(Box::pin(operator::request(actor(), window)));
+            } else if window.fault == Fault::UnreadableState && app.coordinates() {
+                all.push(Box::pin(coordination::garble_state(actor(), window)));
+            } else if matches!(window.fault, Fault::Divergence { .. }) && app.coordinates() {
+                all.push(Box::pin(coordination::probe_results(actor(), window)));
+            }
+        }
+        Programs(all)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Runs the programs until all of them have ended. Passes a panic on.
+    pub(crate) async fn run(self) {
+        self.0.into_iter().collect::<JoinSet<()>>().join_all().await;
+    }
+}

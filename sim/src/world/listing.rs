@@ -1,0 +1,63 @@
+//! The batches of records that a store has, kept beside it. Once some have decayed, a full read can no longer list them.
+
+use std::collections::BTreeSet;
+
+use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::node::{Durable, WriteBatch};
+use rivven_cluster::partition::log::{Change, Logs};
+
+use super::disk::has_forgotten;
+use crate::storage::resumed::{has_extents, with_listed};
+
+#[derive(Default)]
+pub(super) struct Listing {
+    /// The logs before the last write.
+    logs: Logs<()>,
+    /// The changes of the last write, which a crash may undo.
+    last: Vec<Change>,
+    decayed: BTreeSet<(PartitionId, Offset)>,
+}
+
+impl Listing {
+    /// Starts over with what a new process has found.
+    pub(super) fn opened(&mut self, durable: &Durable) {
+        if has_forgotten(durable) {
+            self.decayed.clear();
+        }
+        (self.logs, self.last) = (durable.logs.map(|()| ()), Vec::new());
+    }
+
+    /// Records that the store begins to write a batch.
+    pub(super) fn begin(&mut self, batch: &WriteBatch) {
+        self.last.drain(..).for_each(|change| self.logs.note(&change));
+        self.last.clone_from(&batch.logs);
+    }
+
+    pub(super) fn decay(&mut self, partition: PartitionId, first: Offset) {
+        self.decayed.insert((partition, first));
+    }
+
+    pub(super) fn has_decayed(&self) -> bool {
+        !self.decayed.is_empty()
+    }
+
+    /// Returns the committed batches that have not decayed.
+    pub(super) fn intact(&self) -> BTreeSet<(PartitionId, Offset)> {
+        let committed = self.logs.iter().flat_map(|(partition, log)| {
+            let batches = log
+                .batches()
+                .filter(|batch| batch.first >= log.start() && batch.end() <= log.high_watermark());
+            batches.map(move |batch| (partition, batch.first))
+        });
+        committed.filter(|batch| !self.decayed.contains(batch)).collect()
+    }
+
+    /// Adds the batches to what a start has found, with or without the last write.
+    pub(super) fn complete(&self, resumed: Durable) -> Durable {
+        let mut logs = self.logs.clone();
+        if !has_extents(&resumed, &logs) {
+            self.last.iter().for_each(|change| logs.note(change));
+        }
+        with_listed(resumed, &logs)
+    }
+}

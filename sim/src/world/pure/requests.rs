@@ -1,0 +1,139 @@
+//! Carries the requests of clients to the nodes, and the replies back.
+//!
+//! Lost packets are sent again, as QUIC does. A connection breaks if nothing arrives for some time.
+
+use rivven_cluster::client::Failure;
+use rivven_cluster::id::{Offset, RequestId};
+use rivven_cluster::node::{Input, Reply, Request};
+use rivven_cluster::partition::replica::io::{Acks, Stamp};
+use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, Produce};
+
+use super::event::{Attempt, Event};
+use super::links::Parcel;
+use super::{MICROSECOND, MILLISECOND, World, client_key};
+use crate::checkers::Told;
+use crate::workload::app::Application;
+
+/// Time after which a connection without contact breaks, in nanoseconds.
+pub(super) const IDLE: u64 = 2000 * MILLISECOND;
+/// Delays after which a lost packet is sent again, in milliseconds.
+const RETRANSMISSIONS: [u64; 4] = [0, 100, 300, 700];
+
+/// What the reply to a request claims about committed records.
+#[derive(Clone, Copy)]
+pub(super) enum Claim {
+    Has(Stamp),
+    From(Offset),
+}
+
+impl Claim {
+    pub(super) fn of(request: &Request) -> Option<Claim> {
+        let Request::Ask { ask, .. } = request else { return None };
+        match ask {
+            PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Has),
+            PartitionRequest::Consume(consume) => Some(Claim::From(consume.from)),
+            PartitionRequest::Produce(_) | PartitionRequest::Offsets => None,
+        }
+    }
+
+    fn told(self, attempt: Attempt, reply: &Reply) -> Option<Told> {
+        let partition = attempt.partition?;
+        match (self, reply) {
+            (Claim::Has(stamp), Reply::Told(Ok(Answer::Produced { first }))) => {
+                Some(Told::Acknowledged { partition, first: (*first)?, stamp })
+            }
+            (Claim::From(from), Reply::Told(Ok(Answer::Consumed { batches, .. }))) if !batches.is_empty() => {
+                Some(Told::Read { partition, from, batches: batches.clone() })
+            }
+            (_, _) => None,
+        }
+    }
+}
+
+impl<A: Application> World<A> {
+    /// Sends a request. The client gives up at `connected_by` if it has no connection by then.
+    pub(super) fn send_request(&mut self, attempt: Attempt, request: Request, connected_by: u64) {
+        let (now, node) = (self.now, attempt.node);
+        self.trace.draw(|picture| picture.client_sends(now, attempt.lane(), node, attempt.tells(), &request));
+        if attempt.is_local {
+            self.queue.push(now + MICROSECOND, Event::Request { node, attempt, request });
+        } else {
+            self.transmit((0, node), Parcel::Request(attempt, request, connected_by));
+        }
+    }
+
+    /// Decides the fate of a request or a reply whose last byte leaves at a time.
+    pub(super) fn carry(&mut self, path: (u64, u64), at: u64, parcel: Parcel) {
+        let length = || usize::try_from(parcel.length()).unwrap_or(usize::MAX);
+        let arrival = RETRANSMISSIONS
+            .iter()
+            .find_map(|delay| Some(self.cross(path, at, length)? + delay * MILLISECOND));
+        match (parcel, arrival) {
+            (Parcel::Request(attempt, request, _), Some(at)) => {
+                self.queue.push(at, Event::Request { node: attempt.node, attempt, request })
+            }
+            (Parcel::Reply(attempt, reply), Some(at)) => {
+                self.queue.push(at, Event::Answer { attempt, outcome: Ok(reply) })
+            }
+            (Parcel::Request(attempt, _, by), None)
+                if !self.connected.contains(&(attempt.client, attempt.node)) =>
+            {
+                let outcome = Err(Failure::NotSent("no connection in time".to_owned()));
+                self.queue.push(by.clamp(self.now, self.now + IDLE), Event::Answer { attempt, outcome });
+            }
+            (Parcel::Request(attempt, ..) | Parcel::Reply(attempt, _), None) => {
+                self.connection_breaks(attempt, IDLE)
+            }
+            (Parcel::Message(..), _) => unreachable!("messages between nodes are not sent again"),
+        }
+    }
+
+    /// Lets a client learn after some time that the connection of its request is lost.
+    fn connection_breaks(&mut self, attempt: Attempt, after: u64) {
+        self.connected.remove(&(attempt.client, attempt.node));
+        let outcome = Err(Failure::Lost("the connection broke".to_owned()));
+        self.queue.push(self.now + after, Event::Answer { attempt, outcome });
+    }
+
+    /// Lets a client learn that the node of its request has closed the connection.
+    pub(super) fn connection_breaks_soon(&mut self, attempt: Attempt) {
+        let delay = self.pause(client_key(attempt.client), 1, 80);
+        self.connection_breaks(attempt, delay);
+    }
+
+    pub(super) fn request_arrives(&mut self, node: u64, attempt: Attempt, request: Request) {
+        let Some(process) = &mut self.host(node).process else {
+            let delay = self.pause(client_key(attempt.client), 1, 100);
+            let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
+            return self.queue.push(self.now + delay, Event::Answer { attempt, outcome });
+        };
+        let id = process.admit(attempt, &request);
+        self.connected.insert((attempt.client, node));
+        self.trace.draw(|picture| picture.client_reaches(attempt.lane(), node, attempt.tells()));
+        self.deliver(node, Input::Request { id, from: attempt.caller, request });
+    }
+
+    /// Handles the reply of a node, which the driver may hold back until a key changes.
+    pub(super) fn replies(&mut self, node: u64, id: RequestId, reply: Reply) {
+        let (at, key) = (self.now, self.roster.id(node));
+        let host = &mut self.hosts[super::place(node)];
+        let Some(process) = &mut host.process else { return };
+        let Some((attempt, claim)) = process.requests.remove(&id) else { return };
+        if let Some(told) = claim.filter(|_| self.is_watched).and_then(|claim| claim.told(attempt, &reply)) {
+            self.checkers.told(key, told);
+        }
+        if let Some((attempt, reply)) = process.hold((id, reply), attempt, host.clock.local(at)) {
+            self.answer(attempt, reply);
+        }
+    }
+
+    /// Sends a reply to the client that waits for it.
+    pub(super) fn answer(&mut self, attempt: Attempt, reply: Reply) {
+        self.trace.draw(|picture| picture.client_is_answered(attempt.lane(), attempt.tells()));
+        if attempt.is_local {
+            self.queue.push(self.now + MICROSECOND, Event::Answer { attempt, outcome: Ok(reply) });
+        } else {
+            self.transmit((attempt.node, 0), Parcel::Reply(attempt, reply));
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The QUIC connections of a client.
+//!
+//! The client keeps one connection to each node that it uses, with one stream for requests. Requests are numbered and
+//! are answered in any order. A node processes a limited number of requests per stream at a time, so long polls use
+//! separate streams and never delay a write.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::Mutex as AsyncMutex;
+use tokio::time::{Instant, timeout_at};
+
+use super::request_stream::RequestStream;
+use crate::client::Failure;
+use crate::id::{ClusterName, PeerName};
+use crate::node::Caller;
+use crate::quic::connection::dial::{DialError, dial};
+use crate::quic::connection::endpoint::Endpoint;
+use crate::quic::connection::{CloseReason, identify};
+
+/// Maximum number of streams per connection that are kept for long polls. A node allows a client four streams in all.
+const LONG_POLL_STREAMS_MAX: usize = 3;
+
+/// The connections of a client, by address.
+pub(super) struct Connections {
+    pub(super) endpoint: Endpoint,
+    cluster: ClusterName,
+    node_connections: Mutex<BTreeMap<PeerName, Slot>>,
+    /// Reason of the last failed dial of each address that was not reached since.
+    failures: Arc<Mutex<BTreeMap<PeerName, String>>>,
+}
+
+/// Connection to one address. The caller that dials holds the lock, so only callers of the same address wait.
+type Slot = Arc<AsyncMutex<NodeConnection>>;
+
+#[derive(Default)]
+struct NodeConnection {
+    request_stream: Option<RequestStream>,
+    /// Other streams of the connection, for long polls.
+    news: Vec<RequestStream>,
+    /// Time and reason of the last failed dial.
+    failure: Option<(Instant, DialError)>,
+}
+
+impl NodeConnection {
+    /// Picks the least loaded stream for long polls, or opens another one.
+    async fn long_poll_stream(&mut self, first: &RequestStream) -> Result<RequestStream, Failure> {
+        self.news.retain(RequestStream::is_open);
+        let free = self.news.iter().min_by_key(|request_stream| request_stream.waiting());
+        if let Some(free) =
+            free.filter(|free| self.news.len() >= LONG_POLL_STREAMS_MAX || free.waiting() == 0)
+        {
+            return Ok(free.clone());
+        }
+        let next = first.open_another().await.map_err(Failure::NotSent)?;
+        self.news.push(next.clone());
+        Ok(next)
+    }
+}
+
+impl From<DialError> for Failure {
+    fn from(DialError { reason, is_refused }: DialError) -> Failure {
+        if is_refused { Failure::Refused(reason) } else { Failure::NotSent(reason) }
+    }
+}
+
+impl Connections {
+    pub(super) fn new(endpoint: Endpoint, cluster: ClusterName) -> Connections {
+        Connections { endpoint, cluster, node_connections: Mutex::default(), failures: Arc::default() }
+    }
+
+    /// Returns a stream for a request to this address, unless there is no connection by `connected_by`.
+    pub(super) async fn stream_to(
+        &self,
+        address: &PeerName,
+        connected_by: Instant,
+        is_long_poll: bool,
+    ) -> Result<RequestStream, Failure> {
+        match self.open_stream(address).filter(|_| !is_long_poll) {
+            Some(request_stream) => Ok(request_stream),
+            None => timeout_at(connected_by, self.request_stream(address, is_long_poll))
+                .await
+                .unwrap_or_else(|_| Err(Failure::NotSent(self.why_unconnected(address)))),
+        }
+    }
+
+    /// Returns the stream to this address if it is open. It usually is, and then nothing has to wait.
+    fn open_stream(&self, address: &PeerName) -> Option<RequestStream> {
+        let node_connections = self.node_connections.lock().unwrap_or_else(PoisonError::into_inner);
+        let node_connection = node_connections.get(address)?.try_lock().ok()?;
+        node_connection.request_stream.clone().filter(RequestStream::is_open)
+    }
+
+    /// Returns why there is no connection to this address yet.
+    fn why_unconnected(&self, address: &PeerName) -> String {
+        let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.get(address).cloned().unwrap_or_else(|| "it does not answer".to_owned())
+    }
+
+    /// Returns a stream to this address, and connects if necessary. The dial continues if the caller is cancelled.
+    async fn request_stream(&self, address: &PeerName, is_long_poll: bool) -> Result<RequestStream, Failure> {
+        let slot = {
+            let mut node_connections = self.node_connections.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(node_connections.entry(address.clone()).or_default())
+        };
+        let began = Instant::now();
+        let mut node_connection = Arc::clone(&slot).lock_owned().await;
+        if let Some(request_stream) = node_connection.request_stream.clone().filter(RequestStream::is_open) {
+            return if is_long_poll {
+                node_connection.long_poll_stream(&request_stream).await
+            } else {
+                Ok(request_stream)
+            };
+        }
+        // A caller that waited for another caller's failed dial does not repeat the dial.
+        if let Some((_, dial_error)) = node_connection.failure.as_ref().filter(|(failed, _)| *failed >= began)
+        {
+            return Err(dial_error.clone().into());
+        }
+        let connecting = connect(self.endpoint.clone(), address.clone(), self.cluster.clone());
+        let (failures, address) = (Arc::clone(&self.failures), address.clone());
+        let connecting = tokio::spawn(async move {
+            let connected = connecting.await;
+            {
+                let mut failures = failures.lock().unwrap_or_else(PoisonError::into_inner);
+                match &connected {
+                    Ok(_) => _ = failures.remove(&address),
+                    Err(dial_error) => _ = failures.insert(address, dial_error.reason.clone()),
+                }
+            }
+            match connected {
+                Ok(request_stream) => {
+                    node_connection.request_stream = Some(request_stream.clone());
+                    if is_long_poll {
+                        node_connection.long_poll_stream(&request_stream).await
+                    } else {
+                        Ok(request_stream)
+                    }
+                }
+                Err(dial_error) => {
+                    node_connection.failure = Some((Instant::now(), dial_error.clone()));
+                    Err(dial_error.into())
+                }
+            }
+        });
+        connecting.await.unwrap_or_else(|error| Err(Failure::NotSent(error.to_string())))
+    }
+}
+
+async fn connect(
+    endpoint: Endpoint,
+    address: PeerName,
+    cluster: ClusterName,
+) -> Result<RequestStream, DialError> {
+    let connection = dial(&endpoint, &address, &cluster).await?;
+    let identity = identify(&connection, &cluster).map_err(|hang_up| hang_up.to_string())?;
+    if !matches!(identity.caller, Caller::Node(_)) {
+        let hang_up = CloseReason::NotANode(identity.to_string());
+        hang_up.close(&connection);
+        return Err(hang_up.to_string().into());
+    }
+    Ok(RequestStream::open(connection).await?)
+}

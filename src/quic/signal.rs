@@ -1,0 +1,82 @@
+//! [`Signal`]: a value that tasks can wait for, and that wakes them in a deterministic order.
+//!
+//! It replaces tokio's `watch` channel, which spreads its receivers over several wait lists at random. The order in which
+//! they wake would differ between two runs of the same seed.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::Notify;
+
+/// A value that all clones share.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Signal<T>(Arc<(Mutex<T>, Notify)>);
+
+impl<T: Clone> Signal<T> {
+    pub(super) fn new(value: T) -> Signal<T> {
+        Signal(Arc::new((Mutex::new(value), Notify::new())))
+    }
+
+    pub(super) fn get(&self) -> T {
+        self.0.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set(&self, value: T) {
+        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = value;
+        self.0.1.notify_waiters();
+    }
+
+    /// Waits until `find` returns something for the value.
+    pub(super) async fn wait_for<U>(&self, mut find: impl FnMut(T) -> Option<U>) -> U {
+        loop {
+            let changed = self.0.1.notified();
+            match find(self.get()) {
+                Some(found) => return found,
+                None => changed.await,
+            }
+        }
+    }
+
+    /// Returns a guard that sets the value when it is dropped, even by a panic or a cancellation.
+    pub(super) fn set_on_drop(&self, value: T) -> SetOnDrop<T> {
+        SetOnDrop { signal: self.clone(), value }
+    }
+}
+
+impl Signal<bool> {
+    /// Waits until the value is `true`.
+    pub(super) async fn raised(&self) {
+        self.wait_for(|is_raised| is_raised.then_some(())).await;
+    }
+}
+
+/// Sets a [`Signal`] when it is dropped.
+pub(super) struct SetOnDrop<T: Clone> {
+    pub(super) signal: Signal<T>,
+    pub(super) value: T,
+}
+
+impl<T: Clone> Drop for SetOnDrop<T> {
+    fn drop(&mut self) {
+        self.signal.set(self.value.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn tasks_wake_in_the_same_order_every_time() {
+        let order = async || {
+            let (signal, mut tasks) = (Signal::new(false), tokio::task::JoinSet::new());
+            for number in 0..20 {
+                let signal = signal.clone();
+                tasks.spawn(async move { (signal.raised().await, number) });
+            }
+            tokio::task::yield_now().await;
+            drop(signal.set_on_drop(true));
+            tasks.join_all().await
+        };
+        assert_eq!(order().await, order().await);
+    }
+}
