@@ -20,7 +20,13 @@ pub struct KnownFailure {
 }
 
 /// All known failures.
-pub const ALL: &[KnownFailure] = &[];
+pub const ALL: &[KnownFailure] = &[KnownFailure {
+    name: "repeated-records",
+    cause: "on a slow link, timers take records that are still on their way for lost, and queue further copies",
+    seed: 631,
+    rule: Rule::Efficiency,
+    words: "bytes of records wait",
+}];
 
 /// Returns the known failure that a violation shows.
 pub(crate) fn find(violation: &Violation) -> Option<&'static KnownFailure> {

@@ -727,6 +727,9 @@ impl Checkers {
         if let Some(replicas) = replicas.filter(|_| !self.clusters.is_elsewhere(node)) {
             let verdict = self.records.settled(node, replicas, metadata);
             self.note(verdict);
+            let verdict =
+                self.records.judge_moves(node, metadata, self.metadata.newest().unwrap_or(metadata));
+            self.note(verdict);
         }
     }
 

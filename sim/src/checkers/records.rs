@@ -285,7 +285,6 @@ impl Records {
             self.judge_log(node, id, now)?;
         }
         self.retained.settled(node, metadata);
-        self.judge_moves(node, metadata)?;
         self.judge_answers(node, replicas, metadata)
     }
 

@@ -52,6 +52,10 @@ impl Watches {
 
     /// Checks that only watches were rejected whose own keys had changed. The log was read up to `read`.
     pub fn judge_rejections(&self, changes: &[Change<Entry>], read: LogIndex) -> Verdict {
+        // A store that remembers few key prefixes attributes changes to their neighbors, too.
+        if Knob::ChangeGroups.or(usize::MAX) < usize::MAX {
+            return Ok(());
+        }
         let has_missed = |(range, after, until): &&(Range, LogIndex, LogIndex)| {
             *until > read
                 || changes

@@ -31,7 +31,7 @@ pub fn plan(
     let possible = possible.filter(|kind| kind.fits(world, shape) && shape.nodes >= kind.nodes_min());
     let kinds = swarm(&mut stream, &possible.collect::<Vec<FaultKind>>());
     let mut plan = Plan::new(world, shape);
-    plan.add_bursts(&mut stream, &kinds);
+    plan.add_bursts(&mut stream, &kinds, 780);
     plan.leave_a_minority_broken(&mut stream);
     // The plan is filtered at the end, so that leaving out a kind does not change the other faults.
     plan.windows.retain(|window| !without.contains(&window.fault.kind()));
@@ -48,7 +48,7 @@ pub fn bursts(mut stream: Stream, kinds: &[FaultKind], nodes: u64, until: u64) -
     let shape = Shape { nodes, faults_until: until, ..Shape::light(0) };
     let kinds = swarm(&mut stream, &possible);
     let mut plan = Plan::new(WorldKind::Pure, &shape);
-    plan.add_bursts(&mut stream, &kinds);
+    plan.add_bursts(&mut stream, &kinds, 900);
     plan.windows
 }
 
@@ -134,13 +134,14 @@ impl Plan<'_> {
         Plan { shape, world, windows: Vec::new(), damaged: BTreeSet::new(), taken: 0 }
     }
 
-    fn add_bursts(&mut self, stream: &mut Stream, kinds: &[FaultKind]) {
+    /// Adds bursts in which faults begin less than `gap` milliseconds apart.
+    fn add_bursts(&mut self, stream: &mut Stream, kinds: &[FaultKind], gap: u64) {
         let mut now = QUIET_START;
         while now < self.shape.faults_until {
             let burst_ends = (now + stream.between(4000, 14_000)).min(self.shape.faults_until);
             while now < burst_ends {
                 self.add_some(stream, kinds, now, burst_ends);
-                now += stream.between(50, 900);
+                now += stream.between(50, gap);
             }
             now += stream.between(1500, 5000);
         }

@@ -30,8 +30,9 @@ use super::app::Ticket;
 use super::stage::Actor;
 use crate::scenario::conditions::{Program, Traffic};
 
-/// First part of all keys of this workload, except those of the recipes.
-pub(crate) const PREFIX: &str = "coordination/";
+/// First part of all keys of this workload, except those of the recipes. It is short, because the store tells the
+/// compacted changes of keys apart by their first 16 bytes.
+pub(crate) const PREFIX: &str = "app/";
 /// Longest lifetime of a session of these programs, in seconds.
 pub const LIFETIME_MAX: u64 = 3;
 /// First byte of a transaction in the log.

@@ -25,8 +25,8 @@ use crate::scenario::conditions::Traffic;
 
 /// Time for which a producer repeats a batch.
 pub const RETRIES: Duration = Duration::from_millis(1500);
-/// First bytes of the value of every record. A unique name and a space follow.
-pub(crate) const MARK: &str = "record ";
+/// A producer uses at most this fraction, as a divisor, of the bandwidth of a link.
+const LINK_SHARE: u64 = 12;
 
 /// Three producers and two consumers, in one process.
 pub struct Workload {
@@ -92,23 +92,27 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
         if let Some((topic, partition)) = choose(&actor, &manager) {
             let open = |topic: &String| Arc::new(Producer::new(Arc::clone(&manager), topic, settings));
             let producer = producers.entry(topic).or_insert_with_key(open);
-            let is_spread = actor.one_in(4);
+            let (is_spread, mut bytes) = (actor.one_in(4), 0);
             for _ in 0..=actor.below(4) {
                 sent += 1;
-                let mut value = format!("{MARK}{}/{sent} ", actor.number).into_bytes();
+                let mut value = format!("record {}/{sent} ", actor.number).into_bytes();
                 let padding = actor.below(actor.shape().record_bytes_max + 1);
+                bytes += padding;
                 value.resize(value.len() + usize::try_from(padding).unwrap_or_default(), b'-');
                 let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
                 let (record, partition) =
                     (Record { key, value: value.into() }, Some(partition).filter(|_| !is_spread));
                 pending.spawn(send(actor.clone(), Arc::clone(producer), acks, partition, record));
             }
+            // Beyond the bandwidth of a link, no implementation could keep up.
+            let takes = (bytes * 8 * LINK_SHARE).checked_div(actor.shape().link_kbits).unwrap_or_default();
+            actor.pause(takes, takes + 1).await;
         }
         // A partition without a leader does not stop the records of the others at once.
         while pending.len() > 6 {
             pending.join_next().await.transpose().expect("sending does not panic");
         }
-        actor.pause(1, 160).await;
+        actor.pause(1, 240).await;
         actor.rest(Traffic::Records).await;
     }
     pending.join_all().await;
@@ -163,7 +167,7 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                 (_, _) => reading.read(&actor).await,
             }
         }
-        actor.pause(1, 80).await;
+        actor.pause(1, 120).await;
         actor.rest(Traffic::Records).await;
     }
 }

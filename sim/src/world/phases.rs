@@ -5,6 +5,8 @@
 use std::collections::BTreeSet;
 
 use crate::checkers::{Checkers, Rule};
+use crate::faults::Fault;
+use crate::scenario::Scenario;
 use crate::scenario::shape::Shape;
 use crate::workload::stage::{Phase, Stage};
 
@@ -34,9 +36,11 @@ impl Phases {
         if self.is_drained { Phase::Drained } else { Phase::at(shape, now) }
     }
 
-    /// Checks that the last fault is so long ago that it cannot make the signals of the manual stale.
-    pub(super) fn is_calm(shape: &Shape, now: u64) -> bool {
-        now >= shape.faults_until + SHORTEST
+    /// Checks that the last fault is so long ago that it cannot make the signals of the manual stale. Decay can
+    /// come to light at any time.
+    pub(super) fn is_calm(scenario: &Scenario, now: u64) -> bool {
+        now >= scenario.shape.faults_until + SHORTEST
+            && scenario.faults.iter().all(|window| window.fault != Fault::Decay)
     }
 
     /// Ends the present quiet phase if its work is done, by moving its end in `shape`.
@@ -79,8 +83,8 @@ impl Phases {
         let backlog = checkers.backlog(present).filter(|_| !self.is_drained && shape.group_members > 0);
         self.is_drained = backlog.is_none();
         let (rule, what) = match (checkers.have_converged(shape, present), backlog) {
-            (Err(what), _) => (Rule::Liveness, what),
-            (Ok(()), Some(what)) => (Rule::Groups, what),
+            (_, Some(what)) => (Rule::Groups, what),
+            (Err(what), None) => (Rule::Liveness, what),
             (Ok(()), None) if is_idle => return true,
             (Ok(()), None) => (Rule::Liveness, "a client or a node still works".to_owned()),
         };

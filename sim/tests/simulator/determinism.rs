@@ -159,6 +159,7 @@ fn flight_recordings_replay_to_the_same_outputs() {
     for seed in 1..=FLIGHTS_OF_SEEDS {
         let scenario = Scenario::draw(seed, WorldKind::Pure);
         let mut world = World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
+        let _knobs = scenario.shape.knobs().enter();
         let mut moments = Seed::new(seed).stream("moments to take flights", 0);
         let payloads = if seed % 4 == 0 { Payloads::Whole } else { Payloads::Hashed };
         let ring = || Ring::new(RING_BYTES, payloads, Key::draw(&mut Seed::new(seed).stream("key", 0)));

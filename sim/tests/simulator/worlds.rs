@@ -147,13 +147,16 @@ fn shrink_prints_a_test_that_compiles() {
     assert_eq!(text, std::fs::read_to_string(golden).expect("the golden file"));
 }
 
-/// A world that keeps batches, some way into its run.
+/// A world without programs that keeps batches, some way into its run.
 fn on_the_way(events: u64) -> World<DefaultApp> {
     let mut scenarios = (1..).map(|seed| Scenario::draw(seed, WorldKind::Pure));
     let scenario = scenarios.find(|Scenario { shape, .. }| {
         shape.store == Store::Batches && shape.nodes == 5 && !shape.ends_early
     });
-    let scenario = scenario.expect("one of so many");
+    let mut scenario = scenario.expect("one of so many");
+    let shape = &mut scenario.shape;
+    (shape.beat_interval, shape.coordinators, shape.group_members, shape.think) = (0, 0, 0, (10, 50));
+    scenario.faults.retain(|window| !window.fault.kind().is_request() && !window.fault.kind().is_operation());
     let app = DefaultApp::new(&scenario.shape);
     let mut world = World::new(scenario, app, Options::default());
     for _ in 0..events {
@@ -191,4 +194,16 @@ fn unobserved_world_runs_identically() {
     let world = || World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
     let (watched, unwatched) = (world().run(), world().unwatched().run());
     assert_eq!(watched.history.operations(), unwatched.history.operations());
+}
+
+/// Once a known failure is fixed, its entry must be deleted. After a change of the worlds, it may need another seed.
+#[test]
+fn each_known_failure_has_a_failing_seed() {
+    for known in rivven_sim::known::ALL {
+        let scenario = Scenario::draw(known.seed, WorldKind::Pure);
+        let [excused, strict] = [false, true]
+            .map(|is_strict| rivven_sim::world::run(&scenario, Options { is_strict, ..Options::default() }));
+        assert_eq!((excused.known_failure, excused.violation), (Some(known), None));
+        assert!(strict.violation.is_some() && strict.known_failure.is_none(), "{}", known.name);
+    }
 }

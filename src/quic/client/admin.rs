@@ -192,6 +192,12 @@ impl Client {
             match refusal {
                 MetadataRefusal::FeatureLevel { current } if current >= to => return Ok(()),
                 MetadataRefusal::FeatureLevel { current } if current != from => from = current,
+                // While a listed node has not registered, even a level that is in effect is refused.
+                MetadataRefusal::NodeLacksFeatures { features: 0, .. }
+                    if self.metadata().await.is_ok_and(|(_, metadata)| metadata.feature_level() >= to) =>
+                {
+                    return Ok(());
+                }
                 MetadataRefusal::NodeLacksFeatures { features: 0, .. } if Instant::now() < deadline => {
                     self.shared.back_off(deadline).await;
                 }

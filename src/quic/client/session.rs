@@ -229,7 +229,13 @@ impl ClientSession {
             };
             match answered {
                 // The participant keeps its queue entry for as long as its lease lasts.
-                Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) => sleep(PAUSE).await,
+                Err(ClientError::Unavailable(_) | ClientError::Unknown(_)) => {
+                    self.time()
+                        .until()
+                        .filter(|until| self.client.now() < *until)
+                        .ok_or(ClientError::LeaseLost)?;
+                    sleep(PAUSE).await;
+                }
                 answered => answered?,
             }
         }

@@ -8,8 +8,9 @@ use rivven_cluster::partition::metadata::Metadata;
 use super::{Records, Rule, Verdict, broken};
 
 impl Records {
-    /// Checks the partitions that `node` leads and whose reassignments have ended since its last check.
-    pub(super) fn judge_moves(&mut self, node: u64, metadata: &Metadata) -> Verdict {
+    /// Checks the partitions that `node` leads and whose reassignments have ended since its last check. If the
+    /// `newest` metadata has moved or deleted one since, its replicas may be gone.
+    pub fn judge_moves(&mut self, node: u64, metadata: &Metadata, newest: &Metadata) -> Verdict {
         let Some(own) = NodeId::new(node) else { return Ok(()) };
         for id in metadata.partitions_of(own) {
             let (Some(record), Some(topic)) = (metadata.partition(id), metadata.topic(id.topic)) else {
@@ -21,6 +22,7 @@ impl Records {
             }
             let has_arrived = self.placed.remove(&(node, id)).is_some_and(|target| target == record.replicas);
             let is_judged = has_arrived
+                && newest.partition(id).is_some_and(|newest| newest.epoch <= record.epoch)
                 && record.leader == Some(own)
                 && !self.may_have_lost(id)
                 && !self.lost.contains_key(&id);

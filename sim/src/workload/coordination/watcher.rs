@@ -2,7 +2,7 @@
 
 use rivven_cluster::Client;
 use rivven_cluster::client::{ClientError, Queue, RECIPE_PREFIX};
-use rivven_cluster::kv::Range;
+use rivven_cluster::kv::{Changes, Range};
 use tokio::time::timeout;
 
 use super::keys::Keys;
@@ -45,6 +45,13 @@ pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
                 return actor.reach(Mark::WatchCompacted);
             }
             Some(Ok(Err(_))) => actor.pause(50, 500).await,
+            Some(Err(_)) | None if watch.after() > after => {
+                let (range, changes) = (
+                    keys.range_in_store(range.clone()),
+                    Changes { until: watch.after(), changes: Vec::new() },
+                );
+                actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
+            }
             Some(Err(_)) | None => {}
         }
         actor.pause(1, if actor.one_in(10) { 4000 } else { 200 }).await;

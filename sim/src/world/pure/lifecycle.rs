@@ -65,6 +65,10 @@ impl<A: Application> World<A> {
                 self.host(node).process = Some(process);
                 self.has_started(node, peers);
             }
+            // A snapshot from before the first rules shows only that the program cannot decode it.
+            Err(StartError::Snapshot(_) | StartError::OtherRules(_)) if self.host(node).is_impostor => {
+                self.rejects_impostor(node)
+            }
             Err(StartError::OtherRules(error)) => self.lacks_rules(node, &error),
             Err(StartError::Removed) => self.roster.retire(node),
             Err(StartError::Outdated(_)) => self.outdated(node),
@@ -150,12 +154,14 @@ impl<A: Application> World<A> {
 
     /// Records that the program of a node does not support the rules in force.
     fn lacks_rules(&mut self, node: u64, error: &OtherRules) {
-        if self.host(node).is_impostor {
-            self.host(node).is_off = true;
-            return self.count_effect(node, FaultKind::WrongProgram);
-        }
         let went_back = self.roster.went_back(self.original(node), self.now / MILLISECOND);
         self.checkers.lacks_rules(self.roster.id(node), went_back, &error.to_string());
+    }
+
+    /// Keeps a node off that has noticed that it runs the wrong program, until the fault ends.
+    fn rejects_impostor(&mut self, node: u64) {
+        self.host(node).is_off = true;
+        self.count_effect(node, FaultKind::WrongProgram);
     }
 
     /// Schedules the start of a node after a pause from a range of milliseconds.
@@ -173,6 +179,7 @@ impl<A: Application> World<A> {
         self.end_process(node, Cut::Killed);
         match halt {
             Halt::Removed => self.roster.retire(node),
+            Halt::OtherRules(_) if self.host(node).is_impostor => self.rejects_impostor(node),
             Halt::OtherRules(error) => self.lacks_rules(node, error),
             _ => {}
         }

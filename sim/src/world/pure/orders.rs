@@ -42,7 +42,7 @@ impl<A: Application> World<A> {
     }
 
     fn is_calm(&self) -> bool {
-        Phases::is_calm(&self.scenario.shape, self.now / MILLISECOND)
+        Phases::is_calm(&self.scenario, self.now / MILLISECOND)
     }
 
     fn stop(&mut self, node: u64) {

@@ -44,8 +44,7 @@ where
     fn carry_out(&mut self, sim: &mut Sim<'_>, host: u64, order: Order) {
         let roster = self.shared.roster.clone();
         let id = lock(&roster).id(host);
-        if matches!(order, Order::Stop | Order::Wipe(true)) && Phases::is_calm(&self.scenario.shape, self.now)
-        {
+        if matches!(order, Order::Stop | Order::Wipe(true)) && Phases::is_calm(&self.scenario, self.now) {
             let running = (1..=self.scenario.shape.nodes + 1).filter(|host| self.runs(*host));
             lock(&self.shared.checkers).operator_stops(id, running.map(|host| lock(&roster).id(host)));
         }
