@@ -48,6 +48,7 @@
 //! | `config` | `quic-core`, plus [`config`] and [`RaftNode::from_file`] |
 //! | `driver`, `quic` | the corresponding `-core` feature, plus a store on redb |
 //! | `cli` (default) | all of the above, and the `rivven-cluster` binary |
+//! | `knobs` | lets `rivven-sim` lower internal limits; of no use in production |
 //!
 //! # Layers
 //!

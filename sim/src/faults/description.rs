@@ -5,6 +5,7 @@ use std::fmt;
 use super::Fault;
 
 impl fmt::Display for Fault {
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of fault")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Fault::Loss { permille } => write!(f, "{permille} of 1000 messages are lost"),

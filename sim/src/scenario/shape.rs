@@ -243,7 +243,7 @@ impl Shape {
             snapshot_entries: *pick(stream, &[3, 30, 300, 100_000]),
             retained_entries: *pick(stream, &[0, 2, 100]),
             snapshot_part_bytes: *pick(stream, &[100, 1000, 256 * 1024]),
-            think: (think_min, think_min + *pick(stream, &[20, 120, 400])),
+            think: (think_min, think_min + *pick(stream, &[20, 100, 300])),
             patience: stream.between(1200, 3000),
             shared_keys: stream.between(1, 6),
             value_bytes_max: *pick(stream, &[16, 64, 1000]),

@@ -32,6 +32,7 @@ const HAND_OVER: Duration = Duration::from_millis(800);
 
 /// A recipe of the manual.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[expect(clippy::enum_variant_names, reason = "the terms of the field")]
 enum Guarantee {
     /// The next call for records marks the earlier ones as processed.
     AtLeastOnce,

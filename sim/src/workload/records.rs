@@ -26,7 +26,7 @@ use crate::scenario::conditions::Traffic;
 /// Time for which a producer repeats a batch.
 pub const RETRIES: Duration = Duration::from_millis(1500);
 /// A producer uses at most this fraction, as a divisor, of the bandwidth of a link.
-const LINK_SHARE: u64 = 12;
+const LINK_SHARE: u64 = 8;
 
 /// Three producers and two consumers, in one process.
 pub struct Workload {

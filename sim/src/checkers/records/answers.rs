@@ -121,7 +121,7 @@ impl Records {
         Ok(())
     }
 
-    fn judge_told(&mut self, node: u64, told: &Told) -> Verdict {
+    pub(super) fn judge_told(&mut self, node: u64, told: &Told) -> Verdict {
         let Some(id) = told.partition().filter(|id| !self.given_up.contains(id)) else { return Ok(()) };
         let committed = self.committed.entry(id).or_default();
         match told {
