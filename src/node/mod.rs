@@ -276,7 +276,11 @@ impl<S: StateMachine> Node<S> {
             replicas.assert_invariants();
         }
         let under_way = self.state.proposals.under_way();
-        assert!(under_way <= self.cx.config.limits.proposals_max, "{under_way} proposals are under way");
+        // A membership change counts only once it is appended, so it can exceed the limit within a batch of inputs.
+        assert!(
+            under_way.saturating_sub(1) <= self.cx.config.limits.proposals_max,
+            "{under_way} proposals are under way"
+        );
     }
 
     fn start_raft(&mut self, recovered: Recovered) -> Result<(), RecoveryError> {

@@ -122,7 +122,10 @@ impl Programs {
             self.send_introduction(cx, from, false);
         }
         let known = &mut self.known;
-        let is_outdated = known.get(&from).is_some_and(|program| program.boot > boot);
+        // A damaged node draws its next boot number, so a much lower one may belong to a later start.
+        let is_outdated = known.get(&from).is_some_and(|program| {
+            program.boot > boot && program.boot.value() - boot.value() <= u64::from(u32::MAX)
+        });
         if is_outdated || (known.len() >= NODES_MAX && !known.contains_key(&from)) {
             return;
         }
@@ -197,11 +200,17 @@ impl Programs {
             self.send_introduction(cx, node, true);
             return None;
         };
-        if !program.rules.is_same_machine(&self.own) {
-            return Some(Err(OtherRules::between(&self.own, &program.rules)));
-        }
         let mut in_force = cx.cluster_state.rules().into_iter().chain(&self.ordered);
-        Some(in_force.try_for_each(|in_force| program.rules.check(in_force)))
+        let verdict = if program.rules.is_same_machine(&self.own) {
+            in_force.try_for_each(|in_force| program.rules.check(in_force))
+        } else {
+            Err(OtherRules::between(&self.own, &program.rules))
+        };
+        if verdict.is_err() {
+            // The node may have been restarted with another binary, whose introduction was lost.
+            self.send_introduction(cx, node, true);
+        }
+        Some(verdict)
     }
 
     fn next_rules(&self, cx: &Context) -> Next {

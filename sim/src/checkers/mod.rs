@@ -166,6 +166,8 @@ pub struct Checkers {
     to_remove: BTreeSet<NodeId>,
     /// Nodes whose disks may have lost or changed data without an error.
     suspects: BTreeSet<u64>,
+    /// Nodes with records that have decayed.
+    decayed: BTreeSet<u64>,
     /// Nodes whose disks were emptied at least once.
     forgetful: BTreeSet<u64>,
     /// Nodes whose stores were set aside and that have made nothing durable since.
@@ -313,8 +315,14 @@ impl Checkers {
     /// happen on a sound disk.
     pub fn starts_after_quarantine(&mut self, node: u64) {
         if !self.suspects.contains(&node) && !self.begins_again.contains(&node) {
-            self.broken(Rule::Invariant, format!("node {node} takes a sound disk for a damaged one"));
+            let (rule, what) = if self.decayed.contains(&node) {
+                (Rule::Rebuild, "quarantines its store at a start, without permission")
+            } else {
+                (Rule::Invariant, "takes a sound disk for a damaged one")
+            };
+            self.broken(rule, format!("node {node} {what}"));
         }
+        self.decayed.remove(&node);
         self.disk_emptied(node);
         self.begins_again.insert(node);
         self.set_aside.insert(node);
@@ -336,6 +344,11 @@ impl Checkers {
     /// Records that the disk of `node` may have lost or changed data without an error.
     pub fn suspect(&mut self, node: u64) {
         self.suspects.insert(node);
+    }
+
+    /// Records that old records of `node` have decayed. Its votes and its Raft log are intact.
+    pub fn has_decayed(&mut self, node: u64) {
+        self.decayed.insert(node);
     }
 
     /// Records one more damage of the disk of `node`.

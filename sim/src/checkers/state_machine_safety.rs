@@ -190,8 +190,9 @@ mod tests {
     #[test]
     fn command_applied_twice_is_a_violation() {
         let mut checker = StateMachineSafety::default();
-        assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
-        assert!(apply(&mut checker, 1, 3, "a").is_err());
+        let command = Ticket { client: 1, operation: 1 }.wrap(b"a");
+        assert_eq!(checker.executes((1, LogIndex::new(2)), command.clone(), "done"), Ok(()));
+        assert!(checker.executes((1, LogIndex::new(3)), command, "done").is_err());
     }
 
     #[test]

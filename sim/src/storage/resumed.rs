@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use rivven_cluster::driver::{Folder, Owner, ReadOnly, SegmentStorage, Storage as _, StorageError};
 use rivven_cluster::formation::FormationState;
+use rivven_cluster::id::PartitionId;
 use rivven_cluster::node::Durable;
 use rivven_cluster::partition::log::{Log, Logs, Stored};
 use rivven_cluster::partition::replica::producers::Sequel;
@@ -57,7 +58,23 @@ pub(crate) fn with_listed(mut resumed: Durable, listed: &Logs<()>) -> Durable {
         "a start finds {summaries:?}, but the store has {:?}",
         listed.stored()
     );
-    for (summary, (partition, log)) in summaries.iter().zip(listed.iter()) {
+    for (partition, log) in listed.iter() {
+        let found = resumed.logs.get_mut(partition).expect("it has a summary");
+        assert!(Log::batches(found).next().is_none(), "a start lists each batch");
+        log.batches().for_each(|batch| found.place(batch.with(())));
+    }
+    resumed
+}
+
+/// Checks that a start has found the last batch of each producer, by which it detects a retry. A summary has only the last few,
+/// so a truncation may leave none.
+///
+/// # Panics
+///
+/// If one is missing from a log that was never truncated.
+pub(crate) fn check_producers(found: &Durable, was_truncated: impl Fn(PartitionId) -> bool) {
+    let logs = found.logs.stored().into_iter().zip(found.logs.iter());
+    for (summary, (partition, log)) in logs.filter(|(summary, _)| !was_truncated(summary.partition)) {
         let whole = log.batches().filter(|batch| batch.first >= log.start());
         let latest: BTreeMap<_, _> =
             whole.filter_map(|batch| Some((batch.stamp?.producer, (batch.stamp?, batch)))).collect();
@@ -65,9 +82,5 @@ pub(crate) fn with_listed(mut resumed: Durable, listed: &Logs<()>) -> Durable {
             let is_known = matches!(summary.producers.judge(stamp, batch.count), Sequel::Repeats(found) if found.first == batch.first);
             assert!(is_known, "a start forgets the last batch of a producer in {partition}: {batch:?}");
         }
-        let found = resumed.logs.get_mut(partition).expect("it has a summary");
-        assert!(Log::batches(found).next().is_none(), "a start lists each batch");
-        log.batches().for_each(|batch| found.place(batch.with(())));
     }
-    resumed
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Durable, WriteBatch};
-use rivven_cluster::partition::log::{Change, Logs};
+use rivven_cluster::partition::log::{Change, Logs, What};
 
 use super::disk::has_forgotten;
-use crate::storage::resumed::{has_extents, with_listed};
+use crate::storage::resumed::{check_producers, has_extents, with_listed};
 
 #[derive(Default)]
 pub(super) struct Listing {
@@ -16,11 +16,20 @@ pub(super) struct Listing {
     /// The changes of the last write, which a crash may undo.
     last: Vec<Change>,
     decayed: BTreeSet<(PartitionId, Offset)>,
+    /// Logs that were ever truncated.
+    truncated: BTreeSet<PartitionId>,
+    /// Whether the store was written elsewhere, so that its truncations are unknown.
+    is_foreign: bool,
 }
 
 impl Listing {
-    /// Starts over with what a new process has found.
+    pub(super) fn new(is_foreign: bool) -> Listing {
+        Listing { is_foreign, ..Listing::default() }
+    }
+
+    /// Checks what a new process has found, and starts over with it.
     pub(super) fn opened(&mut self, durable: &Durable) {
+        check_producers(durable, |partition| self.is_foreign || self.truncated.contains(&partition));
         if has_forgotten(durable) {
             self.decayed.clear();
         }
@@ -31,6 +40,8 @@ impl Listing {
     pub(super) fn begin(&mut self, batch: &WriteBatch) {
         self.last.drain(..).for_each(|change| self.logs.note(&change));
         self.last.clone_from(&batch.logs);
+        let truncations = batch.logs.iter().filter(|change| matches!(change.what, What::Truncate(_)));
+        self.truncated.extend(truncations.map(|change| change.partition));
     }
 
     pub(super) fn decay(&mut self, partition: PartitionId, first: Offset) {

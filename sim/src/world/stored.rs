@@ -290,7 +290,7 @@ impl<M: Medium> Stored for StoredDisk<M> {
 
     fn replace(&mut self, image: Image) {
         self.is_set_aside &= !image.is_empty();
-        self.listing = Listing::default();
+        self.listing = Listing::new(!image.is_empty());
         self.medium.replace(image);
     }
 

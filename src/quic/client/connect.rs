@@ -7,6 +7,7 @@ use quinn::VarInt;
 use tokio::sync::Semaphore;
 
 use super::connections::Connections;
+use super::simulated::SimulatedTransport;
 use super::{Client, ClientConfig, OWN_REQUESTS_MAX, OwnNode, Shared, Wire};
 use crate::client::{Namespace, Nodes};
 use crate::driver::{Handle, TokioClock};
@@ -42,7 +43,21 @@ impl Client {
         Ok(Client::over(Wire::Quic(connections), caller, renewal, config, environment.entropy))
     }
 
-    pub(super) fn over(
+    /// Creates a client for the simulator. `seed` also determines the secrets of its join tokens.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn simulated(
+        transport: Box<dyn SimulatedTransport>,
+        credentials: Credentials,
+        config: ClientConfig,
+        seed: Seed,
+    ) -> Client {
+        let caller = credentials.identity().caller;
+        let wire = Wire::Simulated(transport, credentials);
+        Client::over(wire, caller, CertificateReloader::default(), config, seed)
+    }
+
+    fn over(
         wire: Wire,
         caller: Caller,
         renewal: CertificateReloader,

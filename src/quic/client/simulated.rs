@@ -2,14 +2,12 @@
 
 use tokio::time::Instant;
 
-use super::{Client, ClientConfig, Wire};
 use crate::client::Failure;
 use crate::id::PeerName;
 use crate::node::{Reply, Request};
-use crate::quic::{BoxFuture, CertificateReloader, Credentials};
-use crate::rng::Seed;
+use crate::quic::BoxFuture;
 
-/// Carries the requests of a [`Client`] in the simulator.
+/// Carries the requests of a [`Client`](super::Client) in the simulator.
 pub trait SimulatedTransport: Send + Sync {
     /// Sends a request once. It fails with [`Failure::NotSent`] if there is no connection by `connected_by`.
     fn ask(
@@ -21,20 +19,4 @@ pub trait SimulatedTransport: Send + Sync {
 
     /// Fails all later requests.
     fn close(&self);
-}
-
-impl Client {
-    /// Creates a client for the simulator. `seed` also determines the secrets of its join tokens.
-    #[must_use]
-    #[doc(hidden)]
-    pub fn simulated(
-        transport: Box<dyn SimulatedTransport>,
-        credentials: Credentials,
-        config: ClientConfig,
-        seed: Seed,
-    ) -> Client {
-        let caller = credentials.identity().caller;
-        let wire = Wire::Simulated(transport, credentials);
-        Client::over(wire, caller, CertificateReloader::default(), config, seed)
-    }
 }

@@ -1,4 +1,4 @@
-//! The answers that producers and consumers receive, compared with the committed records.
+//! (Ours) The answers that producers and consumers receive, compared with the committed records.
 
 use std::collections::BTreeSet;
 

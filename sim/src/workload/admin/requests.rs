@@ -48,6 +48,10 @@ pub(in crate::workload) async fn administer(actor: Actor, has_procedure: bool) {
             actor.pause(50, 200).await
         }
         actor.rest(Traffic::Log).await;
+        // A slow cluster would never recover from an administrator who does not wait for it.
+        while actor.phase() > Phase::Faults
+            && pending.join_next().await.transpose().expect("no request panics").is_some()
+        {}
     }
     pending.join_all().await;
 }

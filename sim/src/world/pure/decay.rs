@@ -30,6 +30,7 @@ impl<A: Application> World<A> {
         let host = self.host(node);
         if host.process.is_some() && host.disk.decay(*candidates[pick]) {
             self.effects.count(id, FaultKind::Decay);
+            self.checkers.has_decayed(self.roster.id(node));
         }
     }
 }
