@@ -20,22 +20,13 @@ pub struct KnownFailure {
 }
 
 /// All known failures.
-pub const ALL: &[KnownFailure] = &[
-    KnownFailure {
-        name: "repeated-records",
-        cause: "on a slow link, timers take records that are still on their way for lost, and queue further copies",
-        seed: 631,
-        rule: Rule::Efficiency,
-        words: "bytes of records wait",
-    },
-    KnownFailure {
-        name: "unasked-quarantine",
-        cause: "a damaged record that shares its checksum with Raft entries makes a start discard the whole store, whatever other nodes do",
-        seed: 296,
-        rule: Rule::Rebuild,
-        words: "at a start, without permission",
-    },
-];
+pub const ALL: &[KnownFailure] = &[KnownFailure {
+    name: "unasked-quarantine",
+    cause: "a damaged record that shares its checksum with Raft entries makes a start discard the whole store, whatever other nodes do",
+    seed: 296,
+    rule: Rule::Rebuild,
+    words: "at a start, without permission",
+}];
 
 /// Returns the known failure that a violation shows.
 pub(crate) fn find(violation: &Violation) -> Option<&'static KnownFailure> {

@@ -33,6 +33,11 @@ impl ClusterTime {
         self.appended.entry((term, last)).or_insert(now);
     }
 
+    /// Forgets the terms after this one. A sole voter leads before its vote is durable, so it may use them again.
+    pub fn forget_after(&mut self, term: Term) {
+        self.appended.retain(|(of, _), _| *of <= term);
+    }
+
     /// Checks the next committed entry.
     pub fn committed(&mut self, at: Position, content: Option<&Content>) -> Verdict {
         let Some(Content::Command(entry)) = content else { return Ok(()) };

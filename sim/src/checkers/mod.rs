@@ -412,6 +412,9 @@ impl Checkers {
         if self.clusters.is_elsewhere(node) {
             return;
         }
+        if let Some(time) = self.cluster_time.as_mut().filter(|_| self.latest_leader.1 == node) {
+            time.forget_after(durable.hard_state.term);
+        }
         self.tokens.started(node);
         self.read_indexes.started(node);
         self.readiness.started(node, durable.logs.damage().is_some());

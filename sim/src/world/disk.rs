@@ -1,7 +1,5 @@
 //! The disk of a node: either a list of atomic batches, or a production store on a simulated medium.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use rivven_cluster::driver::backup::BackupError;
 use rivven_cluster::driver::{Owner, Storage, StorageError};
@@ -14,6 +12,7 @@ use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::time::WallSeconds;
 
+use super::listing::Listing;
 use super::stored::{Image, Stored, StoredDisk};
 use crate::releases::protocol::Files;
 use crate::scenario::shape::Store;
@@ -303,11 +302,11 @@ impl NodeDisk {
         self.stored().and_then(|disk| disk.folder()).is_some_and(SimFolder::has_lacked_room)
     }
 
-    /// Returns the committed batches of records that have not decayed, each by its partition and first offset.
-    pub(super) fn intact_batches(&self) -> BTreeSet<(PartitionId, Offset)> {
+    /// Returns the batches of records in a production store.
+    pub(super) fn listing(&self) -> Option<&Listing> {
         match self {
-            NodeDisk::Batches(_) => BTreeSet::new(),
-            NodeDisk::Stored(disk) => disk.intact_batches(),
+            NodeDisk::Batches(_) => None,
+            NodeDisk::Stored(disk) => Some(disk.listing()),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The batches of records that a store has, kept beside it. Once some have decayed, a full read can no longer list them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Durable, WriteBatch};
@@ -16,6 +16,9 @@ pub(super) struct Listing {
     /// The changes of the last write, which a crash may undo.
     last: Vec<Change>,
     decayed: BTreeSet<(PartitionId, Offset)>,
+    /// Number of the write that has stored each batch. One checksum covers all batches of a write.
+    written_by: BTreeMap<(PartitionId, Offset), u64>,
+    writes: u64,
     /// Logs that were ever truncated.
     truncated: BTreeSet<PartitionId>,
     /// Whether the store was written elsewhere, so that its truncations are unknown.
@@ -40,12 +43,25 @@ impl Listing {
     pub(super) fn begin(&mut self, batch: &WriteBatch) {
         self.last.drain(..).for_each(|change| self.logs.note(&change));
         self.last.clone_from(&batch.logs);
+        self.writes += 1;
+        for change in &batch.logs {
+            if let What::Append(appended) = &change.what {
+                self.written_by.insert((change.partition, appended.first), self.writes);
+            }
+        }
         let truncations = batch.logs.iter().filter(|change| matches!(change.what, What::Truncate(_)));
         self.truncated.extend(truncations.map(|change| change.partition));
     }
 
-    pub(super) fn decay(&mut self, partition: PartitionId, first: Offset) {
-        self.decayed.insert((partition, first));
+    /// Returns the batches that are damaged together with this one, itself included.
+    pub(super) fn companions(&self, batch: (PartitionId, Offset)) -> Vec<(PartitionId, Offset)> {
+        let together =
+            self.written_by.iter().filter(|(_, write)| Some(*write) == self.written_by.get(&batch));
+        together.map(|(other, _)| *other).chain([batch]).collect()
+    }
+
+    pub(super) fn decay(&mut self, batch: (PartitionId, Offset)) {
+        self.decayed.extend(self.companions(batch));
     }
 
     pub(super) fn has_decayed(&self) -> bool {

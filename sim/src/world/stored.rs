@@ -1,7 +1,5 @@
 //! A production store on a simulated medium, used as the disk of a node.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use rivven_cluster::driver::backup::{Backup, BackupError, Contents};
 use rivven_cluster::driver::{
@@ -72,7 +70,7 @@ pub(super) trait Stored: Send {
     fn verify_at_next_start(&mut self) -> bool;
     fn close(&mut self);
     fn folder(&self) -> Option<&SimFolder>;
-    fn intact_batches(&self) -> BTreeSet<(PartitionId, Offset)>;
+    fn listing(&self) -> &Listing;
     fn decay(&mut self, batch: (PartitionId, Offset)) -> bool;
     fn complete(&mut self) -> Result<(), StorageError>;
     fn is_busy(&self) -> bool;
@@ -246,8 +244,8 @@ impl<M: Medium> Stored for StoredDisk<M> {
         self.medium.folder()
     }
 
-    fn intact_batches(&self) -> BTreeSet<(PartitionId, Offset)> {
-        self.listing.intact()
+    fn listing(&self) -> &Listing {
+        &self.listing
     }
 
     fn decay(&mut self, (partition, from): (PartitionId, Offset)) -> bool {
@@ -256,7 +254,7 @@ impl<M: Medium> Stored for StoredDisk<M> {
         let has_decayed =
             batch.zip(self.medium.folder()).is_some_and(|(batch, folder)| folder.decay(&batch.records));
         if has_decayed {
-            self.listing.decay(partition, from);
+            self.listing.decay((partition, from));
         }
         has_decayed
     }

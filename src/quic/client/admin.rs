@@ -165,6 +165,11 @@ impl Client {
         self.raise_feature_level().await
     }
 
+    /// Checks that a feature level is in effect. While a node has not registered, the cluster refuses even such a level.
+    async fn has_level(&self, level: u16) -> bool {
+        self.metadata().await.is_ok_and(|(_, metadata)| metadata.feature_level() >= level)
+    }
+
     #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal is equally final")]
     async fn raise_from(&self, mut from: u16, to: u16) -> Result<(), ClientError> {
         let deadline = Instant::now() + self.patience();
@@ -177,6 +182,9 @@ impl Client {
                     Err(refusal) => refusal,
                 },
                 Ok(other) => return Err(ClientError::unexpected(&other)),
+                Err(ClientError::Rejected(Rejection::Unregistered(_))) if self.has_level(to).await => {
+                    return Ok(());
+                }
                 // A node that has just started may register in a moment.
                 Err(ClientError::Rejected(Rejection::Unregistered(_))) if Instant::now() < deadline => {
                     self.shared.back_off(deadline).await;
@@ -192,10 +200,7 @@ impl Client {
             match refusal {
                 MetadataRefusal::FeatureLevel { current } if current >= to => return Ok(()),
                 MetadataRefusal::FeatureLevel { current } if current != from => from = current,
-                // While a listed node has not registered, even a level that is in effect is refused.
-                MetadataRefusal::NodeLacksFeatures { features: 0, .. }
-                    if self.metadata().await.is_ok_and(|(_, metadata)| metadata.feature_level() >= to) =>
-                {
+                MetadataRefusal::NodeLacksFeatures { features: 0, .. } if self.has_level(to).await => {
                     return Ok(());
                 }
                 MetadataRefusal::NodeLacksFeatures { features: 0, .. } if Instant::now() < deadline => {

@@ -17,18 +17,19 @@ impl<A: Application> World<A> {
             return;
         }
         let random = self.choices.stream(Draw::Fault, id);
-        self.queue.push(self.now + random.between(50, 500) * MILLISECOND, Event::Operation { place: fault });
+        self.queue.push(self.now + random.between(20, 300) * MILLISECOND, Event::Operation { place: fault });
         let (node, pick) = (random.between(1, self.scenario.shape.nodes + 1), random.draw());
-        let intact = self.hosts.iter().map(|host| host.disk.intact_batches()).collect::<Vec<_>>();
-        let has_copies =
-            |batch: &&_| intact.iter().filter(|batches| batches.contains(*batch)).count() > INTACT;
-        let candidates: Vec<_> = intact[place(node)].iter().filter(has_copies).collect();
-        let Some(pick) = usize::try_from(pick >> 32).ok().and_then(|pick| pick.checked_rem(candidates.len()))
-        else {
-            return;
-        };
+        let Some(listing) = self.hosts[place(node)].disk.listing() else { return };
+        let own = listing.intact();
+        let pick =
+            usize::try_from(pick >> 32).ok().and_then(|pick| own.iter().nth(pick.checked_rem(own.len())?));
+        let Some(batch) = pick.copied() else { return };
+        let intact: Vec<_> =
+            self.hosts.iter().filter_map(|host| Some(host.disk.listing()?.intact())).collect();
+        let has_copies = |batch| intact.iter().filter(|batches| batches.contains(&batch)).count() > INTACT;
+        let may_decay = listing.companions(batch).into_iter().all(has_copies);
         let host = self.host(node);
-        if host.process.is_some() && host.disk.decay(*candidates[pick]) {
+        if may_decay && host.process.is_some() && host.disk.decay(batch) {
             self.effects.count(id, FaultKind::Decay);
             self.checkers.has_decayed(self.roster.id(node));
         }
