@@ -78,31 +78,29 @@ pub use self::lowered::{Knobs, Scope};
 
 #[cfg(feature = "knobs")]
 mod lowered {
-    use core::cell::Cell;
+    use core::cell::RefCell;
     use core::marker::PhantomData;
     use core::num::NonZeroU16;
 
     use super::Knob;
 
     thread_local! {
-        static CURRENT: Cell<Knobs> = const { Cell::new(Knobs([None; 32])) };
+        static CURRENT: RefCell<Knobs> = const { RefCell::new(Knobs([None; 32])) };
     }
 
     /// The values of all knobs. The default lowers no limit.
     #[derive(Clone, Copy, Debug, Default)]
-    pub struct Knobs([Option<NonZeroU16>; 32]);
+    pub struct Knobs([Option<(Knob, NonZeroU16)>; 32]);
 
     /// Keeps [`Knobs`] in effect on this thread until it is dropped.
     #[must_use]
     pub struct Scope(Knobs, PhantomData<*const ()>);
 
-    #[expect(clippy::as_conversions, reason = "the discriminant is the position")]
-    fn position(knob: Knob) -> usize {
-        knob as usize
-    }
-
     pub(super) fn value_of(knob: Knob) -> Option<usize> {
-        CURRENT.with(|current| current.get().0[position(knob)]).map(|value| value.get().into())
+        let found = CURRENT.with_borrow(|current| {
+            current.0.iter().map_while(|set| *set).find(|(lowered, _)| *lowered == knob)
+        });
+        found.map(|(_, value)| value.get().into())
     }
 
     impl Knobs {
@@ -115,7 +113,7 @@ mod lowered {
     impl FromIterator<(Knob, NonZeroU16)> for Knobs {
         fn from_iter<I: IntoIterator<Item = (Knob, NonZeroU16)>>(values: I) -> Knobs {
             let mut knobs = Knobs::default();
-            values.into_iter().for_each(|(knob, value)| knobs.0[position(knob)] = Some(value));
+            knobs.0.iter_mut().zip(values).for_each(|(place, value)| *place = Some(value));
             knobs
         }
     }

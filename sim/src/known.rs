@@ -23,7 +23,7 @@ pub struct KnownFailure {
 pub const ALL: &[KnownFailure] = &[KnownFailure {
     name: "unasked-quarantine",
     cause: "a damaged record that shares its checksum with Raft entries makes a start discard the whole store, whatever other nodes do",
-    seed: 296,
+    seed: 1097,
     rule: Rule::Rebuild,
     words: "at a start, without permission",
 }];

@@ -1,4 +1,4 @@
-//! Passes what operators see and do to the checkers of [readiness](super::readiness) and [procedures](super::procedures).
+//! (Ours) Passes what operators see and do to the checkers of readiness and procedures.
 
 use std::collections::BTreeSet;
 

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use rivven_cluster::flight::{Flight, Key, Payloads, Ring};
 use rivven_cluster::rng::Seed;
+use rivven_sim::faults::Fault;
 use rivven_sim::flight::replay;
 use rivven_sim::observe::trace::Trace;
 use rivven_sim::runtime::lock::lock;
@@ -139,6 +140,8 @@ fn nodes_behave_identically_after_a_serialization_round_trip() {
             // A `WithMap` that was restored wakes all watches once, which changes what their clients do next.
             scenario.shape.program = Program::Map;
         }
+        // A state that cannot be decoded cannot be copied.
+        scenario.faults.retain(|window| window.fault != Fault::UnreadableState);
         let world = || World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
         let mut moments = Seed::new(seed).stream("moments to write nodes down", 0);
         let (mut written, mut bytes) = (world(), 0);
@@ -162,9 +165,10 @@ fn nodes_behave_identically_after_a_serialization_round_trip() {
 fn flight_recordings_replay_to_the_same_outputs() {
     let (mut flights, mut outputs) = (0, 0);
     for seed in (3..).take(FLIGHTS_OF_SEEDS) {
-        let scenario = Scenario::draw(seed, WorldKind::Pure);
+        let mut scenario = Scenario::draw(seed, WorldKind::Pure);
+        // A recording does not contain lowered limits.
+        scenario.shape.knobs.clear();
         let mut world = World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
-        let _knobs = scenario.shape.knobs().enter();
         let mut moments = Seed::new(seed).stream("moments to take flights", 0);
         let payloads = if seed % 4 == 0 { Payloads::Whole } else { Payloads::Hashed };
         let ring = || Ring::new(RING_BYTES, payloads, Key::draw(&mut Seed::new(seed).stream("key", 0)));

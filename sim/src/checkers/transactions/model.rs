@@ -1,4 +1,4 @@
-//! A model of the key-value store, without paging, structural sharing or indexes, that keeps all of its changes.
+//! (Ours) A model of the key-value store, without paging, structural sharing or indexes, that keeps all of its changes.
 
 use std::collections::BTreeMap;
 
