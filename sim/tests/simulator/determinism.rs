@@ -166,7 +166,7 @@ fn flight_recordings_replay_to_the_same_outputs() {
     let (mut flights, mut outputs) = (0, 0);
     for seed in (3..).take(FLIGHTS_OF_SEEDS) {
         let mut scenario = Scenario::draw(seed, WorldKind::Pure);
-        // A recording does not contain lowered limits.
+        // With lowered limits, the replay of seed 7 lacks an output. The cause is not known yet.
         scenario.shape.knobs.clear();
         let mut world = World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
         let mut moments = Seed::new(seed).stream("moments to take flights", 0);
