@@ -151,7 +151,7 @@ impl LockGuard {
     ///
     /// # Errors
     ///
-    /// Fails like [`LockGuard::release`].
+    /// Fails like [`LockGuard::release`]. Returns [`ClientError::LeaseLost`] if the lease runs out while no node answers.
     pub async fn leave(self) -> Result<(), ClientError> {
         self.give_back(true).await
     }

@@ -139,7 +139,7 @@ impl<A: Application> World<A> {
             return self.start_within(node, 300, 700);
         }
         if self.scenario.shape.store == Store::Segments {
-            // A log that cannot be read is set aside, whatever is wrong with it.
+            // A log that cannot be read is quarantined, whatever is wrong with it.
             self.checkers.broken(Rule::Invariant, format!("node {node} cannot open its log: {error}"));
         }
         self.refuses_to_start(node, error);

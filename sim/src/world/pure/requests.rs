@@ -36,7 +36,7 @@ impl Claim {
         }
     }
 
-    fn told(self, attempt: Attempt, reply: &Reply) -> Option<Told> {
+    fn with_reply(self, attempt: Attempt, reply: &Reply) -> Option<Told> {
         let partition = attempt.partition?;
         match (self, reply) {
             (Claim::Has(stamp), Reply::Told(Ok(Answer::Produced { first }))) => {
@@ -119,8 +119,10 @@ impl<A: Application> World<A> {
         let host = &mut self.hosts[super::place(node)];
         let Some(process) = &mut host.process else { return };
         let Some((attempt, claim)) = process.requests.remove(&id) else { return };
-        if let Some(told) = claim.filter(|_| self.is_watched).and_then(|claim| claim.told(attempt, &reply)) {
-            self.checkers.told(key, told);
+        if let Some(answer) =
+            claim.filter(|_| self.is_watched).and_then(|claim| claim.with_reply(attempt, &reply))
+        {
+            self.checkers.told(key, answer);
         }
         if let Some((attempt, reply)) = process.hold((id, reply), attempt, host.clock.local(at)) {
             self.answer(attempt, reply);

@@ -144,7 +144,7 @@ fn config_of<A>(shared: &Shared<A>, host: u64) -> Config {
         roster.config(host, features, names, SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT));
     // Reconnecting takes longer here than in the pure world.
     config.limits.founding_delay = LISTENING_TIME;
-    // All hosts have the same name service, without caches of their own.
+    // All hosts have the same DNS server, without caches of their own.
     config.limits.address_cache_time = LISTENING_TIME;
     config
 }
