@@ -1,16 +1,22 @@
 //! The bodies of the fuzz targets.
 //!
-//! They are library functions so that the test suite can run them on stable Rust, with the corpora in git. The input of
-//! a target is either untrusted data (`wire`, `config`) or a *tape*: bytes that determine the random decisions of a run
+//! They are library functions so that the test suite can run them without a fuzzer, with the corpora in git. The input of
+//! a target is either untrusted data or a *tape*: bytes that determine the random decisions of a run
 //! ([`rivven_cluster::rng::Stream::behind`]), so that changing one byte changes one decision.
 //! `src/guide/fuzzing.md` explains how to run the targets.
 
+mod backup;
+mod checkpoint;
 mod config;
+mod join;
 mod metadata;
 mod node;
 mod planner;
+mod position;
 mod raft;
 mod storage;
+mod token;
+mod typed;
 mod wire;
 mod worlds;
 
@@ -18,24 +24,36 @@ mod worlds;
 pub type Target = (&'static str, fn(&[u8]) -> usize);
 
 /// All targets.
-pub const TARGETS: [Target; 10] = [
-    ("cluster", worlds::cluster),
-    ("config", config::config),
-    ("metadata", metadata::metadata),
-    ("node", node::node),
-    ("planner", planner::planner),
-    ("raft", raft::raft),
-    ("replica", worlds::replica),
-    ("storage", storage::storage),
-    ("swim", worlds::swim),
-    ("wire", wire::wire),
+pub const TARGETS: [Target; 16] = [
+    ("backup", backup),
+    ("checkpoint", checkpoint),
+    ("cluster", cluster),
+    ("config", config),
+    ("join", join),
+    ("metadata", metadata),
+    ("node", node),
+    ("planner", planner),
+    ("position", position),
+    ("raft", raft),
+    ("replica", replica),
+    ("storage", storage),
+    ("swim", swim),
+    ("token", token),
+    ("typed", typed),
+    ("wire", wire),
 ];
 
+pub use self::backup::backup;
+pub use self::checkpoint::checkpoint;
 pub use self::config::config;
+pub use self::join::join;
 pub use self::metadata::metadata;
 pub use self::node::node;
 pub use self::planner::planner;
+pub use self::position::position;
 pub use self::raft::raft;
 pub use self::storage::storage;
+pub use self::token::token;
+pub use self::typed::typed;
 pub use self::wire::wire;
 pub use self::worlds::{cluster, replica, swim};

@@ -29,7 +29,9 @@ mod cluster;
 /// Number of nodes.
 const NODES: u64 = 3;
 /// Maximum number of steps that a tape decides.
-const STEPS_MAX: usize = 4000;
+const STEPS_MAX: usize = 500;
+/// Time in which a cluster without faults elects a leader.
+const WARM_UP: Duration = Duration::from_millis(350);
 /// Maximum number of messages in flight. If there are more, the oldest are lost.
 const WIRE_MAX: usize = 96;
 
@@ -67,6 +69,11 @@ impl World {
             World { draws, cluster, starts: BTreeMap::new(), lies, sessions: Vec::new(), answered: 0 };
         (1..=NODES).for_each(|node| world.boot(node, Seed::new(node - 1)).expect("an empty disk is sound"));
         (1..=NODES).for_each(|node| world.link_all(node));
+        // Random steps would need most of a tape to elect a leader.
+        if !world.draws.chance(1, 4) {
+            world.cluster.pass(WARM_UP);
+            world.cluster.events.clear();
+        }
         world
     }
 

@@ -5,8 +5,8 @@ use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_sim::storage::suite::{Life, RedbRig, Rig, SegmentRig, Step, carry_out};
 
-/// Maximum number of steps that a tape decides.
-const STEPS_MAX: usize = 200;
+/// Maximum number of steps that a tape decides, for the segment log and for redb, which takes much longer to open.
+const STEPS_MAX: (usize, usize) = (40, 6);
 
 /// Runs the steps of a tape, whose first half determines the writes and whose second half determines the disk faults.
 ///
@@ -17,11 +17,11 @@ pub fn storage(tape: &[u8]) -> usize {
     let (life, fate) = tape.split_at(tape.len() / 2);
     let life = Life::of(Seed::new(0).stream("storage life", 0).behind(life));
     let mut fate = Seed::new(0).stream("storage fate", 0).behind(fate);
-    let steps = (tape.len() / 8).min(STEPS_MAX);
+    let steps = tape.len() / 8;
     if fate.chance(1, 4) {
-        World::<RedbRig>::begin(life, fate).play(steps)
+        World::<RedbRig>::begin(life, fate).play(steps.min(STEPS_MAX.1))
     } else {
-        World::<SegmentRig>::begin(life, fate).play(steps)
+        World::<SegmentRig>::begin(life, fate).play(steps.min(STEPS_MAX.0))
     }
 }
 

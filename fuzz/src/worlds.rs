@@ -2,6 +2,7 @@
 //!
 //! Each target checks all invariants of its world, and panics on a violation.
 
+use rivven_sim::checkers::Rule;
 use rivven_sim::replicas;
 use rivven_sim::scenario::Scenario;
 use rivven_sim::swim::chaos;
@@ -21,10 +22,12 @@ pub fn swim(tape: &[u8]) -> usize {
     1
 }
 
-/// Runs a cluster in the pure world. The tape determines its shape and its fault plan.
+/// Runs a cluster in the pure world for a few seconds. The tape determines its shape and its fault plan.
 pub fn cluster(tape: &[u8]) -> usize {
     let scenario = Scenario::of_tape(tape);
-    let report = world::run(&scenario, Options::default());
+    // The run ends with its faults.
+    let options = Options { ignored: [Rule::Liveness].into(), is_untraced: true, ..Options::default() };
+    let report = world::run(&scenario, options);
     assert!(report.violation.is_none(), "{:?} in {}", report.violation, scenario.to_line());
     1
 }

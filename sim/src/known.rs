@@ -25,7 +25,7 @@ pub const ALL: &[KnownFailure] = &[KnownFailure {
     cause: "a damaged record that shares its checksum with Raft entries makes a start discard the whole store, whatever other nodes do",
     seed: 1097,
     rule: Rule::Rebuild,
-    words: "at a start, without permission",
+    words: "for a record next to state of Raft",
 }];
 
 /// Returns the known failure that a violation shows.

@@ -107,7 +107,9 @@ impl<S: StateMachine> Player<S> {
         {
             return Err(differs(Some(found)));
         }
-        self.is_draining = false;
+        if core::mem::take(&mut self.is_draining) || *step == Step::Settled {
+            self.node.discard_jobs();
+        }
         match step {
             Step::Input(now, input) => self.node.handle(*now, input.clone()),
             Step::Timeout(now) => self.node.handle_timeout(*now),

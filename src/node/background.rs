@@ -10,8 +10,6 @@
 //! The result of a background job is a request from the node to itself, with an ID that no driver assigns. The flight
 //! recorder and its replay therefore treat it like any other input.
 
-use bytes::Bytes;
-
 use super::{Caller, Input, Request};
 use crate::id::{NodeId, RequestId};
 use crate::ledger::write_metadata;
@@ -67,7 +65,7 @@ impl BackgroundJob {
         let BackgroundJob { id, node, work } = self;
         let request = match work {
             Work::Plan(search) => submit(search.run()),
-            Work::Metadata(metadata) => written(write_metadata(metadata)),
+            Work::Metadata(metadata) => written(&write_metadata(metadata)),
         };
         Input::Request { id, from: Caller::Node(node), request }
     }
@@ -79,7 +77,7 @@ impl BackgroundJob {
     pub fn failed(&self) -> Input {
         let request = match self.work {
             Work::Plan(_) => submit(Vec::new()),
-            Work::Metadata(_) => written(Bytes::new()),
+            Work::Metadata(_) => written(&[]),
         };
         Input::Request { id: self.id, from: Caller::Node(self.node), request }
     }
@@ -90,6 +88,6 @@ fn submit(changes: Vec<Change>) -> Request {
     Request::Propose(Proposal::Metadata(Box::new(command)))
 }
 
-fn written(metadata: Bytes) -> Request {
-    Request::QueryStale { query: metadata }
+fn written(metadata: &[u8]) -> Request {
+    Request::QueryStale { query: super::extension::wrap(metadata) }
 }

@@ -85,6 +85,16 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     codec::decode_prefix(bytes.strip_prefix(MARK)?).ok().map(|(value, _)| value)
 }
 
+/// Marks bytes without user data, so that flight recordings keep them unchanged. No request begins like the result.
+pub(crate) fn wrap(bytes: &[u8]) -> Bytes {
+    [&MARK[..], &[u8::MAX], bytes].concat().into()
+}
+
+/// Returns the bytes in the result of [`wrap`].
+pub(crate) fn unwrap(wrapped: &Bytes) -> Bytes {
+    wrapped.slice(wrapped.len().min(MARK.len() + 1)..)
+}
+
 /// Checks whether a query or an answer is an extension.
 pub(crate) fn is_extension(bytes: &[u8]) -> bool {
     bytes.starts_with(MARK)

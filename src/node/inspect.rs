@@ -19,6 +19,13 @@ impl<S: StateMachine> Node<S> {
         &self.state_machine
     }
 
+    /// Returns the replicated state of the cluster itself, for the simulator.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn cluster_state(&self) -> &crate::ledger::ClusterState {
+        &self.cx.cluster_state
+    }
+
     /// Returns the number of open sessions, as of the last entry that this node has applied.
     ///
     /// The number never exceeds [`SESSIONS_MAX`](crate::session::SESSIONS_MAX).

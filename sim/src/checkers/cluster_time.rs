@@ -1,4 +1,4 @@
-//! (Ours, session) Cluster time never gains on real time.
+//! (Ours, session) Cluster time never gains on real time, and loses only the time without a leader.
 //!
 //! A lease counts from the cluster time of the entry that grants it. If a later entry is further ahead of that one than real
 //! time is, a session can expire while its client still relies on it. This checker finds such an entry when it is committed,
@@ -8,13 +8,30 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use rivven_cluster::id::{LogIndex, Term};
-use rivven_cluster::raft::{Content, Position};
+use rivven_cluster::node::{self, Event, Output};
+use rivven_cluster::raft::{Body, Content, Message, Position, Role};
 use rivven_cluster::session::time_in;
 
 use super::{Rule, Verdict, broken};
 
 /// Tolerance for the rounding of cluster time.
 const ROUNDING: Duration = Duration::from_millis(10);
+
+/// Longest interval between two heartbeats within which no follower gives up its leader.
+const HEARTBEATS_APART: Duration = Duration::from_millis(90);
+
+/// The time in which a follower has had a leader, but no new entry.
+#[derive(Clone, Copy, Default)]
+struct Idle {
+    /// Index of the last entry with a time, and when the follower wrote it.
+    since: Option<(LogIndex, Duration)>,
+    /// Arrival of the heartbeat that it has not answered yet, and of the last one that it has.
+    heard: Option<Duration>,
+    answered: Duration,
+    until: Duration,
+    /// Index of its last snapshot.
+    compacted: LogIndex,
+}
 
 /// Remembers when the leaders appended their entries.
 #[derive(Clone, Default)]
@@ -25,12 +42,66 @@ pub struct ClusterTime {
     time: Duration,
     /// The entry whose cluster time is furthest behind real time, and by how much.
     slowest: Option<(LogIndex, Duration)>,
+    idle: BTreeMap<u64, Idle>,
+    /// Time that the leader of each term must add to that of the last entry, whose index is given, too.
+    owed: BTreeMap<Term, (LogIndex, Duration)>,
+    /// Index and time of the last committed entry that has a time.
+    last: (LogIndex, Duration),
 }
 
 impl ClusterTime {
     /// Records the last index of a leader after a step.
     pub fn leads(&mut self, term: Term, last: LogIndex, now: Duration) {
         self.appended.entry((term, last)).or_insert(now);
+    }
+
+    /// Records that a process of `node` started.
+    pub fn started(&mut self, node: u64) {
+        self.idle.remove(&node);
+    }
+
+    /// Records a message that `node` receives.
+    pub fn hears(&mut self, node: u64, message: &Message, now: Duration) {
+        let idle = self.idle.entry(node).or_default();
+        if let Body::Heartbeat { .. } = message.body {
+            idle.heard.get_or_insert(now);
+        } else if matches!(&message.body, Body::Append { entries, .. } if !entries.is_empty()) {
+            idle.since = None;
+        }
+    }
+
+    /// Records an output of `node`.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others do not concern the time")]
+    pub fn output(&mut self, node: u64, output: &Output, now: Duration) {
+        let idle = self.idle.entry(node).or_default();
+        match output {
+            Output::Write(batch) if !batch.entries.is_empty() => {
+                let last = batch
+                    .entries
+                    .last()
+                    .filter(|last| last.command().and_then(|entry| time_in(entry)).is_some());
+                idle.since = last.map(|last| (last.at.index, now));
+            }
+            Output::SaveSnapshot(snapshot) => idle.compacted = snapshot.at.index,
+            Output::Send {
+                message: node::Message::Raft(Message { body: Body::HeartbeatResponse { .. }, .. }),
+                ..
+            } => {
+                let Some(heard) = idle.heard.take() else { return };
+                let before = core::mem::replace(&mut idle.answered, heard);
+                if heard <= before + HEARTBEATS_APART {
+                    idle.until = before;
+                }
+            }
+            Output::Event(Event::Standing(standing)) if standing.role == Role::Leader => {
+                let since = idle.since.take().filter(|(index, _)| *index > idle.compacted);
+                self.owed.remove(&standing.term);
+                self.owed.extend(
+                    since.map(|(index, since)| (standing.term, (index, idle.until.saturating_sub(since)))),
+                );
+            }
+            _ => {}
+        }
     }
 
     /// Forgets the terms after this one. A sole voter leads before its vote is durable, so it may use them again.
@@ -43,6 +114,16 @@ impl ClusterTime {
         let Some(Content::Command(entry)) = content else { return Ok(()) };
         let Some(time) = time_in(entry) else { return Ok(()) };
         self.time = self.time.max(time.elapsed());
+        let (index, before) = core::mem::replace(&mut self.last, (at.index, time.elapsed()));
+        if let Some((_, owed)) = self.owed.remove(&at.term).filter(|(after, _)| *after == index)
+            && time.elapsed() + ROUNDING < before + owed
+        {
+            let what = format!(
+                "the leader of term {} drops {owed:?} of cluster time in which there was a leader",
+                at.term
+            );
+            return broken(Rule::Leases, what);
+        }
         let appended =
             self.appended.range((at.term, at.index)..).next().filter(|((term, _), _)| *term == at.term);
         let Some(behind) = appended.map(|(_, appended)| appended.saturating_sub(self.time)) else {

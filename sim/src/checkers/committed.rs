@@ -68,6 +68,11 @@ impl Committed {
         self.members.last_key_value().map(|(_, members)| members).expect("there are founders")
     }
 
+    /// Returns the index of the change that has removed a node.
+    pub fn removal_of(&self, node: NodeId) -> Option<LogIndex> {
+        self.members.iter().find(|(_, members)| members.removed().contains(&node)).map(|(index, _)| *index)
+    }
+
     /// Checks whether a node was demoted from voter to learner and not promoted since.
     pub fn is_demoted(&self, node: NodeId) -> bool {
         self.demoted.contains(&node)

@@ -15,7 +15,7 @@ use rivven_cluster::id::{LogIndex, NodeId, PartitionEpoch, PartitionId, TopicId}
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::partition::metadata::{Command, Delta, NodeState, Outcome, Partition};
 use rivven_cluster::raft::{BIRTH, Content, Entry, Position, Snapshot};
-use rivven_cluster::session::Applied;
+use rivven_cluster::session::{Applied, Ordered};
 
 use super::{Rule, Verdict, broken};
 
@@ -37,6 +37,8 @@ pub struct CompleteCopies {
     active: VecDeque<BTreeSet<NodeId>>,
     /// Whether an entry is missing. The checker then waits for the next snapshot.
     is_behind: bool,
+    /// The last metadata command, until it is taken.
+    ordered: Option<Ordered>,
 }
 
 /// A partition record and its history.
@@ -59,6 +61,7 @@ impl Default for CompleteCopies {
             partitions: BTreeMap::new(),
             active: VecDeque::new(),
             is_behind: false,
+            ordered: None,
         }
     }
 }
@@ -96,6 +99,11 @@ impl CompleteCopies {
         self.written.get(&at)
     }
 
+    /// Returns the metadata command that was applied last, with the state after it.
+    pub fn take_ordered(&mut self) -> Option<(Ordered, &ClusterState)> {
+        Some((self.ordered.take()?, &self.ledger))
+    }
+
     /// Returns the feature level of the cluster after the last entry that was applied here.
     pub fn feature_level(&self) -> u16 {
         self.ledger.metadata().feature_level()
@@ -123,7 +131,8 @@ impl CompleteCopies {
                 if let Applied::Metadata(ordered) = applied {
                     let is_done = ordered.answer == Ok(Outcome::Changed);
                     let verdict = if is_done { self.judge(at, &ordered.command) } else { Ok(()) };
-                    self.note(ordered.deltas);
+                    self.note(ordered.deltas.iter().cloned());
+                    self.ordered = Some(*ordered);
                     return verdict;
                 }
             }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::kv::TRANSACTIONS;
 
@@ -74,7 +73,7 @@ impl Checkers {
     }
 
     /// Checks that nodes that have applied the same entries have equal states.
-    pub fn compare_states(&mut self, states: &BTreeMap<u64, (LogIndex, Bytes)>) {
+    pub fn compare_states<S: PartialEq>(&mut self, states: &BTreeMap<u64, (LogIndex, S)>) {
         let mut first = BTreeMap::new();
         for (node, (applied, state)) in states {
             let (other, expected) = *first.entry(applied).or_insert((node, state));

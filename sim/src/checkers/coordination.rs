@@ -6,9 +6,10 @@
 use core::time::Duration;
 use std::collections::BTreeSet;
 
+use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
-use rivven_cluster::kv::{Page, Range, SYSTEM_KEYS, Transacted};
+use rivven_cluster::kv::{Entry, Page, Range, SYSTEM_KEYS, Transacted};
 use rivven_cluster::raft::{BIRTH, Content};
 use rivven_cluster::session::{LEASES, command_in};
 use rivven_cluster::wire::codec;
@@ -197,6 +198,11 @@ impl Coordination {
     pub fn lasting_session(&self) -> Option<LogIndex> {
         let is_known = !self.is_incomplete && self.level >= LEASES;
         self.leases.short_one(Duration::from_secs(LIFETIME_MAX)).filter(|_| is_known)
+    }
+
+    /// Returns all changes of the keys, in the order of the log.
+    pub fn changes(&self) -> &[Change<Entry>] {
+        self.transactions.changes()
     }
 
     /// Judges all rules. Returns nothing if an entry is missing.

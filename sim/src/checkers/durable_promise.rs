@@ -50,6 +50,12 @@ impl DurablePromise {
                 return broken(Rule::DurablePromise, what);
             }
         }
+        if let Some([before, after]) =
+            batch.entries.array_windows().find(|[before, after]| before.at.index.next() != after.at.index)
+        {
+            let what = format!("node {node} writes {:?} after {:?} in one batch", after.at, before.at);
+            return broken(Rule::LogMatching, what);
+        }
         takes_nothing_back(node, &disk.durable, batch)
     }
 
@@ -117,6 +123,31 @@ impl DurablePromise {
         };
         self.disks.get(&node).is_some_and(|disk| held(&disk.durable))
             || self.former.get(&node).is_some_and(|former| former.iter().any(held))
+    }
+
+    /// Checks that the term is durable which `node` shows as its fencing token.
+    pub fn leads(&self, node: u64, token: Term) -> Verdict {
+        if self.disks.get(&node).is_some_and(|disk| has_term(&disk.durable, token)) {
+            return Ok(());
+        }
+        broken(
+            Rule::DurablePromise,
+            format!("node {node} shows the token {token} before that term is durable"),
+        )
+    }
+
+    /// Checks that `node` knows durably that the removal at this index is committed, before it notifies the removed node.
+    pub fn dismisses(&self, node: u64, removed: NodeId, removal: LogIndex) -> Verdict {
+        let known = self.disks.get(&node).map(|Disk { durable, saved, .. }| {
+            let snapshot = durable.snapshot.as_ref().map(|snapshot| snapshot.at).max(*saved);
+            durable.hard_state.commit.max(snapshot.unwrap_or_default().index)
+        });
+        if known >= Some(removal) {
+            return Ok(());
+        }
+        let what =
+            format!("node {node} dismisses node {removed}, but may forget that index {removal} is committed");
+        broken(Rule::DurablePromise, what)
     }
 
     /// Checks that the promise of a message from `node` to `to` is durable.

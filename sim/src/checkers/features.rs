@@ -3,12 +3,19 @@
 //! A node that was rolled back is exempt. It is expected to halt, and the messages that it receives until then were
 //! meant for its newer version. A new node that runs an earlier version cannot join either.
 
+use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::node::Message;
-use rivven_cluster::partition::metadata::FEATURE_LEVEL_FIRST;
+use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
+use rivven_cluster::raft::Content;
+use rivven_cluster::session::{command_in, time_in};
 
 use super::{Rule, Verdict, broken};
+use crate::scenario::shape::Shape;
+
+/// Time in which no founder restarts. One that has does not know that its cluster is new.
+const UNDISTURBED: Duration = Duration::from_millis(1500);
 
 /// Remembers the feature levels of the nodes.
 #[derive(Clone, Default)]
@@ -17,6 +24,8 @@ pub struct Features {
     nodes: BTreeMap<u64, (u16, u16)>,
     /// Nodes that have been members.
     members: BTreeSet<u64>,
+    /// Cluster time before which no command may run at a lower level than all founders support.
+    holds_until: Duration,
 }
 
 /// Returns the lowest feature level at which a message may be sent.
@@ -41,10 +50,45 @@ pub fn level_of(message: &Message) -> u16 {
 }
 
 impl Features {
+    /// Creates the checker for a cluster of this shape.
+    pub fn of(shape: &Shape) -> Features {
+        let holds_until = Duration::from_millis(if shape.upgrade_at == 0 { shape.election_min } else { 0 });
+        Features { holds_until, ..Features::default() }
+    }
+
+    /// Checks that a new cluster executes its first commands at its own level. `level` is that before the entry.
+    pub fn committed(&self, content: Option<&Content>, level: u16, now: Duration) -> Verdict {
+        let Some(Content::Command(entry)) = content.filter(|_| level < FEATURE_LEVEL && now < UNDISTURBED)
+        else {
+            return Ok(());
+        };
+        if command_in(entry).is_some() && time_in(entry).is_some_and(|time| time.elapsed() < self.holds_until)
+        {
+            return broken(Rule::Features, format!("a new cluster executes a command at level {level}"));
+        }
+        Ok(())
+    }
+
     /// Records the feature level that a new process of `node` supports.
     pub fn started(&mut self, node: u64, understood: u16) {
         let most = self.nodes.get(&node).map_or(0, |(_, most)| *most);
         self.nodes.insert(node, (understood, most.max(understood)));
+    }
+
+    /// Checks whether the process of `node` supports the latest feature level.
+    pub fn is_current(&self, node: u64) -> bool {
+        self.nodes.get(&node).is_some_and(|(understood, _)| *understood == FEATURE_LEVEL)
+    }
+
+    /// Checks that `node`, which has not halted, supports the feature level of its state.
+    pub fn runs_at(&self, node: u64, level: u16) -> Verdict {
+        match self.nodes.get(&node).filter(|(understood, _)| *understood < level) {
+            None => Ok(()),
+            Some((understood, _)) => broken(
+                Rule::Features,
+                format!("node {node} supports level {understood}, and runs at level {level}"),
+            ),
+        }
     }
 
     /// Records that `node` has become a member.

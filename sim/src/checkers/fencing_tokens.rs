@@ -40,6 +40,17 @@ impl FencingTokens {
         broken(Rule::FencingTokens, what)
     }
 
+    /// Checks the term in which `node` continues alone. `latest` is the last term with a leader.
+    pub fn resumes_in(&self, node: u64, term: Term, latest: Term) -> Verdict {
+        if term > latest.max(self.former) {
+            return Ok(());
+        }
+        broken(
+            Rule::FencingTokens,
+            format!("node {node} continues in term {term}, although {latest} had a leader"),
+        )
+    }
+
     /// Records that the cluster continues with one node.
     pub fn goes_on_alone(&mut self) {
         let highest = self.shown.last_key_value().map(|(token, _)| *token);

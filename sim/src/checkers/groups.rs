@@ -7,9 +7,9 @@ use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use rivven_cluster::client::GroupKeys;
+use rivven_cluster::client::{GroupKeys, RecordPosition};
 use rivven_cluster::history::Change;
-use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::id::{LogIndex, Offset, PartitionId};
 use rivven_cluster::kv::Entry;
 use rivven_cluster::partition::metadata::Metadata;
 
@@ -24,6 +24,15 @@ pub enum Delivery {
     Expected {
         /// Whether it skips the records from before its creation.
         begins_at_end: bool,
+    },
+    /// The member has marked records as processed, in time for any rebalance.
+    Finished {
+        /// Name of the member.
+        member: String,
+        /// Position after the records.
+        position: RecordPosition,
+        /// Last index of the longest log by then.
+        at: LogIndex,
     },
     /// The member has processed records.
     Processed {
@@ -56,6 +65,8 @@ pub struct Groups {
     has_lost: bool,
     /// The processed records, each with whether its position was committed.
     processed: BTreeMap<PartitionId, BTreeMap<Offset, bool>>,
+    /// The positions that each member has finished in each partition, by the last index of the log at that time.
+    finished: BTreeMap<(String, u32), BTreeMap<LogIndex, RecordPosition>>,
 }
 
 impl Groups {
@@ -68,6 +79,10 @@ impl Groups {
     pub fn delivered(&mut self, delivery: Delivery, records: &Records) -> Verdict {
         let (partition, offsets, how) = match delivery {
             Delivery::Processed { partition, offsets, how } => (partition, offsets, how),
+            Delivery::Finished { member, position, at } => {
+                self.finished.entry((member, position.partition().number)).or_default().insert(at, position);
+                return Ok(());
+            }
             Delivery::Expected { begins_at_end } => {
                 self.begins_at_end = Some(begins_at_end);
                 return Ok(());
@@ -81,6 +96,37 @@ impl Groups {
                     Rule::Groups,
                     format!("the group has committed the record at {offset} of {partition} twice"),
                 );
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a member that gives up a partition commits what it has finished since it got that partition.
+    pub fn judge_revocations(&self, changes: &[Change<Entry>], records: &Records) -> Verdict {
+        let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
+        let (members, positions) = (keys.members(), keys.positions());
+        let (mut stored, mut since) = (BTreeMap::new(), BTreeMap::new());
+        let member = |entry: &Option<Entry>| keys.decode_member(&entry.as_ref()?.value).ok();
+        for Change { at, key, before, after } in changes {
+            if positions.contains(key) {
+                stored.insert(key, after.as_ref().and_then(|entry| keys.decode_position(&entry.value).ok()?));
+            }
+            let Some(now) = members.contains(key).then(|| member(after)).flatten() else { continue };
+            let earlier = member(before).unwrap_or_default().partitions;
+            since.extend(now.partitions.difference(&earlier).map(|number| (*number, *at)));
+            for number in earlier.difference(&now.partitions) {
+                let finished = self.finished.get(&(now.name.clone(), *number)).zip(since.get(number));
+                let due = finished.and_then(|(finished, since)| finished.range(since..at).next_back());
+                let found = stored.get(&keys.position(*number)).and_then(Option::as_ref);
+                if let Some(((_, due), found)) = due.zip(found)
+                    && found.partition() == due.partition()
+                    && found.offset() < due.offset()
+                    && !records.may_have_lost(due.partition())
+                {
+                    let what =
+                        format!("at index {at}, {} gives up {due:?}, and has committed {found:?}", now.name);
+                    return broken(Rule::Groups, what);
+                }
             }
         }
         Ok(())

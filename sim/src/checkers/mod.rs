@@ -13,11 +13,16 @@
 
 mod acknowledged;
 mod after_loss;
+mod attempts;
 mod cluster_time;
 mod committed;
+mod compaction;
 mod complete_copies;
+mod conduct;
+mod controller;
 mod convergence;
 mod coordination;
+mod disruption;
 mod durable_promise;
 mod election_safety;
 mod features;
@@ -29,6 +34,7 @@ mod leader_append_only;
 mod leader_completeness;
 mod leases;
 mod linearizability;
+mod links;
 mod liveness;
 mod log_matching;
 mod metadata;
@@ -38,6 +44,7 @@ mod one_cluster;
 mod operations;
 mod oracle;
 mod procedures;
+mod promises;
 mod read_indexes;
 mod read_leases;
 mod readiness;
@@ -47,23 +54,23 @@ mod retained;
 mod rule;
 mod session_ids;
 mod state_machine_safety;
+mod steps;
 mod stored;
 mod survivor;
 mod transactions;
 mod watches;
 
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::id::{LogIndex, NodeId, PartitionId, Term};
 use rivven_cluster::ledger::ClusterState;
-use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Node, Output, Peer, Reply, WriteBatch};
+use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Output, Peer, Reply, WriteBatch};
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::partition::replicas::Replicas;
 use rivven_cluster::raft::{Indexes, Membership, Role, Snapshot, SoftState};
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::swim::Swim;
-use rivven_cluster::time::Instant;
 
 use crate::faults::Fault;
 use crate::known::{self, KnownFailure};
@@ -77,6 +84,7 @@ use crate::workload::ledger;
 
 pub use self::acknowledged::Acknowledged;
 pub use self::after_loss::AfterLoss;
+pub(crate) use self::attempts::Attempts;
 pub use self::committed::Committed;
 pub use self::complete_copies::CompleteCopies;
 pub use self::coordination::{Coordination, Observation};
@@ -109,12 +117,18 @@ pub use self::transactions::{Applied, Found, Times, Transactions};
 pub use self::watches::{Watched, Watches};
 
 use self::cluster_time::ClusterTime;
+use self::compaction::Compaction;
+use self::controller::Controller;
+use self::disruption::Disruption;
 use self::groups::Groups;
+use self::links::Links;
 use self::procedures::Procedures;
+use self::promises::Promises;
 use self::read_indexes::{ReadIndexes, is_probe};
 use self::read_leases::ReadLeases;
 use self::readiness::Readiness;
 use self::rule::broken;
+use self::steps::Steps;
 
 /// All checkers of a run.
 #[derive(Clone, Default)]
@@ -150,6 +164,13 @@ pub struct Checkers {
     read_leases: ReadLeases,
     readiness: Readiness,
     procedures: Procedures,
+    /// `None` if the clock of a node may be too fast for read leases.
+    votes: Option<Promises>,
+    disruption: Disruption,
+    steps: Steps,
+    compaction: Compaction,
+    links: Links,
+    controller: Controller,
     /// Simulated time since the run began.
     now: Duration,
     /// Last index of the longest log so far.
@@ -166,8 +187,8 @@ pub struct Checkers {
     to_remove: BTreeSet<NodeId>,
     /// Nodes whose disks may have lost or changed data without an error.
     suspects: BTreeSet<u64>,
-    /// Nodes with records that have decayed.
-    decayed: BTreeSet<u64>,
+    /// Nodes with records that have decayed, and whether any of these share a checksum with state of Raft.
+    decayed: BTreeMap<u64, bool>,
     /// Nodes whose disks were emptied at least once.
     forgetful: BTreeSet<u64>,
     /// Nodes whose stores were set aside and that have made nothing durable since.
@@ -205,6 +226,12 @@ impl Checkers {
         // The clock of a follower may be fast.
         checkers.promise =
             Duration::from_nanos(shape.election_min * (1_000_000 - LEASE_DRIFT_MAX.unsigned_abs()));
+        checkers.votes = (shape.lease_reads || scenario.has_even_clocks()).then(Promises::default);
+        checkers.disruption = Disruption::new(shape);
+        checkers.features = Features::of(shape);
+        let limits = shape.limits();
+        checkers.steps = Steps::new(limits.answer_bytes_per_turn);
+        checkers.compaction = Compaction::new(limits.retained_bytes);
         checkers.cluster_time = scenario.has_even_clocks().then(ClusterTime::default);
         if app.coordinates() && shape.uses_transactions() {
             checkers.coordination = Some(Coordination::new(scenario.has_even_clocks()));
@@ -277,6 +304,14 @@ impl Checkers {
         self.ignored.extend(Rule::ALL.iter().copied().filter(|rule| !asked.contains(rule)));
     }
 
+    /// Records that a second cluster may arise. Both may acknowledge writes until this time, and nothing else is checked.
+    pub fn splits(&mut self, until: Duration) {
+        let is_checked = !self.ignored.contains(&Rule::OneCluster);
+        self.forgive();
+        self.ignored.retain(|rule| *rule != Rule::OneCluster || !is_checked);
+        self.clusters.excuse(until);
+    }
+
     /// Excludes a node from most checks.
     pub fn ignore(&mut self, node: u64) {
         self.suspects.insert(node);
@@ -315,10 +350,10 @@ impl Checkers {
     /// happen on a sound disk.
     pub fn starts_after_quarantine(&mut self, node: u64) {
         if !self.suspects.contains(&node) && !self.begins_again.contains(&node) {
-            let (rule, what) = if self.decayed.contains(&node) {
-                (Rule::Rebuild, "quarantines its store at a start, without permission")
-            } else {
-                (Rule::Invariant, "takes a sound disk for a damaged one")
+            let (rule, what) = match self.decayed.get(&node) {
+                Some(true) => (Rule::Rebuild, "quarantines its store for a record next to state of Raft"),
+                Some(false) => (Rule::Rebuild, "quarantines its store at a start, without permission"),
+                None => (Rule::Invariant, "takes a sound disk for a damaged one"),
             };
             self.broken(rule, format!("node {node} {what}"));
         }
@@ -346,9 +381,9 @@ impl Checkers {
         self.suspects.insert(node);
     }
 
-    /// Records that old records of `node` have decayed. Its votes and its Raft log are intact.
-    pub fn has_decayed(&mut self, node: u64) {
-        self.decayed.insert(node);
+    /// Records that old records of `node` have decayed. With `is_mixed`, they share a checksum with state of Raft.
+    pub fn has_decayed(&mut self, node: u64, is_mixed: bool) {
+        *self.decayed.entry(node).or_default() |= is_mixed;
     }
 
     /// Records one more damage of the disk of `node`.
@@ -372,6 +407,8 @@ impl Checkers {
     /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `held` is what the
     /// operator's command read, and `durable` is the state on the disk after it.
     pub fn goes_on_alone(&mut self, node: u64, held: &Held, durable: &Durable) {
+        self.note(self.tokens.resumes_in(node, durable.hard_state.term, self.latest_leader.0));
+        self.controller = Controller::default();
         let shared = self.committed.shared_with(&self.logs.prefixes_of(&held.durable));
         self.commands.goes_on_alone(shared, self.last);
         self.metadata.goes_on_alone(shared);
@@ -416,6 +453,13 @@ impl Checkers {
             time.forget_after(durable.hard_state.term);
         }
         self.tokens.started(node);
+        self.steps.started(node);
+        self.compaction.started(node);
+        self.links.started(node);
+        self.cluster_time.iter_mut().for_each(|time| time.started(node));
+        if let Some(votes) = &mut self.votes {
+            votes.started(node, durable.standing.cluster().is_some(), self.now);
+        }
         self.read_indexes.started(node);
         self.readiness.started(node, durable.logs.damage().is_some());
         self.copies.written(&durable.entries);
@@ -463,6 +507,13 @@ impl Checkers {
             self.hears(node, from.value(), message);
         }
         self.read_indexes.input(node, input, self.commit);
+        self.steps.input(node, input);
+        self.compaction.input(node, input, self.now);
+        self.records.input(input);
+        if self.features.is_current(node) {
+            let verdict = self.links.input(node, input, || self.promises.is_member(node));
+            self.note(verdict);
+        }
         if let Input::WallClock(wall) = input {
             self.records.reads_clock(node, *wall);
         }
@@ -496,6 +547,9 @@ impl Checkers {
         self.note(verdict);
         if let Message::Raft(message) = message {
             self.read_leases.hears(node, message, self.now);
+            self.disruption.hears(node, from, message);
+            self.votes.iter_mut().for_each(|votes| votes.hears(node, message, self.now));
+            self.cluster_time.iter_mut().for_each(|time| time.hears(node, message, self.now));
         } else if matches!(message, Message::ReadIndexAt { call, .. } if is_probe(*call))
             && from != self.latest_leader.1
         {
@@ -549,7 +603,7 @@ impl Checkers {
             self.clusters.write(node, batch);
         }
         if let Output::Reply { reply, .. } = output {
-            let verdict = self.clusters.answers(node, reply);
+            let verdict = self.clusters.answers(node, reply, self.now);
             self.note(verdict);
         }
         if self.clusters.is_elsewhere(node) {
@@ -557,6 +611,7 @@ impl Checkers {
         }
         let verdict = self.read_indexes.output(node, output, self.commit);
         self.note(verdict);
+        self.judge_conduct(node, output);
         match output {
             Output::Reply { reply: Reply::Opened { session }, .. } => {
                 let verdict = self.sessions.opened(node, *session);
@@ -628,25 +683,28 @@ impl Checkers {
             if self.latest_leader.1 != node {
                 self.readiness.misled(node, self.now);
             }
+            self.controller.leads(standing.term, indexes);
             self.cluster_time.iter_mut().for_each(|time| time.leads(standing.term, indexes.last, self.now));
         }
     }
 
-    /// Checks the read lease of `node`, if it holds one at this time of its own clock.
-    pub fn judge_read_lease<S: StateMachine>(&mut self, node: u64, machine: &Node<S>, local: Instant) {
-        let lease = machine.read_lease(local).filter(|_| !self.clusters.is_elsewhere(node));
-        if let Some((term, members)) = lease.zip(machine.membership()) {
-            self.note(self.read_leases.holds(node, term, members, self.now.saturating_sub(self.promise)));
-        }
-    }
-
-    /// Checks that the application can decode a snapshot that `node` saves, in a run in which it may be unable to.
+    /// Checks that a snapshot that `node` saves can be decoded without loss. Most runs check only a sample.
     pub fn saves(&mut self, app: &impl Application, node: u64, snapshot: &Snapshot) {
+        let is_checked = self.expects_unreadable_state || snapshot.at.index.value().is_multiple_of(4);
         let Some((cluster, state)) =
-            self.expects_unreadable_state.then(|| ClusterState::restore(&snapshot.state).ok()).flatten()
+            is_checked.then(|| ClusterState::restore(&snapshot.state).ok()).flatten()
         else {
             return;
         };
+        if self.features.is_current(node) && cluster.snapshot(state) != snapshot.state {
+            self.broken(
+                Rule::Stored,
+                format!("node {node} saves a snapshot of which a restore loses a part"),
+            );
+        }
+        if !self.expects_unreadable_state {
+            return;
+        }
         let version = cluster.rules().map_or(1, |rules| rules.version);
         if let Err(error) = app.machine_of(app.releases()).restore_as(version, state) {
             self.broken(
@@ -686,8 +744,18 @@ impl Checkers {
             }
             let verdict = self.cluster_time.as_mut().map(|time| time.committed(at, self.copies.content(at)));
             self.note(verdict.unwrap_or(Ok(())));
+            self.note(self.features.committed(
+                self.copies.content(at),
+                self.copies.feature_level(),
+                self.now,
+            ));
+            self.compaction.committed(at.index, self.copies.content(at));
             let verdict = self.copies.committed(at);
             self.note(verdict);
+            if let Some((ordered, state)) = self.copies.take_ordered() {
+                let verdict = self.controller.ordered(&ordered, state);
+                self.note(verdict);
+            }
             let verdict = self.procedures.judge_members(self.committed.members(), self.now);
             self.note(verdict);
         }
@@ -703,7 +771,7 @@ impl Checkers {
     pub fn shows_token(&mut self, node: u64, token: Term) {
         if !self.clusters.is_elsewhere(node) {
             let verdict = self.tokens.shows(node, token);
-            self.note(verdict);
+            self.note(verdict.and(self.promises.leads(node, token)));
         }
     }
 
@@ -724,6 +792,9 @@ impl Checkers {
         self.note(verdict);
         let (verdict, is_new) = self.metadata.settled(node, metadata);
         self.note(verdict);
+        if is_new && !self.ignored.contains(&Rule::Records) {
+            self.note(self.metadata.newest().map_or(Ok(()), |newest| self.records.judge_candidates(newest)));
+        }
         is_new
     }
 
@@ -879,6 +950,8 @@ impl Checkers {
         self.note(self.records.judge_unwritten());
         let verdicts = self.coordination.as_ref().map(|coordination| coordination.judge(shape));
         verdicts.into_iter().flatten().for_each(|verdict| self.note(verdict));
+        let changes = self.coordination.as_ref().map(Coordination::changes).unwrap_or_default();
+        self.note(self.groups.judge_revocations(changes, &self.records));
         if !is_sampled || self.commands.has_gone_on_alone() {
             return Ok(());
         }

@@ -106,7 +106,10 @@ impl MutualExclusion {
                     **token <= index && place.gone.is_none_or(|gone| index < gone)
                 })
             };
-            let earlier = || at(tenure.since).filter(|(token, _)| **token < tenure.token);
+            // It may have proceeded only while its own entry was there.
+            let gone = places.get(&tenure.token).and_then(|place| place.gone);
+            let latest = gone.map_or(tenure.since, |gone| LogIndex::new(gone.value() - 1).min(tenure.since));
+            let earlier = || at(latest).filter(|(token, _)| **token < tenure.token);
             let exclusive = earlier().filter(|(_, place)| !place.key.ends_with(b"shared")).count();
             if !places.contains_key(&tenure.token) || !admits(tenure.turn, earlier().count(), exclusive) {
                 let earlier: Vec<&LogIndex> = earlier().map(|(token, _)| token).collect();

@@ -4,6 +4,7 @@
 //! should join is started without peers and bootstraps instead. Most other checkers ignore the nodes of the second
 //! cluster, because they would compare two unrelated logs.
 
+use core::time::Duration;
 use std::collections::BTreeSet;
 
 use rivven_cluster::formation::{FormationState, VoterSet};
@@ -26,6 +27,8 @@ pub struct OneCluster {
     /// cluster that has done so.
     goes_on: bool,
     beside: Option<u64>,
+    /// Time before which the clusters cannot have found each other.
+    excused_until: Duration,
 }
 
 impl OneCluster {
@@ -52,15 +55,20 @@ impl OneCluster {
         self.elsewhere.insert(node);
     }
 
+    /// Allows both clusters to acknowledge writes until a time.
+    pub fn excuse(&mut self, until: Duration) {
+        self.excused_until = until;
+    }
+
     /// Checks whether `node` belongs to another cluster than the first one.
     pub fn is_elsewhere(&self, node: u64) -> bool {
         self.elsewhere.contains(&node)
     }
 
     /// Checks the answer of `node` to a request.
-    pub fn answers(&mut self, node: u64, reply: &Reply) -> Verdict {
+    pub fn answers(&mut self, node: u64, reply: &Reply, now: Duration) -> Verdict {
         let is_write = matches!(reply, Reply::Done { .. } | Reply::Opened { .. } | Reply::Ordered { .. });
-        if self.elsewhere.is_empty() || !is_write {
+        if self.elsewhere.is_empty() || !is_write || now < self.excused_until {
             return Ok(());
         }
         if self.is_elsewhere(node) {

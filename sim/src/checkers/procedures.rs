@@ -6,7 +6,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_cluster::id::NodeId;
+use rivven_cluster::id::{NodeId, Term};
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::raft::Membership;
@@ -20,6 +20,8 @@ pub struct Procedures {
     predecessors: BTreeMap<NodeId, Vec<NodeId>>,
     /// Time at which each replaced node was stopped while it was ready.
     stopped: BTreeMap<NodeId, Duration>,
+    /// Terms in which a leader that is being removed has chosen a successor that is being removed, too.
+    futile: BTreeSet<Term>,
 }
 
 impl Procedures {
@@ -37,6 +39,18 @@ impl Procedures {
     /// Returns the nodes that a node replaces.
     pub fn predecessors(&self, node: NodeId) -> &[NodeId] {
         self.predecessors.get(&node).map_or(&[], Vec::as_slice)
+    }
+
+    /// Checks a leadership transfer between two nodes that are being removed. A leader may not know of the removal yet.
+    pub fn transfers_among_leavers(&mut self, term: Term) -> Verdict {
+        self.futile.insert(term);
+        if self.futile.len() < 3 {
+            return Ok(());
+        }
+        broken(
+            Rule::Procedures,
+            format!("the nodes to be removed hand over to each other in the terms {:?}", self.futile),
+        )
     }
 
     /// Checks the committed membership: a replacement waits for the former member, and never enlarges the quorum.

@@ -19,6 +19,10 @@ pub struct ReadLeases {
     heard: BTreeMap<(u64, Term), Duration>,
     /// Latest term in which each node has voted.
     voted: BTreeMap<u64, Term>,
+    /// Terms whose leaders have asked a successor to campaign.
+    transferred: BTreeSet<Term>,
+    /// Members of each leader that held a lease at the end of its last step.
+    held: BTreeMap<u64, (Term, Membership)>,
 }
 
 impl ReadLeases {
@@ -36,10 +40,33 @@ impl ReadLeases {
         {
             self.voted.insert(node, message.term);
         }
+        self.transferred.extend((message.body == Body::TimeoutNow).then_some(message.term));
     }
 
-    /// Checks the lease that `leader` holds in a term. Nodes that have not heard from it `since` may vote for another node.
-    pub fn holds(&self, leader: u64, term: Term, members: &Membership, since: Duration) -> Verdict {
+    /// Checks whether the leader of a term has asked a successor to campaign.
+    pub fn has_transferred(&self, term: Term) -> bool {
+        self.transferred.contains(&term)
+    }
+
+    /// Checks the lease that `leader` holds after a step, with its term and its members. Nodes that have not heard from it
+    /// `since` may vote for another node.
+    pub fn holds(&mut self, leader: u64, lease: Option<(Term, &Membership)>, since: Duration) -> Verdict {
+        let Some((term, members)) = lease else {
+            self.held.remove(&leader);
+            return Ok(());
+        };
+        let violation =
+            |why: &str| broken(Rule::ReadLeases, format!("node {leader} keeps its read lease {why}"));
+        if self.transferred.contains(&term) {
+            return violation("after a leadership transfer");
+        }
+        let held = self.held.entry(leader).or_insert_with(|| (term, members.clone()));
+        if (held.0, &held.1) != (term, members) {
+            let is_alone = members.is_quorum(&NodeId::new(leader).into_iter().collect());
+            if core::mem::replace(held, (term, members.clone())).0 == term && !is_alone {
+                return violation("across a membership change");
+            }
+        }
         let is_bound = |node: &NodeId| {
             let has_heard = node.value() == leader
                 || self.heard.get(&(node.value(), term)).is_some_and(|heard| *heard >= since);

@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use rivven_cluster::id::{LogIndex, NodeId};
-use rivven_cluster::partition::metadata::{FEATURE_LEVEL, Metadata, NodeState, Partition};
+use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FenceReason, Metadata, NodeState, Partition};
 use rivven_cluster::raft::Membership;
 
 use super::{Rule, Verdict, broken};
@@ -133,7 +133,11 @@ pub fn judge_rebuild(node: NodeId, members: &Membership, metadata: &Metadata) ->
         .collect();
     let unregistered = members.members().filter(|member| metadata.node(*member).is_none());
     let is_thin = |record: &Partition| record.in_sync.iter().filter(|other| **other != node).count() < 2;
-    let obstacle = if members.is_quorum(&others.into_iter().chain(unregistered).collect()) {
+    let has_permission =
+        metadata.node(node).is_some_and(|it| (it.state, it.reason) == (NodeState::Fenced, FenceReason::Disk));
+    let obstacle = if !has_permission {
+        Some("the leader has not fenced it for that".to_owned())
+    } else if members.is_quorum(&others.into_iter().chain(unregistered).collect()) {
         find(metadata, node, is_thin).map(|id| format!("too few replicas are in sync for {id}"))
     } else {
         Some("the active voters are no quorum without it".to_owned())

@@ -15,19 +15,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId};
-use rivven_cluster::node::{Durable, WriteBatch};
+use rivven_cluster::node::{Durable, Input, Request, WriteBatch};
 use rivven_cluster::partition::log::{Change, Entry, Log, Logs, What};
 use rivven_cluster::partition::metadata::{Delta, Metadata, Partition};
 use rivven_cluster::partition::records;
 use rivven_cluster::partition::replica::Replica;
 use rivven_cluster::partition::replica::io::Stamp;
 use rivven_cluster::partition::replicas::Replicas;
+use rivven_cluster::partition::replicas::io::{PartitionRequest, Produce};
 use rivven_cluster::time::WallSeconds;
 
 pub use self::answers::Told;
 use super::retained::Retained;
 use super::{Rule, Verdict, broken};
 use crate::quic::clock::WALL;
+use crate::scenario::shape::RETRIES_WITHIN;
 
 mod answers;
 mod loss;
@@ -46,6 +48,8 @@ pub struct Records {
     /// Time of each write since the run began, or `None` if retention by time may fail for it. Empty once a node's
     /// monotonic clock has jumped or drifted.
     born: BTreeMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
+    /// Time at which each batch of a producer first reached a node.
+    sent: BTreeMap<(PartitionId, ProducerId, u64), Duration>,
     /// Simulated time, if this world checks the age of records.
     now: Option<Duration>,
     are_clocks_uneven: bool,
@@ -69,6 +73,8 @@ pub struct Records {
     has_lost: BTreeSet<PartitionId>,
     /// Number of disks that each partition has lost.
     lost: BTreeMap<PartitionId, u64>,
+    /// Partitions that have ever lost a disk.
+    ever_lost: BTreeSet<PartitionId>,
     /// Lowest `min_in_sync` that each partition ever had.
     minimum: BTreeMap<PartitionId, usize>,
     /// Answers to producers and consumers, from nodes that were not checked since.
@@ -145,6 +151,16 @@ impl Records {
         self.told.retain(|(of, _)| *of != node);
         self.retained.started(node);
         self.readings.remove(&node);
+    }
+
+    /// Records an input of any node.
+    pub fn input(&mut self, input: &Input) {
+        if let Input::Request { request: Request::Ask { partition, ask, .. }, .. } = input
+            && let (PartitionRequest::Produce(Produce { stamp: Some(stamp), .. }), Some(now)) =
+                (ask, self.now)
+        {
+            self.sent.entry((*partition, stamp.producer, stamp.sequence)).or_insert(now);
+        }
     }
 
     /// Records a reading of the wall clock.
@@ -345,6 +361,14 @@ impl Records {
         let leads = replica.leads().is_some() && self.leads.contains_key(&(node, id));
         let dropped = self.dropped.get(&(node, id)).filter(|dropped| !dropped.is_empty());
         let Some(dropped) = dropped.filter(|_| leads) else { return Ok(()) };
+        let sent = |stamp: Stamp| self.sent.get(&(id, stamp.producer, stamp.sequence));
+        if let Some((now, sent)) = self.now.zip(dropped.iter().filter_map(|batch| sent(batch.stamp?)).max())
+            && now < *sent + RETRIES_WITHIN
+        {
+            return violation(format!(
+                "node {node} has dropped a batch of {id} that its producer may still repeat"
+            ));
+        }
         let born = |batch: &Entry<()>| *self.born.get(&(id, batch.first, batch.epoch))?;
         let age =
             self.now.zip(dropped.iter().filter_map(born).max()).map(|(now, born)| now.saturating_sub(born));

@@ -94,10 +94,16 @@ rules! {
     Rebuild "rebuild",
     /// Nodes report it when their state machines diverge.
     Divergence "divergence",
-    /// The bytes that wait for a link stay within a small factor of those that have to be sent.
+    /// Nodes send clients only where they can be served, and clients avoid nodes that fail.
+    Clients "clients",
+    /// Nothing is sent or appended again and again while the first copy is on its way.
     Efficiency "efficiency",
-    /// Queues and batches stay within their bounds.
+    /// Steps, queues and batches stay within their bounds.
     Resources "resources",
+    /// A candidate needs a pre-vote, and a leader without a quorum steps down.
+    Disruption "disruption",
+    /// A flight recording replays to the same outputs.
+    Replay "replay",
     /// A forged message that contradicts itself or the state of its receiver is rejected.
     Lies "lies",
     /// No node rejects a message from a correct peer as invalid.

@@ -61,6 +61,7 @@ impl fmt::Display for Fault {
             }
             Fault::FounderEmptied { node } => write!(f, "the disk of node {node}, the founder, is emptied"),
             Fault::FounderDamaged { node } => write!(f, "the disk of node {node}, the founder, is damaged"),
+            Fault::SplitBrain { node } => write!(f, "node {node}, the founder, bootstraps a second cluster"),
             Fault::TwoNames => f.write_str("some nodes are known by two names"),
             Fault::Relocation => f.write_str("all nodes stop, and start at new addresses"),
             Fault::JointRemoval { nodes } => write!(f, "an operator removes nodes {nodes:?} in one change"),

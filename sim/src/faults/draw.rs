@@ -38,6 +38,20 @@ pub fn plan(
     plan.windows
 }
 
+/// Draws the faults of a brief run from the tape of a stream, as long as it has bytes.
+pub(crate) fn of_tape(mut stream: Stream, shape: &Shape) -> Vec<Window> {
+    let is_possible = |kind: &FaultKind| {
+        !kind.is_operation() && kind.fits(WorldKind::Pure, shape) && shape.nodes >= kind.nodes_min()
+    };
+    let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(is_possible).collect();
+    let (mut plan, mut now) = (Plan::new(WorldKind::Pure, shape), 200);
+    while stream.tape_left() > 0 && now < shape.faults_until {
+        now += stream.below(256);
+        plan.add_some(&mut stream, &kinds, now, (now + 600).min(shape.faults_until - 200));
+    }
+    plan.windows
+}
+
 /// Draws bursts of faults of these kinds for the nodes of any protocol. All faults end before `until`, in milliseconds.
 pub fn bursts(mut stream: Stream, kinds: &[FaultKind], nodes: u64, until: u64) -> Vec<Window> {
     let possible = kinds.iter().copied().filter(|kind| nodes >= kind.nodes_min());

@@ -77,6 +77,7 @@ kinds! {
     Restore "restore",
     FounderEmptied "founder-emptied",
     FounderDamaged "founder-damaged",
+    SplitBrain "split-brain",
     TwoNames "two-names",
     Relocation "relocation",
     JointRemoval "joint-removal",
@@ -112,7 +113,7 @@ impl FaultKind {
     pub fn is_of(self, world: WorldKind) -> bool {
         use FaultKind::{Clone, Decay, DiskFills, Divergence, Forgery, Misdelivery, WallClock, WrongProgram};
         let is_pure = matches!(self, Misdelivery | Forgery | Clone | WallClock | WrongProgram | Divergence);
-        world == WorldKind::Pure || !(is_pure || matches!(self, Decay | DiskFills))
+        world == WorldKind::Pure || !(is_pure || matches!(self, Decay | DiskFills | FaultKind::SplitBrain))
     }
 
     /// Checks that the fault is a procedure of the operations manual.

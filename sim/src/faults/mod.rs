@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::storage::block_device::DiskFaults;
 
+pub(crate) use self::draw::of_tape;
 pub use self::draw::{budget, bursts, damaged_nodes, lost_nodes, plan, voters_taken};
 pub use self::effects::Effects;
 pub use self::kind::FaultKind;
@@ -253,6 +254,12 @@ pub enum Fault {
         /// The founding node.
         node: u64,
     },
+    /// The founding node restarts with an empty disk while a partition isolates it, and bootstraps a second cluster. The
+    /// run ends with the fault.
+    SplitBrain {
+        /// The founding node.
+        node: u64,
+    },
     /// The configuration files of some nodes list peers under other names than the peers use for themselves.
     TwoNames,
     /// All nodes stop. When the fault ends, they restart and are reachable only at new addresses.
@@ -343,6 +350,7 @@ impl Fault {
             | Fault::Restore { node }
             | Fault::FounderEmptied { node }
             | Fault::FounderDamaged { node }
+            | Fault::SplitBrain { node }
             | Fault::WallClock { node, .. }
             | Fault::WrongProgram { node }
             | Fault::DiskFills { node }

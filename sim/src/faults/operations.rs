@@ -42,6 +42,7 @@ pub fn add_operation(
         FaultKind::Restore => plan.restore(),
         FaultKind::FounderEmptied => plan.founder(Fault::FounderEmptied { node: 1 }),
         FaultKind::FounderDamaged => plan.founder(Fault::FounderDamaged { node: 1 }),
+        FaultKind::SplitBrain => plan.split_brain(),
         FaultKind::TwoNames => plan.two_names(),
         FaultKind::Relocation => plan.relocation(),
         FaultKind::JointRemoval => plan.joint_removal(),
@@ -145,6 +146,17 @@ impl<'a> Plan<'a> {
         self.add(begins, ends, fault);
     }
 
+    fn split_brain(&mut self) {
+        self.need_one_founder();
+        self.need_all_nodes();
+        let begins = self.stream.between(ALL_ARE_THERE, 18_000);
+        self.need_calm(begins - 1000, u64::MAX);
+        (self.shape.upgrade_at, self.shape.downgrade_at) = (0, 0);
+        self.shape.rest = None;
+        self.add(begins, begins + 3000, Fault::Partition { island: vec![1] });
+        self.add(begins, begins + 13_000, Fault::SplitBrain { node: 1 });
+    }
+
     pub(super) fn two_names(&mut self) {
         self.need_founders(2);
         self.add(0, self.shape.faults_until - 1, Fault::TwoNames);
@@ -169,6 +181,8 @@ impl<'a> Plan<'a> {
         self.need_founders(5);
         self.need_all_nodes();
         self.shape.replace_after = 0;
+        // The leaders alone choose their successors.
+        self.faults.retain(|window| window.fault.kind() != FaultKind::HandOver);
         let founders = self.shape.founders();
         let count = self.stream.between(2, founders - 1);
         let first = self.stream.below(founders);

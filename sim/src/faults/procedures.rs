@@ -20,7 +20,7 @@ const PROCEDURE_MAX: u64 = 90_000;
 const SILENCE: u64 = 2000;
 
 /// The kinds of maintenance, in the order in which a run with several of them has them.
-const KINDS: [FaultKind; 8] = [
+const KINDS: [FaultKind; 9] = [
     FaultKind::RollingUpgrade,
     FaultKind::ScaleUp,
     FaultKind::RollingRestart,
@@ -28,6 +28,7 @@ const KINDS: [FaultKind; 8] = [
     FaultKind::ScaleDown,
     FaultKind::Decay,
     FaultKind::UnreadableState,
+    FaultKind::DiskFills,
     FaultKind::Divergence,
 ];
 
@@ -54,7 +55,7 @@ pub fn add_everything(stream: &mut Stream, world: WorldKind, shape: &mut Shape, 
     if plan.stream.chance(1, 3) {
         plan.two_names();
     }
-    // A divergence needs a period without faults, which would leave too few of them.
+    // Full disks and a divergence need a period without other faults, which would leave too few of them.
     let mut kinds: Vec<FaultKind> = KINDS[..7].iter().copied().filter(|kind| kind.is_of(world)).collect();
     while kinds.len() > 3 {
         let place = plan.stream.below(u64::try_from(kinds.len()).unwrap_or_default());
@@ -87,6 +88,7 @@ impl Plan<'_> {
             }
             FaultKind::ScaleDown => self.procedure(Fault::ScaleDown { node }),
             FaultKind::Decay => self.decay(),
+            FaultKind::DiskFills => self.full_disks(),
             FaultKind::UnreadableState => self.unreadable_state(),
             _ => self.divergence(node),
         }
@@ -123,11 +125,30 @@ impl Plan<'_> {
         self.extend_recovery();
     }
 
+    /// Lets records fill the disks of some nodes, for long enough that these restart and work without room.
+    fn full_disks(&mut self) {
+        self.need_partitions();
+        let begins = self.stream.between(3000, 5000);
+        self.need_calm(begins, u64::MAX);
+        let shape = &mut *self.shape;
+        (shape.store, shape.rest, shape.record_limits) = (Store::Segments, None, None);
+        (shape.record_bytes_max, shape.upgrade_at) = (3000, 0);
+        for time in [&mut shape.faults_until, &mut shape.quorum_until, &mut shape.work_until, &mut shape.ends]
+        {
+            *time += 4000;
+        }
+        for node in 1..=self.stream.between(1, self.shape.nodes + 1) {
+            self.add(begins, self.shape.faults_until - 1, Fault::DiskFills { node });
+        }
+        self.extend_recovery();
+    }
+
     fn unreadable_state(&mut self) {
         if self.shape.upgrade_at != NEVER {
             self.shape.program = Program::Ledger;
         }
-        self.shape.snapshot_entries = 30;
+        // A node cannot continue from an image whose state cannot be decoded.
+        (self.shape.snapshot_entries, self.shape.records_flights) = (30, false);
         let begins = self.stream.between(1500, 3500);
         let ends = begins + self.stream.between(1500, 3500);
         self.add(begins, ends, Fault::UnreadableState);
@@ -136,7 +157,8 @@ impl Plan<'_> {
     /// Lets a node answer differently, while nothing keeps the nodes from comparing their answers.
     fn divergence(&mut self, node: u64) {
         let shape = &mut *self.shape;
-        (shape.program, shape.upgrade_at, shape.retained_entries) = (Program::Ledger, 0, 100);
+        (shape.program, shape.upgrade_at) = (Program::Ledger, 0);
+        (shape.retained_entries, shape.retained_bytes) = (100, 0);
         let (begins, ends) = (shape.faults_until - 4500, shape.faults_until - 1);
         self.need_calm(0, ends);
         self.add(begins, ends, Fault::Divergence { node });

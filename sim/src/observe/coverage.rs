@@ -117,6 +117,7 @@ marks! {
     Joined "a node joined with a token",
     TokenRefused "a token was refused",
     RemovedNodeRefused "a removed node was refused",
+    FlightReplayed "a flight recording was replayed",
 }
 
 impl fmt::Display for Mark {
@@ -151,6 +152,7 @@ impl Mark {
                     | Mark::InputsBatched
                     | Mark::LinkQueued
                     | Mark::VersionRaised
+                    | Mark::FlightReplayed
             )
     }
 }

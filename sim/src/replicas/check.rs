@@ -11,6 +11,7 @@ impl World {
     pub(super) fn note_committed(&mut self, host: usize, end: u64) {
         let log = &self.hosts[host].log;
         assert!(end <= log.end(), "what is committed is in the log");
+        self.check_fetches(host);
         for offset in log.start..end {
             let Some(record) = log.at(offset) else { continue };
             let known = *self.committed.entry(offset).or_insert_with(|| {
@@ -25,6 +26,7 @@ impl World {
     pub(super) fn check(&mut self) {
         self.check_leaders();
         self.check_candidates();
+        self.check_end();
         for host in &self.hosts {
             let Some(replica) = &host.replica else { continue };
             replica.assert_invariants();
@@ -34,6 +36,26 @@ impl World {
                 let (has, committed) = (host.log.at(offset), self.committed.get(&offset).copied());
                 assert_eq!(has, committed, "node {} says that offset {offset} is committed", host.node);
             }
+        }
+    }
+
+    /// Checks that a leader whose high watermark advances has had a fetch from each replica in sync, in its present epoch.
+    fn check_fetches(&self, host: usize) {
+        let host = &self.hosts[host];
+        let Some((replica, epoch)) = host.replica.as_ref().and_then(|it| Some((it, it.leads()?))) else {
+            return;
+        };
+        for node in replica.view().partition.in_sync.iter().filter(|node| **node != host.node) {
+            assert_eq!(host.fetches.get(node), Some(&epoch), "node {node} counts without a fetch");
+        }
+    }
+
+    /// Checks that the end that the present leader reports to consumers covers all committed records (KIP-207).
+    fn check_end(&self) {
+        let leader = self.record().leader.and_then(|leader| self.hosts[host_of(leader)].replica.as_ref());
+        let leader = leader.filter(|replica| replica.leads() == Some(self.record().leader_epoch));
+        if let Some((end, last)) = leader.and_then(|it| it.latest().ok()).zip(self.committed.keys().last()) {
+            assert!(*last < end.value(), "the log ends at {end}, although offset {last} is committed");
         }
     }
 

@@ -1,6 +1,7 @@
 //! A simulated node: its process, if it runs, and its disk.
 
 use core::hash::{Hash, Hasher};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rivven_cluster::id::{LeaderEpoch, NodeEpoch, NodeId, Offset};
@@ -113,6 +114,8 @@ pub(super) struct Host {
     pub(super) is_dirty: bool,
     /// High watermark that was stored with the last sync.
     pub(super) checkpoint: u64,
+    /// Leader epoch of the last fetch that it has answered for each follower.
+    pub(super) fetches: BTreeMap<NodeId, LeaderEpoch>,
 }
 
 /// Everything that decides what the node does next, except the metadata that it has applied.
@@ -138,6 +141,7 @@ impl Host {
             syncing: None,
             is_dirty: false,
             checkpoint: 0,
+            fetches: BTreeMap::new(),
         }
     }
 

@@ -147,14 +147,29 @@ impl World {
                 let host = &mut *self.hosts[to];
                 let Some(replica) = &mut host.replica else { return };
                 let fetched = replica.serve(now, asker, fetch);
+                let is_refused = matches!(fetched.answer, Answer::Refused(_));
+                assert!(
+                    is_refused || replica.leads() == Some(fetch.leader_epoch),
+                    "a fetch of another epoch is answered"
+                );
+                if !is_refused {
+                    host.fetches.insert(asker, fetch.leader_epoch);
+                }
                 let has_records = matches!(fetched.answer, Answer::Matches { .. });
                 let records = if has_records { host.log.read(fetch.at.value(), most) } else { Vec::new() };
                 self.send(Packet::Fetched { to: from, fetched, records });
                 self.settle(to);
             }
             Packet::Fetched { to, fetched, records } => {
-                let Some(replica) = &mut self.hosts[to].replica else { return };
-                replica.fetched(&fetched, records);
+                let host = &mut *self.hosts[to];
+                let Some(replica) = &mut host.replica else { return };
+                let last = host.log.end().checked_sub(1).and_then(|last| host.log.at(last));
+                let is_stale =
+                    last.zip(fetched.fetch.last_epoch).is_some_and(|((epoch, _), sent)| epoch != sent);
+                assert!(
+                    !(replica.fetched(&fetched, records) && is_stale),
+                    "a response for another log is used"
+                );
                 self.settle(to);
             }
             Packet::Alter(alteration) => {

@@ -70,7 +70,7 @@ const KNOBS: [(Knob, u64, u64); 22] = [
     (Knob::ScanBytes, 1, 300),
     (Knob::DeletedKeys, 2, 5),
     (Knob::SessionKeys, 3, 6),
-    (Knob::Sessions, 8, 16),
+    (Knob::Sessions, 5, 12),
     (Knob::SessionsPerEntry, 1, 2),
     (Knob::SessionAnswers, 1, 3),
     (Knob::MapChunk, 2, 8),
@@ -116,6 +116,7 @@ impl Shape {
             let from = stream.between(self.faults_until / 3, self.faults_until / 2);
             self.rest = Some(Rest { traffic, from, until: self.faults_until });
         }
+        self.records_flights = stream.chance(1, 16);
     }
 
     /// Lowers a random subset of the limits, in two of three runs.
@@ -141,6 +142,9 @@ impl Shape {
                 unwritten_bytes: *pick(stream, &[1000, 1_000_000]).max(&(self.record_bytes_max * 4)),
                 waiting: *pick(stream, &[24, 8192]),
             });
+        }
+        if stream.chance(share, 20) {
+            self.retained_bytes = 2000;
         }
     }
 

@@ -121,16 +121,17 @@ impl Scenario {
 
     /// Creates a scenario for the pure world from the input of a fuzzer.
     ///
-    /// The first two bytes are the seed, the next sixteen determine the shape, and the rest determine the faults.
+    /// The first two bytes are the seed, the next sixteen determine the shape, and the rest determine the faults. The run
+    /// takes a few simulated seconds and ends with its faults, so [`Rule::Liveness`](crate::checkers::Rule::Liveness) must
+    /// be ignored.
     pub fn of_tape(tape: &[u8]) -> Scenario {
         let (seed, tape) = tape.split_at(tape.len().min(2));
         let (shape, faults) = tape.split_at(tape.len().min(16));
         let seed = seed.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
         let root = Seed::new(seed).child("scenario", 0);
-        let mut shape = Shape::draw(&mut root.stream("shape", 0).behind(shape));
-        shape.ends_early = true;
-        let stream = root.stream("fault plan", 0).behind(faults);
-        let faults = faults::plan(stream, WorldKind::Pure, &shape, &BTreeSet::new());
+        let mut shape = Shape::brief(&mut root.stream("shape", 0).behind(shape));
+        shape.lower_limits(&mut root.stream("limits", 0));
+        let faults = faults::of_tape(root.stream("fault plan", 0).behind(faults), &shape);
         Scenario { format: SCENARIO_FORMAT, seed, world: WorldKind::Pure, shape, faults }
     }
 

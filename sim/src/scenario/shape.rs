@@ -24,7 +24,7 @@ use super::conditions::{Program, RecordLimits, Rest};
 use super::kind::{Kind, VARIANTS};
 
 /// Time in which a producer may repeat a batch. Simulated producers stop earlier, by any clock.
-const RETRIES_WITHIN: Duration = Duration::from_secs(4);
+pub(crate) const RETRIES_WITHIN: Duration = Duration::from_secs(4);
 
 /// The kind of store. The in-memory model exists only in the pure world.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -120,6 +120,12 @@ pub struct Shape {
     /// Whether an idle store does its maintenance.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tidies: bool,
+    /// Whether the flight recorders are on, in the pure world. Their recordings are replayed during the run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub records_flights: bool,
+    /// Bytes of compacted entries that stay in memory; 0 for the default.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retained_bytes: u64,
     /// A period in which a part of the workload pauses.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rest: Option<Rest>,
@@ -276,6 +282,36 @@ impl Shape {
             shape.downgrade_at = *pick(stream, &[0, 25_000]);
         }
         shape
+    }
+
+    /// Generates the shape of a run for a fuzzer: few nodes, few seconds, and no phases after the faults.
+    pub(super) fn brief(stream: &mut Stream) -> Shape {
+        let until = *pick(stream, &[1000, 1000, 1500, 1500, 2000, 3000]);
+        let nodes = *pick(stream, &[3, 3, 3, 3, 2, 1, 4]);
+        Shape {
+            nodes,
+            newcomers: u64::from(nodes == 4),
+            store: *pick(stream, &[Store::Batches, Store::Batches, Store::Segments]),
+            gossip_period: *pick(stream, &[0, 0, 200]),
+            beat_interval: *pick(stream, &[0, 0, 100]),
+            coordinators: *pick(stream, &[0, 0, 0, 4]),
+            program: *pick(stream, &[Program::Map, Program::Ledger, Program::LedgerUpgrade]),
+            snapshot_entries: *pick(stream, &[100_000, 3, 10]),
+            retained_entries: *pick(stream, &[0, 2]),
+            snapshot_part_bytes: *pick(stream, &[1000, 100]),
+            append_bytes_max: *pick(stream, &[512 * 1024, 1]),
+            appends_in_flight_max: *pick(stream, &[128, 1]),
+            stall_micros: *pick(stream, &[0, 30_000]),
+            clients: stream.between(2, 4),
+            think: (20, 200),
+            election_min: 100,
+            election_max: 200,
+            faults_until: until,
+            quorum_until: until,
+            work_until: until,
+            ends: until,
+            ..Shape::light(0)
+        }
     }
 
     /// Makes each phase long enough to be checked.
@@ -439,6 +475,8 @@ impl Shape {
             link_kbits: 0,
             record_bytes_max: 0,
             tidies: false,
+            records_flights: false,
+            retained_bytes: 0,
             rest: None,
             knobs: BTreeMap::new(),
             record_limits: None,
@@ -487,8 +525,10 @@ impl Shape {
     /// Returns the limits of the nodes.
     pub fn limits(&self) -> Limits {
         let snapshot_bytes = Some(self.snapshot_bytes).filter(|bytes| *bytes > 0);
+        let retained_bytes = Some(self.retained_bytes).filter(|bytes| *bytes > 0);
         Limits {
             snapshot_bytes: snapshot_bytes.unwrap_or(Limits::default().snapshot_bytes),
+            retained_bytes: retained_bytes.unwrap_or(Limits::default().retained_bytes),
             proposals_max: size(self.proposals_max),
             snapshot_entries: self.snapshot_entries,
             retained_entries: self.retained_entries,

@@ -3,7 +3,7 @@
 //! It runs the production code on a store that no process has open.
 
 use rivven_cluster::driver::backup::{Backup, BackupError, Contents, back_up_to};
-use rivven_cluster::driver::{FileBytes as _, Folder as _, Owner, Storage};
+use rivven_cluster::driver::{FileBytes as _, Folder as _, Owner, SegmentStorage, Storage};
 use rivven_cluster::node::{Durable, Holdings};
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::time::WallSeconds;
@@ -41,6 +41,10 @@ pub fn recover(storage: &mut impl Storage, owner: &Owner, wall: WallSeconds) -> 
     let holdings = survivor.holdings(owner.node).map_err(rivven_cluster::node::StartError::from)?;
     Ok(Held { durable, holdings })
 }
+
+/// Number of damaged copies that are tried before a restore, and the size of the segments into which they go.
+const DAMAGED_COPIES: usize = 4;
+const SEGMENT_BYTES: u64 = 32 * 1024;
 
 /// Name of the backup file.
 const NAME: &str = "backup";
@@ -81,9 +85,24 @@ pub fn restore(
     wall: WallSeconds,
     write: impl FnOnce(Backup<&[u8]>) -> Result<Contents, BackupError>,
 ) -> Result<Held, BackupError> {
+    reject_damaged_copies(owner, copy, wall);
     let backup = Backup::open(&copy.file[..], owner)?.at(wall);
     let holdings = backup.survivor()?.holdings(owner.node);
     let holdings = holdings.map_err(rivven_cluster::node::StartError::from)?;
     write(backup)?;
     Ok(Held { durable: copy.durable.clone(), holdings })
+}
+
+/// Checks that copies of a backup with one flipped bit cannot be restored.
+fn reject_damaged_copies(owner: &Owner, copy: &Copy, wall: WallSeconds) {
+    let mut choices = Seed::new(wall.0.into()).stream("damaged backups", 0);
+    for _ in 0..DAMAGED_COPIES {
+        let mut file = copy.file.clone();
+        let place = choices.below(u64::try_from(file.len()).unwrap_or(u64::MAX));
+        file[usize::try_from(place).unwrap_or_default()] ^= 1 << choices.below(8);
+        let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
+        let restored = Backup::open(&file[..], owner)
+            .and_then(|backup| backup.at(wall).restore_to(&SimFolder::default().attach(), open));
+        assert!(restored.is_err(), "a backup with a flipped bit in byte {place} is restored");
+    }
 }

@@ -26,6 +26,9 @@ const FAULTS_LAST: Duration = Duration::from_secs(60);
 /// Maximum time until all members agree: the longest suspicion, twice, and some periods.
 const PEACE_MAX: Duration = Duration::from_secs(150);
 
+/// Maximum number of faults that a tape decides.
+const TAPE_FAULTS_MAX: usize = 10;
+
 /// Result of one seed.
 pub struct Outcome {
     /// Hash of all events.
@@ -48,12 +51,26 @@ pub fn play(seed: u64) -> Outcome {
 
 /// Runs with draws from the bytes of a fuzzer. They decide what happens to the members. What happens to a single
 /// message follows from the first byte.
+///
+/// The run ends with the tape, or after a few faults. For one first byte in sixteen, the members must then agree.
 #[must_use]
 pub fn play_tape(tape: &[u8]) -> Outcome {
     let mut trace = 0;
-    let seed = tape.first().copied().unwrap_or_default().into();
-    let draws = Seed::new(seed).stream("chaos", 0).behind(tape);
-    let violation = contain(|| run_with_faults(draws, seed, &mut trace));
+    let (seed, tape) = tape.split_first().map_or((0, tape), |(seed, rest)| (u64::from(*seed), rest));
+    let mut draws = Seed::new(seed).stream("chaos", 0).behind(tape);
+    let violation = contain(|| {
+        let members = draws.between(3, 7);
+        let mut world = start(members, &mut draws, seed);
+        for _ in 0..TAPE_FAULTS_MAX {
+            world.run_for(Duration::from_millis(10 * draws.between(5, 255)));
+            if draws.tape_left() == 0 {
+                break;
+            }
+            happen(&mut world, &mut draws);
+        }
+        trace = world.trace();
+        if seed % 16 == 15 { finish(world, &mut trace) } else { false_alarm(&world) }
+    });
     Outcome { trace, violation }
 }
 
@@ -63,28 +80,40 @@ fn contain(play: impl FnOnce() -> Option<String>) -> Option<String> {
 }
 
 fn run_with_faults(mut draws: Stream, seed: u64, trace: &mut u64) -> Option<String> {
-    let members = usize::try_from(draws.between(3, 12)).expect("a few");
-    let setting = Setting {
-        is_warm: draws.chance(1, 2),
-        loss_ppm: if draws.chance(1, 2) { draws.below(300_000) } else { 0 },
-        ..Setting::new(members, seed)
-    };
-    let mut world = World::new(setting);
-    world.is_checked = true;
-    let forges = draws.chance(1, 4);
-    world.forges_ppm = if forges { 20_000 } else { 0 };
-    world.keeps = is_conflict;
+    let members = draws.between(3, 12);
+    let mut world = start(members, &mut draws, seed);
     while world.now().as_nanos() < u64::try_from(FAULTS_LAST.as_nanos()).expect("a minute") {
         world.run_for(Duration::from_millis(draws.between(50, 4000)));
         happen(&mut world, &mut draws);
         *trace = world.trace();
     }
+    finish(world, trace)
+}
+
+fn start(members: u64, draws: &mut Stream, seed: u64) -> World {
+    let setting = Setting {
+        is_warm: draws.chance(1, 2),
+        loss_ppm: if draws.chance(1, 2) { draws.below(300_000) } else { 0 },
+        ..Setting::new(usize::try_from(members).expect("a few"), seed)
+    };
+    let mut world = World::new(setting);
+    world.is_checked = true;
+    world.forges_ppm = if draws.chance(1, 4) { 20_000 } else { 0 };
+    world.keeps = is_conflict;
+    world
+}
+
+/// Ends the faults, and waits until the members agree.
+fn finish(mut world: World, trace: &mut u64) -> Option<String> {
     make_peace(&mut world);
     let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, agrees);
     *trace = world.trace();
-    let false_alarm = world.told.first().filter(|_| !world.has_forged());
-    let false_alarm = false_alarm.map(|told| format!("{told:?}, but no id is used twice"));
-    false_alarm.or_else(|| took.is_none().then(|| describe(&world)))
+    false_alarm(&world).or_else(|| took.is_none().then(|| describe(&world)))
+}
+
+fn false_alarm(world: &World) -> Option<String> {
+    let report = world.told.first().filter(|_| !world.has_forged());
+    report.map(|report| format!("{report:?}, but no id is used twice"))
 }
 
 /// Clones the machine of a member that is stopped, and starts both.

@@ -14,6 +14,7 @@ use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::rng::Stream;
 
 pub(super) use self::requests::administer;
+use crate::scenario::shape::pick;
 
 /// Maximum number of topics, besides the large one.
 const TOPICS_MAX: u64 = 3;
@@ -75,6 +76,14 @@ pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command
     }
 }
 
+/// Draws the number of replicas of a partition.
+fn draw_replicas(choices: &mut Stream) -> usize {
+    *pick(
+        choices,
+        &[1, 2, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX, REPLICAS_MAX],
+    )
+}
+
 fn one_of(nodes: &[NodeId], choices: &mut Stream) -> Option<NodeId> {
     let length = u64::try_from(nodes.len()).ok().filter(|length| *length > 0)?;
     nodes.get(usize::try_from(choices.below(length)).ok()?).copied()
@@ -82,7 +91,7 @@ fn one_of(nodes: &[NodeId], choices: &mut Stream) -> Option<NodeId> {
 
 fn create(metadata: &Metadata, name: String, choices: &mut Stream) -> Option<Command> {
     let partitions = u32::try_from(choices.between(1, 6)).ok()?;
-    let nodes = metadata.nodes().count().min(REPLICAS_MAX);
+    let nodes = metadata.nodes().count().min(draw_replicas(choices));
     let replicas = u16::try_from(nodes).ok()?;
     let assignments = planning::assign(metadata, &name, (0, partitions), replicas).ok()?;
     let retention = keep(choices);
@@ -159,8 +168,8 @@ fn reassign(
         return Some(Command::CancelReassignment { partition, epoch });
     }
     let mut nodes: Vec<NodeId> = metadata.nodes().map(|(node, _)| node).collect();
-    let mut target = Vec::new();
-    while target.len() < REPLICAS_MAX {
+    let (mut target, count) = (Vec::new(), draw_replicas(choices));
+    while target.len() < count {
         let Some(node) = one_of(&nodes, choices) else { break };
         nodes.retain(|other| *other != node);
         target.push(node);

@@ -13,6 +13,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
 
 use super::default_app::DefaultApp;
+use super::marks::Marks;
 
 /// Renamed to [`DefaultApp`].
 #[deprecated(note = "renamed to `DefaultApp`")]
@@ -188,6 +189,9 @@ pub struct Recorded<M> {
     ended: RefCell<Vec<SessionEnd>>,
     /// Number of wrong results for the [`probe`], once the fault `divergence` has begun.
     wrong_results: Cell<Option<u64>>,
+    /// Whether it behaves like a state machine that does not know its size.
+    hides_size: bool,
+    marks: Cell<Marks>,
 }
 
 /// Returns the command for which a node with the fault `divergence` returns a wrong result. No client depends on it.
@@ -220,8 +224,15 @@ pub struct SessionEnd {
 impl<M> Recorded<M> {
     /// Wraps a state machine. Calls are recorded only if `is_watched` is true.
     pub fn new(machine: M, is_watched: bool) -> Recorded<M> {
-        let (ended, wrong_results) = Default::default();
-        Recorded { machine, executed: is_watched.then(RefCell::default), ended, wrong_results }
+        let (ended, wrong_results, hides_size, marks) = Default::default();
+        Recorded {
+            machine,
+            executed: is_watched.then(RefCell::default),
+            ended,
+            wrong_results,
+            hides_size,
+            marks,
+        }
     }
 
     /// Returns the state machine of the application.
@@ -233,7 +244,26 @@ impl<M> Recorded<M> {
     #[must_use]
     pub fn with_records_of(self, other: &Recorded<M>) -> Recorded<M> {
         let (executed, ended) = (other.executed.clone(), other.ended.clone());
-        Recorded { machine: self.machine, executed, ended, wrong_results: other.wrong_results.clone() }
+        let (wrong_results, marks) = (other.wrong_results.clone(), other.marks.clone());
+        Recorded {
+            machine: self.machine,
+            executed,
+            ended,
+            wrong_results,
+            hides_size: other.hides_size,
+            marks,
+        }
+    }
+
+    /// Sets whether it behaves like a state machine that does not know its size.
+    pub(crate) fn hiding_size(self, hides_size: bool) -> Recorded<M> {
+        Recorded { hides_size, ..self }
+    }
+
+    /// Ends a step of the node. Describes a mistake in its comparisons, if it has made one.
+    pub(crate) fn end_step(&self) -> Option<&'static str> {
+        self.marks.update(Marks::passed);
+        self.marks.get().fault
     }
 
     /// Returns the commands that were applied since the last call.
@@ -326,11 +356,15 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn snapshot(&self) -> Bytes {
-        self.machine.snapshot()
+        let state = self.machine.snapshot();
+        self.marks.update(|marks| marks.encoded(state.len()));
+        state
     }
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        self.machine.is_larger_than(bytes)
+        let is_larger = self.machine.is_larger_than(bytes).filter(|_| !self.hides_size);
+        self.marks.update(|marks| marks.asked(bytes, is_larger));
+        is_larger
     }
 
     fn verifier(&self) -> Option<Decoder> {

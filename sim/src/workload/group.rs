@@ -7,14 +7,14 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use rivven_cluster::client::{
-    ClientError, GroupFailure, GroupPositions, GroupRecords, GroupSettings, StartAt,
+    ClientError, GroupFailure, GroupPositions, GroupRecords, GroupSettings, RecordPosition, StartAt,
 };
 use rivven_cluster::kv::{Operation, Transaction};
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::BoxFuture;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::{Client, GroupConsumer, PartitionManager};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::admin::FIRST_TOPIC;
 use super::coordination::{PREFIX, draw_lifetime};
@@ -72,8 +72,9 @@ impl Plan {
     }
 
     async fn take_part(self, actor: &Actor, client: &Client, manager: Arc<PartitionManager>) {
+        let name = format!("member {}.{}", actor.number, actor.millis_elapsed());
         let settings = GroupSettings {
-            member: format!("member {}", actor.number),
+            member: name.clone(),
             begins_at_end: self.begins_at_end,
             lifetime: draw_lifetime(actor),
             commit_interval: actor.millis(50, 2500),
@@ -84,10 +85,21 @@ impl Plan {
         else {
             return;
         };
+        let mut last: Option<(Instant, RecordPosition)> = None;
         while actor.works_on(Traffic::Log) || actor.is_over() {
+            // The next call marks the last records as processed.
+            if let Some((_, position)) = last.take().filter(|(taken, _)| taken.elapsed() < HAND_OVER / 8)
+                && self.guarantee == Guarantee::AtLeastOnce
+            {
+                let (member, at) = (name.clone(), actor.moment().last);
+                actor.report(Act::Delivered(Delivery::Finished { member, position, at }));
+            }
             match actor.before(Phase::Drained, member.next_before_end()).await {
                 None => break,
-                Some(Ok(Some(records))) => self.process(actor, &mut member, records).await,
+                Some(Ok(Some(records))) => {
+                    last = Some((Instant::now(), records.position.clone()));
+                    self.process(actor, &mut member, records).await;
+                }
                 Some(Ok(None) | Err(_)) if actor.phase() == Phase::Drained => break,
                 Some(Ok(None) | Err(_)) => sleep(actor.millis(20, 100)).await,
             }

@@ -18,6 +18,7 @@ pub mod default_app;
 pub mod group;
 pub mod history;
 pub mod ledger;
+mod marks;
 mod operator;
 mod procedures;
 pub(crate) mod programs;

@@ -8,7 +8,7 @@ use core::time::Duration;
 
 use rivven_cluster::id::{LogIndex, NodeId, PeerName};
 use rivven_cluster::node::{Caller, Members};
-use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL};
 use rivven_cluster::quic::{JoinConfig, JoinError, JoinToken, Welcome};
 use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, ClientError};
@@ -26,6 +26,9 @@ use crate::world::names::{Address, Names};
 const INTERVAL: Duration = Duration::from_millis(40);
 /// Lifetime of a join token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// Lifetime of a token that expires during the run.
+const BRIEF_LIFETIME: Duration = Duration::from_secs(1);
 
 struct Operator {
     actor: Actor,
@@ -185,7 +188,7 @@ impl Operator {
         self.misuse(token).await;
     }
 
-    /// Tries to join another node with a token that is used up, or with one that was revoked.
+    /// Tries to join another node with a token that is used up, revoked or expired.
     async fn misuse(&self, mut token: JoinToken) {
         let mut why = "used up";
         if self.actor.one_in(3) {
@@ -194,6 +197,16 @@ impl Operator {
             self.repeat("a token is revoked", || async { self.client.revoke_token(&id).await.map_err(text) })
                 .await;
             let _ = self.client.tokens().await;
+        } else if self.actor.one_in(2)
+            && let Ok(brief) = self.client.create_token(1, BRIEF_LIFETIME).await
+        {
+            (token, why) = (brief, "expired");
+            // Cluster time stands still without a leader, but a session ends only after its lifetime in cluster time.
+            let Ok(session) = self.client.open_session(BRIEF_LIFETIME).await else { return };
+            sleep(BRIEF_LIFETIME * 3 / 2).await;
+            if session.renew().await != Err(ClientError::SessionExpired) {
+                return;
+            }
         }
         match self.enroll(&token, self.actor.shape().nodes + 2, Duration::from_millis(600)).await {
             Ok(welcome) => self.violates(format!("a token that is {why} has admitted node {}", welcome.node)),
@@ -211,6 +224,9 @@ impl Operator {
             self.raise_feature_level().await;
             self.wait_all_ready().await;
             self.order(host, Order::Wipe(true));
+            if self.actor.one_in(2) {
+                self.move_replica_to(former).await;
+            }
             self.join(host).await;
             if self.actor.one_in(4) {
                 // The new node is lost, too.
@@ -225,6 +241,18 @@ impl Operator {
             };
             self.repeat("the former member is removed", is_removed).await;
         }
+    }
+
+    /// Starts to move a replica to a node, as a colleague may who does not know that it is gone.
+    async fn move_replica_to(&self, node: NodeId) {
+        let Ok((_, metadata)) = self.client.metadata().await else { return };
+        let others = metadata.all_partitions().filter(|(_, record)| !record.replicas.contains(&node));
+        let Some((partition, record)) = self.actor.pick(others) else { return };
+        let target = record.replicas.iter().copied().skip(1).chain([node]).collect();
+        let _ = self
+            .client
+            .propose_metadata(Command::StartReassignment { partition, epoch: record.epoch, target })
+            .await;
     }
 
     /// Operating, Add a node.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rivven_cluster::driver::backup::BackupError;
-use rivven_cluster::driver::{Owner, Storage, StorageError};
+use rivven_cluster::driver::{Folder as _, Owner, Storage, StorageError};
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::{BootId, Offset, PartitionId};
 use rivven_cluster::node::{Durable, StartError, WriteBatch};
@@ -313,6 +313,14 @@ impl NodeDisk {
     /// Damages the records of a batch, if it is in an old segment. A process must run.
     pub(super) fn decay(&mut self, batch: (PartitionId, Offset)) -> bool {
         self.stored().is_some_and(|disk| disk.decay(batch))
+    }
+
+    /// Deletes the checkpoint of a segment log. The process must have ended.
+    pub(super) fn lose_checkpoint(&mut self) {
+        if let Some(folder) = self.stored().and_then(|disk| disk.folder()) {
+            let _ = folder.attach().remove("checkpoint");
+            folder.settle();
+        }
     }
 
     /// Returns the active disk faults.

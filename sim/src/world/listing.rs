@@ -19,6 +19,8 @@ pub(super) struct Listing {
     /// Number of the write that has stored each batch. One checksum covers all batches of a write.
     written_by: BTreeMap<(PartitionId, Offset), u64>,
     writes: u64,
+    /// Writes that also have state of Raft.
+    mixed: BTreeSet<u64>,
     /// Logs that were ever truncated.
     truncated: BTreeSet<PartitionId>,
     /// Whether the store was written elsewhere, so that its truncations are unknown.
@@ -44,6 +46,8 @@ impl Listing {
         self.last.drain(..).for_each(|change| self.logs.note(&change));
         self.last.clone_from(&batch.logs);
         self.writes += 1;
+        let records_only = WriteBatch { id: batch.id, logs: batch.logs.clone(), ..WriteBatch::default() };
+        self.mixed.extend((!batch.logs.is_empty() && *batch != records_only).then_some(self.writes));
         for change in &batch.logs {
             if let What::Append(appended) = &change.what {
                 self.written_by.insert((change.partition, appended.first), self.writes);
@@ -58,6 +62,11 @@ impl Listing {
         let together =
             self.written_by.iter().filter(|(_, write)| Some(*write) == self.written_by.get(&batch));
         together.map(|(other, _)| *other).chain([batch]).collect()
+    }
+
+    /// Checks whether a batch may share its checksum with state of Raft.
+    pub(super) fn is_mixed(&self, batch: (PartitionId, Offset)) -> bool {
+        self.written_by.get(&batch).is_none_or(|write| self.mixed.contains(write))
     }
 
     pub(super) fn decay(&mut self, batch: (PartitionId, Offset)) {

@@ -166,8 +166,8 @@ fn flight_recordings_replay_to_the_same_outputs() {
     let (mut flights, mut outputs) = (0, 0);
     for seed in (3..).take(FLIGHTS_OF_SEEDS) {
         let mut scenario = Scenario::draw(seed, WorldKind::Pure);
-        // With lowered limits, the replay of seed 7 lacks an output. The cause is not known yet.
-        scenario.shape.knobs.clear();
+        scenario.shape.records_flights = false;
+        let _knobs = scenario.shape.knobs().enter();
         let mut world = World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
         let mut moments = Seed::new(seed).stream("moments to take flights", 0);
         let payloads = if seed % 4 == 0 { Payloads::Whole } else { Payloads::Hashed };

@@ -1,7 +1,7 @@
 //! Passes jobs to the driver, and their results back to the parts that wait for them.
 
 use crate::id::RequestId;
-use crate::node::extension::NodeRequest;
+use crate::node::extension::{self, NodeRequest};
 use crate::node::requests::origin::Origin;
 use crate::node::{BackgroundJob, Caller, Input, Job, Node, Request};
 use crate::state_machine::{Frozen, StateMachine};
@@ -33,6 +33,11 @@ impl<S: StateMachine> Node<S> {
         job.or_else(|| self.state.control.take_search(&self.cx))
     }
 
+    /// Takes the background jobs after a drain, if the recorded driver did. Their results are among the recorded inputs.
+    pub(crate) fn discard_jobs(&mut self) {
+        while self.state.control.has_helper && self.take_background_job().is_some() {}
+    }
+
     /// Returns the input that tells the node that its [full disk](Node::accepts_only_deletions) has free space again.
     ///
     /// Calling this method has no effect until the driver passes the input to the node.
@@ -50,7 +55,7 @@ impl<S: StateMachine> Node<S> {
         } else if let Request::Propose(proposal) = result {
             state.control.plan_found(id, proposal);
         } else if let Request::QueryStale { query } = result {
-            state.metadata_cache.handle_encoded(cx, &state.watchers, id, query);
+            state.metadata_cache.handle_encoded(cx, &state.watchers, id, extension::unwrap(&query));
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Passes snapshots between the state machine, the transfers, the disk and Raft.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use crate::formation;
@@ -68,10 +70,13 @@ impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn snapshot_saved(&mut self) {
         match self.state.snapshots.task.take() {
             Some(SnapshotTask::Saving(snapshot)) => {
-                let mut running = self.state.tracker.active_members(&self.cx);
-                // A node that joins takes part in consensus only after its first snapshot.
-                running.extend(self.state.transfers.receivers());
-                self.state.snapshots.keep_own(&mut self.cx, snapshot, &running);
+                let running = self.state.tracker.active_members(&self.cx);
+                let progress = self.cx.raft.iter().flat_map(raft::Raft::next_entries);
+                let mut needed: BTreeMap<_, _> =
+                    progress.filter(|(node, _)| running.contains(node)).collect();
+                // Raft does not know of the first snapshot of a joining node.
+                needed.extend(self.state.transfers.receivers().map(|(node, at)| (node, at.next())));
+                self.state.snapshots.keep_own(&mut self.cx, snapshot, &needed);
             }
             Some(SnapshotTask::Receiving(from, term, snapshot)) => {
                 let (state, mut restored) = (snapshot.state.clone(), self.cx.jobs.take_restored());

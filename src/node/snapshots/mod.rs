@@ -24,7 +24,7 @@ pub(super) mod read_back;
 pub(super) mod transfer;
 
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -203,14 +203,19 @@ impl Snapshots {
     }
 
     /// Compacts the log with a snapshot of this node, unless a later one was received meanwhile.
-    pub(super) fn keep_own(&mut self, cx: &mut Context, snapshot: Snapshot, running: &BTreeSet<NodeId>) {
+    pub(super) fn keep_own(
+        &mut self,
+        cx: &mut Context,
+        snapshot: Snapshot,
+        needed: &BTreeMap<NodeId, LogIndex>,
+    ) {
         let is_newer = cx.snapshot.as_ref().is_none_or(|latest| latest.at.index < snapshot.at.index);
         if !is_newer {
             return;
         }
         cx.stats.snapshots_built += 1;
         let (at, membership) = (snapshot.at, snapshot.membership.clone());
-        let retained = cx.raft.as_ref().map_or(0, |raft| entries_to_retain(cx, raft, &snapshot, running));
+        let retained = cx.raft.as_ref().map_or(0, |raft| entries_to_retain(cx, raft, &snapshot, needed));
         self.task = Some(SnapshotTask::Recording);
         cx.gate.compact(snapshot.clone());
         cx.handle_raft(raft::Input::Compact { at, membership, retained });
@@ -292,7 +297,7 @@ fn replace_latest(cx: &mut Context, snapshot: Snapshot) {
     }
 }
 
-/// Returns how many of the last entries in a snapshot stay in memory.
+/// Returns how many of the last entries in a snapshot stay in memory. `needed` has the next entry of each running follower.
 ///
 /// The configured number stays, for followers that are away for a short time. A leader also keeps what a running
 /// follower lacks. Otherwise, if it builds snapshots faster than it can send one, the entries after each snapshot
@@ -304,12 +309,12 @@ fn entries_to_retain(
     cx: &Context,
     raft: &raft::Raft,
     snapshot: &Snapshot,
-    running: &BTreeSet<NodeId>,
+    needed: &BTreeMap<NodeId, LogIndex>,
 ) -> u64 {
     let (end, limits) = (snapshot.at.index, cx.config.limits);
     let usual = raft.entries_fitting(end, limits.retained_entries, limits.retained_bytes);
-    let needed = raft.next_entries().into_iter().filter(|(node, _)| running.contains(node));
-    let lacking: Vec<u64> = needed.map(|(_, next)| end.next().value().saturating_sub(next.value())).collect();
+    let lacking: Vec<u64> =
+        needed.values().map(|next| end.next().value().saturating_sub(next.value())).collect();
     let length = u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX);
     let most = lacking.iter().copied().max().unwrap_or_default();
     let fitting = raft.entries_fitting(end, most, limits.retained_bytes.max(length));

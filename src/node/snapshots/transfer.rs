@@ -100,9 +100,9 @@ impl Transfers {
         self.admitted.get(&node).copied()
     }
 
-    /// Iterates over the nodes to which a snapshot is being sent.
-    pub(in crate::node) fn receivers(&self) -> impl Iterator<Item = NodeId> {
-        self.outgoing.keys().copied()
+    /// Iterates over the nodes that receive a snapshot, each with the index of that snapshot.
+    pub(in crate::node) fn receivers(&self) -> impl Iterator<Item = (NodeId, LogIndex)> {
+        self.outgoing.iter().map(|(node, outgoing)| (*node, outgoing.parcel.at.index))
     }
 
     /// Iterates over the states that are being sent.

@@ -290,7 +290,13 @@ impl Controller {
     ) {
         match answer {
             // A rejected command may be proposed again when its timeout expires, not at once.
-            Err(refusal) => self.moves.note_refusal(command, refusal),
+            Err(refusal)
+                if subject(command).is_some_and(|subject| self.in_progress.contains_key(&subject)) =>
+            {
+                self.moves.note_refusal(command, refusal);
+            }
+            // That an operator's target is invalid says nothing about those of a plan.
+            Err(_) => {}
             Ok(_) => {
                 if let Some(subject) = subject(command) {
                     self.in_progress.remove(&subject);

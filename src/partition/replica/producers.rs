@@ -77,6 +77,12 @@ pub enum Sequel {
 }
 
 impl Producers {
+    /// Returns the offset after the last batch of any producer.
+    pub(crate) fn end(&self) -> Offset {
+        let last = self.last.values().next_back().and_then(|producer| self.of.get(producer)?.back());
+        last.map(Written::end).unwrap_or_default()
+    }
+
     /// Checks the sequence number of a batch of `count` records. An unknown producer may start with any number.
     #[must_use]
     pub fn judge(&self, stamp: Stamp, count: u32) -> Sequel {

@@ -100,6 +100,7 @@ impl Hosted {
             log.durable == log.end || self.tail.first().is_some_and(|first| first <= log.durable);
         assert!(has_unwritten, "what is not on the disk is in memory");
         assert!(self.tail.end().is_none_or(|end| end == log.end), "the tail is the end of the log");
+        assert!(self.producers.end() <= log.end, "the producers' batches are in the log");
     }
 }
 

@@ -86,3 +86,13 @@ fn challenge(connection: &Connection, newcomer: &Newcomer) -> Option<[u8; 32]> {
     connection.export_keying_material(&mut bytes, b"EXPORTER-rivven-join", &codec::encode(newcomer)).ok()?;
     Some(bytes)
 }
+
+impl Welcome {
+    /// Decodes bytes as each message of the exchange, for a fuzzer. Returns the request, encoded again, and the response.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn decode_exchange(bytes: &[u8]) -> (Option<Vec<u8>>, Option<Result<Welcome, newcomer::JoinError>>) {
+        let request = codec::decode_borrowed::<Application>(bytes).ok();
+        (request.map(|request| codec::encode(&request)), codec::decode(bytes).ok().map(Outcome::into))
+    }
+}

@@ -40,6 +40,7 @@ impl Records {
     pub fn emptied(&mut self, node: u64) {
         let logs = self.logs.remove(&node).unwrap_or_default();
         for (partition, _) in logs.iter() {
+            self.ever_lost.insert(partition);
             let lost = self.lost.entry(partition).or_default();
             *lost += 1;
             let survives = self.minimum.get(&partition).copied().unwrap_or(1);

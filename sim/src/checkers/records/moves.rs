@@ -1,13 +1,31 @@
-//! KIP-455: when a reassignment ends, the remaining replicas have enough complete copies.
+//! KIP-455 and KIP-966: every replica that may be elected is complete, and a reassignment leaves enough of them.
 //!
 //! The copies are counted in the logs that the nodes have written, whatever the metadata says about them.
 
-use rivven_cluster::id::NodeId;
+use rivven_cluster::id::{NodeId, PartitionId};
+use rivven_cluster::partition::log::Log;
 use rivven_cluster::partition::metadata::Metadata;
 
 use super::{Records, Rule, Verdict, broken};
 
 impl Records {
+    /// Checks that each replica that is in sync or eligible has all committed records, unless a disk was lost.
+    pub fn judge_candidates(&self, newest: &Metadata) -> Verdict {
+        let is_judged = |id: &PartitionId| !self.may_have_lost(*id) && !self.ever_lost.contains(id);
+        for (id, committed) in self.committed.iter().filter(|(id, _)| is_judged(id)) {
+            let Some(record) = newest.partition(*id) else { continue };
+            let end = |node: &NodeId| {
+                Some(self.logs.get(&node.value())?.get(*id).map(Log::end).unwrap_or_default())
+            };
+            let mut candidates = record.in_sync.iter().chain(&record.eligible);
+            if let Some(node) = candidates.find(|node| end(node).is_some_and(|end| end < committed.end)) {
+                let what = format!("node {node} lacks records of {id} before {}: {record:?}", committed.end);
+                return broken(Rule::CompleteCopies, what);
+            }
+        }
+        Ok(())
+    }
+
     /// Checks the partitions that `node` leads and whose reassignments have ended since its last check. If the
     /// `newest` metadata has moved or deleted one since, its replicas may be gone.
     pub fn judge_moves(&mut self, node: u64, metadata: &Metadata, newest: &Metadata) -> Verdict {

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use rivven_cluster::client::{NewTopic, PartitionError, TopicChanges};
 use rivven_cluster::id::{LogIndex, TopicId};
 use rivven_cluster::node::Caller;
-use rivven_cluster::partition::metadata::{Command, Metadata, NodeState};
+use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, Metadata, NodeState};
 use rivven_cluster::{Client, PartitionManager};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{FIRST_TOPIC, REPLICAS_MAX, create, create_large, draw_command};
 use crate::scenario::conditions::Traffic;
+use crate::scenario::shape::NEVER;
 use crate::workload::records::open_manager;
 use crate::workload::stage::{Actor, Phase};
 
@@ -23,6 +24,9 @@ pub(in crate::workload) async fn administer(actor: Actor, has_procedure: bool) {
     let client = actor.open(Caller::Operator);
     let Some(manager) = open_manager(&actor, &client, Phase::Healed).await else { return };
     let (shape, mut pending) = (actor.shape(), JoinSet::new());
+    if (1..NEVER).contains(&shape.upgrade_at) && actor.one_in(2) {
+        pending.spawn(raise_level(actor.clone(), client.clone()));
+    }
     // Thousands of partitions take longer to settle.
     let until = if shape.is_crowded() { shape.faults_until / 2 } else { u64::MAX };
     while actor.phase() < Phase::Healed && actor.millis_elapsed() < until {
@@ -54,6 +58,19 @@ pub(in crate::workload) async fn administer(actor: Actor, has_procedure: bool) {
         {}
     }
     pending.join_all().await;
+}
+
+/// Raises the feature level as soon as the cluster allows it, or just when a node is rolled back.
+async fn raise_level(actor: Actor, client: Client) {
+    actor.wait_until(actor.shape().upgrade_at.max(actor.shape().downgrade_at)).await;
+    while actor.phase() == Phase::Faults {
+        let Ok((_, metadata)) = client.metadata().await else { return };
+        let command = Command::SetFeatureLevel { from: metadata.feature_level(), to: FEATURE_LEVEL };
+        if client.propose_metadata(command).await.is_ok_and(|ordered| ordered.answer.is_ok()) {
+            return;
+        }
+        actor.pause(20, 200).await;
+    }
 }
 
 fn draw(actor: &Actor, metadata: &Metadata) -> Option<Command> {

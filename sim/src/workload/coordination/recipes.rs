@@ -5,7 +5,7 @@
 
 use rivven_cluster::client::{ClientError, Queue, Rule as Turn};
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::{INDEXES, Range};
+use rivven_cluster::kv::{INDEXES, Operation, Range, Test, Transaction};
 use rivven_cluster::rng::Stream;
 use rivven_cluster::{Client, Lease, LockGuard};
 use tokio::time::{sleep, timeout};
@@ -125,7 +125,7 @@ impl Participant<'_> {
         let (actor, mut tenure) = (self.actor, self.tenure(&guard, queue.prefix(NAME), turn));
         let time = if actor.one_in(8) { actor.millis(1000, 4000) } else { actor.millis(10, 400) };
         let works = async {
-            self.use_place(&guard, queue).await;
+            self.use_place(&guard, queue, turn).await;
             actor.before(Phase::Over, sleep(time)).await;
         };
         tokio::select! {
@@ -147,7 +147,7 @@ impl Participant<'_> {
     }
 
     /// Uses one of the operations on a place that is held.
-    async fn use_place(&self, guard: &LockGuard, queue: Queue) {
+    async fn use_place(&self, guard: &LockGuard, queue: Queue, turn: Turn) {
         let client = self.client;
         match (self.actor.below(6), queue) {
             (0 | 1, _) => drop(guard.set_value(self.name.clone()).await),
@@ -177,8 +177,25 @@ impl Participant<'_> {
                 }
             }
             (3, Queue::Service) => drop(client.instances(NAME).await),
+            // A tool that copies keys leaves one without a session in the queue.
+            (4, _) if self.actor.one_in(8) => {
+                drop(client.put(format!("{}copy", queue.prefix(NAME)), "").await)
+            }
+            (5, _) if turn == Turn::First => drop(self.evict_waiter(guard, queue).await),
             (_, _) => {}
         }
+    }
+
+    /// Deletes the key of a waiter, as an operator may, while this participant holds the lock.
+    async fn evict_waiter(&self, guard: &LockGuard, queue: Queue) -> Option<()> {
+        let entries = self.client.range(Range::prefix(queue.prefix(NAME))).await.ok()?;
+        let (own, entry) = entries.iter().find(|(_, entry)| entry.created.value() == guard.token())?;
+        let (waiter, _) =
+            self.actor.pick(entries.iter().filter(|(_, other)| other.created > entry.created))?;
+        let eviction = Transaction::new()
+            .when(own.clone(), Test::CreatedAt(entry.created))
+            .then(Operation::delete(waiter.clone()));
+        self.client.transact(&eviction).await.ok().map(drop)
     }
 
     fn violates(&self, what: String) {

@@ -13,6 +13,7 @@ use super::programs::FIRST_CLIENT;
 use super::requests::IDLE;
 use super::worker::Worker;
 use super::{MILLISECOND, World, client_key, place};
+use crate::checkers::Attempts;
 use crate::reachable;
 use crate::runtime::choice::Draw;
 use crate::workload::app::Application;
@@ -24,6 +25,9 @@ pub(super) struct Client<M> {
     number: u64,
     pub(super) machine: ClientMachine,
     pub(super) worker: Worker<M>,
+    pub(super) attempts: Attempts,
+    /// The last attempt, if it was a command in a session.
+    last_command: Option<(Attempt, Request)>,
     /// Time until which it is paused.
     paused_until: u64,
     /// Time for which it is woken next.
@@ -57,7 +61,17 @@ impl<A: Application> World<A> {
         let machine = ClientMachine::new(nodes, self.seed.child("client", number));
         let (worker, wakes_at) =
             (Worker::new(number, self.seed.stream("workload", number)), number * MILLISECOND);
-        self.clients.push(Client { number, machine, worker, paused_until: 0, wakes_at, own });
+        let attempts = Attempts::new(own.map(|own| Names::default().own(own).name()));
+        self.clients.push(Client {
+            number,
+            machine,
+            worker,
+            attempts,
+            last_command: None,
+            paused_until: 0,
+            wakes_at,
+            own,
+        });
         self.queue.push(wakes_at, Event::ClientWakes { client: number });
     }
 
@@ -106,6 +120,7 @@ impl<A: Application> World<A> {
         if number > 1 && matches!(outcome, Ok(Reply::Done { .. })) {
             reachable!(self.marks, Retried);
         }
+        self.clients[place(client)].attempts.hears(now, (id, number), &outcome);
         self.clients[place(client)]
             .machine
             .handle(now, ClientInput::Answered { id, attempt: number, outcome });
@@ -121,15 +136,21 @@ impl<A: Application> World<A> {
                     if attempt > 1 && matches!(request, Request::Propose(Proposal::Once { .. })) {
                         reachable!(self.marks, SentAgain);
                     }
-                    let (client, node) = (&self.clients[place], Address::of(&to).node);
+                    let (now, node) = (self.instant(), Address::of(&to).node);
+                    let client = &mut self.clients[place];
+                    self.checkers.note(client.attempts.sends(now, (id, attempt), &to, &request));
                     let attempt = Attempt::new(client.number, (id, attempt), node, &request);
-                    self.send_request(
-                        Attempt { is_local: client.own == Some(node), ..attempt },
-                        request,
-                        self.now + IDLE,
-                    );
+                    let is_local = client.own == Some(node);
+                    let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
+                    client.last_command = is_in_session.then(|| (attempt, request.clone()));
+                    self.send_request(Attempt { is_local, ..attempt }, request, self.now + IDLE);
                 }
                 ClientOutput::Done { id, result } => {
+                    let (now, client) = (self.instant(), &mut self.clients[place]);
+                    self.checkers.note(client.attempts.done(now, &result, &client.machine));
+                    if let Some((attempt, request)) = client.last_command.take().filter(|_| result.is_ok()) {
+                        self.duplicate_later(attempt, request);
+                    }
                     self.call_is_done(place, id, result);
                     wakes_at = self.take_steps(place);
                 }
@@ -141,6 +162,20 @@ impl<A: Application> World<A> {
         if wakes_at < client.wakes_at {
             client.wakes_at = wakes_at;
             self.queue.push(wakes_at, Event::ClientWakes { client: client.number });
+        }
+    }
+
+    /// Sometimes lets a copy of a command that was executed arrive much later, as an abandoned attempt may.
+    fn duplicate_later(&mut self, attempt: Attempt, request: Request) {
+        let (shape, stream) =
+            (&self.scenario.shape, self.choices.stream(Draw::Pause, client_key(attempt.client)));
+        if self.now < shape.faults_until * MILLISECOND && stream.chance(1, 6) {
+            let node = if stream.chance(1, 2) { attempt.node } else { stream.between(1, shape.nodes + 1) };
+            let attempt = Attempt { request: 0, node, ..attempt };
+            self.queue.push(
+                self.now + stream.between(1, 2000) * MILLISECOND,
+                Event::Request { node, attempt, request },
+            );
         }
     }
 

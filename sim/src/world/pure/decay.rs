@@ -4,6 +4,7 @@ use super::event::Event;
 use super::{MILLISECOND, World, place};
 use crate::faults::FaultKind;
 use crate::runtime::choice::Draw;
+use crate::storage::block_device::Cut;
 use crate::workload::app::Application;
 
 /// Number of other hosts on which a batch stays intact.
@@ -17,8 +18,9 @@ impl<A: Application> World<A> {
             return;
         }
         let random = self.choices.stream(Draw::Fault, id);
-        self.queue.push(self.now + random.between(20, 300) * MILLISECOND, Event::Operation { place: fault });
+        self.queue.push(self.now + random.between(20, 150) * MILLISECOND, Event::Operation { place: fault });
         let (node, pick) = (random.between(1, self.scenario.shape.nodes + 1), random.draw());
+        let restarts = random.chance(1, 4);
         let Some(listing) = self.hosts[place(node)].disk.listing() else { return };
         let own = listing.intact();
         let pick =
@@ -28,10 +30,19 @@ impl<A: Application> World<A> {
             self.hosts.iter().filter_map(|host| Some(host.disk.listing()?.intact())).collect();
         let has_copies = |batch| intact.iter().filter(|batches| batches.contains(&batch)).count() > INTACT;
         let may_decay = listing.companions(batch).into_iter().all(has_copies);
+        // Damage next to state of Raft is a known failure, which would end most runs early.
+        let is_mixed = listing.is_mixed(batch);
+        let may_decay = may_decay && (!is_mixed || self.scenario.seed.is_multiple_of(4));
         let host = self.host(node);
         if may_decay && host.process.is_some() && host.disk.decay(batch) {
             self.effects.count(id, FaultKind::Decay);
-            self.checkers.has_decayed(self.roster.id(node));
+            self.checkers.has_decayed(self.roster.id(node), is_mixed);
+            if restarts {
+                // A checkpoint is only a cache. Without it, the start reads the damaged segment.
+                self.end_process(node, Cut::Killed);
+                self.host(node).disk.lose_checkpoint();
+                self.start_within(node, 50, 300);
+            }
         }
     }
 }

@@ -62,6 +62,8 @@ pub(super) enum Event {
     Worked { node: u64, process: u64 },
     /// The leader receives the next commands of the backlog.
     Flood,
+    /// The flight recordings of the nodes are replayed.
+    Flights,
     /// The world checks whether a quiet phase can end.
     Phase,
     /// The world checks whether the run is over.

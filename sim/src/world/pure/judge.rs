@@ -4,6 +4,7 @@ use rivven_cluster::node::{Event, Message, Output, Reply};
 
 use super::process::Process;
 use super::{MILLISECOND, SECOND, World, place};
+use crate::checkers::Rule;
 use crate::reachable;
 use crate::report::NodeView;
 use crate::workload::app::Application;
@@ -41,7 +42,10 @@ impl<A: Application> World<A> {
         let Some(process) = &host.process else { return };
         self.checkers.stepped(id, process.standing(), process.indexes());
         if let Some(machine) = process.node() {
-            self.checkers.judge_read_lease(id, machine, host.clock.local(self.now));
+            if let Some(what) = machine.state_machine().end_step() {
+                self.checkers.broken(Rule::Divergence, format!("node {id} {what}"));
+            }
+            self.checkers.ends_step(id, machine, host.clock.local(self.now));
         }
         if outputs > 0 || self.now >= host.judged_at + JUDGED_AFTER {
             self.judge(node, outputs);

@@ -1,6 +1,7 @@
 //! Starts and ends the processes of the pure world.
 
-use rivven_cluster::node::{Durable, Halt, StartError};
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::node::{Durable, Halt, Node, StartError};
 use rivven_cluster::state_machine::OtherRules;
 
 use super::addresses::address;
@@ -52,11 +53,19 @@ impl<A: Application> World<A> {
         let seed = self.seed.child("node", node * 10_000 + number);
         let machine = match self.host(node).is_impostor.then(|| self.app.impostor()).flatten() {
             Some(impostor) => Recorded::new(impostor, false),
-            None => Recorded::new(self.app.machine_of(release), self.is_watched),
+            None => {
+                let hides_size = self.scenario.seed.is_multiple_of(3);
+                Recorded::new(self.app.machine_of(release), self.is_watched).hiding_size(hides_size)
+            }
         };
         let host = self.host(node);
         host.clock.restart(now);
         host.features = features;
+        let knows_rules =
+            |state: &[u8]| ClusterState::restore(state).is_ok_and(|(state, _)| state.rules().is_some());
+        let is_impostor = host.is_impostor;
+        let may_guess =
+            is_impostor && !durable.snapshot.as_ref().is_some_and(|found| knows_rules(&found.state));
         let start = Start { config, seed, durable, now: host.clock.local(now), release };
         match Process::start(number, start, machine) {
             Ok(mut process) => {
@@ -66,9 +75,8 @@ impl<A: Application> World<A> {
                 self.has_started(node, peers);
             }
             // A snapshot from before the first rules shows only that the program cannot decode it.
-            Err(StartError::Snapshot(_) | StartError::OtherRules(_)) if self.host(node).is_impostor => {
-                self.rejects_impostor(node)
-            }
+            Err(StartError::Snapshot(_)) if may_guess => self.rejects_impostor(node),
+            Err(StartError::OtherRules(_)) if is_impostor => self.rejects_impostor(node),
             Err(StartError::OtherRules(error)) => self.lacks_rules(node, &error),
             Err(StartError::Removed) => self.roster.retire(node),
             Err(StartError::Outdated(_)) => self.outdated(node),
@@ -175,6 +183,12 @@ impl<A: Application> World<A> {
     pub(super) fn has_halted(&mut self, node: u64, halt: &Halt) {
         if matches!(halt, Halt::ReadFailed { .. }) && self.host(node).disk.verify_at_next_start() {
             self.checkers.suspect(self.roster.id(node));
+        }
+        let machine = self.host(node).process.as_ref().and_then(Process::node);
+        if matches!(halt, Halt::SnapshotFailed { .. }) && machine.is_some_and(Node::accepts_only_deletions) {
+            let what =
+                format!("the node on host {node} has started on a full disk, and halts for a snapshot");
+            self.checkers.broken(Rule::Invariant, what);
         }
         self.end_process(node, Cut::Killed);
         match halt {

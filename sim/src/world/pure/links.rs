@@ -23,6 +23,8 @@ const MESSAGES_MAX: usize = 1024;
 const OVERHEAD: u64 = 30;
 /// Factor by which the waiting payload may exceed what has to be sent.
 const COPIES_MAX: u64 = 4;
+/// Number of repetitions of a batch for a follower that are too many. One may follow a new leader epoch.
+const REPETITIONS_MAX: u64 = 2;
 
 /// What a link carries.
 #[derive(Clone, Debug)]
@@ -133,6 +135,8 @@ pub(super) struct Link {
     /// Bytes of these pieces, with all copies and with one.
     waiting: u64,
     distinct: u64,
+    /// A batch that waits for a follower too many times.
+    repeated: Option<(PartitionId, Offset)>,
 }
 
 /// Returns the time that bytes take at a bandwidth in kbit/s.
@@ -155,6 +159,9 @@ impl Link {
         for (piece, length) in parcel.pieces() {
             let copies = self.copies.entry(piece).or_default();
             *copies += 1;
+            if let (Piece::Batch(0, partition, first), true) = (piece, *copies > REPETITIONS_MAX) {
+                self.repeated = Some((partition, first));
+            }
             self.waiting += size(length);
             self.distinct += if *copies == 1 { size(length) } else { 0 };
         }
@@ -200,6 +207,11 @@ impl Link {
     /// Describes the waste, if most of the payload that waits is copies, and they take more than a second.
     pub(super) fn waste(&self, kbits: u64) -> Option<String> {
         let Link { waiting, distinct, .. } = self;
+        if let Some((partition, first)) = self.repeated {
+            return Some(format!(
+                "the batch at {first} of {partition} waits for a follower {REPETITIONS_MAX} more times"
+            ));
+        }
         let is_wasteful = *waiting > distinct * COPIES_MAX && time_of(waiting - distinct, kbits) > SECOND;
         let (piece, _) = is_wasteful.then(|| self.copies.iter().max_by_key(|(_, copies)| **copies))??;
         let what = match piece {

@@ -27,6 +27,7 @@ mod clients;
 mod decay;
 mod disks;
 mod event;
+mod flights;
 mod forge;
 mod gossip;
 mod host;
@@ -358,6 +359,9 @@ impl<A: Application> World<A> {
         if self.scenario.shape.backlog > 0 {
             self.queue.push(6000 * MILLISECOND, Event::Flood);
         }
+        if self.scenario.shape.records_flights && self.release.is_none() {
+            self.queue.push(0, Event::Flights);
+        }
         for (at, node) in self.roster.version_changes() {
             self.queue.push(at * MILLISECOND, Event::Version { node });
         }
@@ -409,6 +413,7 @@ impl<A: Application> World<A> {
             Event::Version { node } => self.change_version(node),
             Event::Worked { node, process } => self.has_worked(node, process),
             Event::Flood => self.flood(),
+            Event::Flights => self.replay_flights(),
             Event::Phase => self.end_phase(),
             Event::Check => self.check(),
         }

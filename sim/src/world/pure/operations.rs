@@ -1,5 +1,7 @@
 //! Operator actions on the whole cluster in the pure world: forced recovery, restore, relocation and replaced disks.
 
+use core::time::Duration;
+
 use rivven_cluster::driver::backup::BackupError;
 use rivven_cluster::node::Input;
 use rivven_cluster::raft::Membership;
@@ -20,6 +22,8 @@ use crate::world::identities::{node_id, owner};
 const INTERVAL: u64 = 150 * MILLISECOND;
 /// Time that a node gets to leave before it is stopped, in nanoseconds.
 const LEAVING: u64 = 200 * MILLISECOND;
+/// Time before the end of a split brain in which only one cluster may acknowledge writes, in milliseconds.
+const RESOLVED: u64 = 3000;
 
 impl<A: Application> World<A> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
@@ -42,6 +46,11 @@ impl<A: Application> World<A> {
             }
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } | Fault::Decay => {
                 self.queue.push(self.now, Event::Operation { place });
+            }
+            Fault::SplitBrain { node } if self.can_spare(*node) => {
+                let window = self.scenario.faults[place].clone();
+                self.checkers.splits(Duration::from_millis(window.ends.saturating_sub(RESOLVED)));
+                self.replace_disk(*node, &window);
             }
             Fault::Clone { node } => self.clone_machine(*node),
             Fault::TwoNames => self.names.are_two = true,
@@ -78,6 +87,7 @@ impl<A: Application> World<A> {
                 self.end_process(self.roster.spare(), Cut::Killed);
                 self.roster.stop(self.roster.spare());
             }
+            Fault::SplitBrain { .. } => self.is_over = self.effects.had(window.id),
             Fault::TwoNames => self.names.are_two = false,
             Fault::Relocation => {
                 self.names.have_moved = true;
@@ -179,7 +189,7 @@ impl<A: Application> World<A> {
     /// Replaces the disk of a node by an empty or a damaged one, and restarts the node.
     fn replace_disk(&mut self, node: u64, window: &Window) {
         self.end_process(node, Cut::Killed);
-        if window.fault.kind() == FaultKind::FounderEmptied {
+        if window.fault.kind() != FaultKind::FounderDamaged {
             self.host(node).disk.empty();
             self.checkers.disk_emptied(node);
         } else {

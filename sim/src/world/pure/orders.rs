@@ -58,7 +58,8 @@ impl<A: Application> World<A> {
     /// Ends a process whose graceful shutdown is complete or overdue. Returns whether it has.
     pub(super) fn finish_leaving(&mut self, node: u64) -> bool {
         let (now, is_calm) = (self.now, self.is_calm());
-        let Some(process) = self.host(node).process.as_ref().filter(|process| process.leaves_by.is_some())
+        let Some(process) =
+            self.hosts[super::place(node)].process.as_ref().filter(|process| process.leaves_by.is_some())
         else {
             return false;
         };
@@ -66,7 +67,11 @@ impl<A: Application> World<A> {
         if !has_left && process.leaves_by > Some(now) {
             return false;
         }
-        if has_left && is_calm && process.standing().is_some_and(|standing| standing.role == Role::Leader) {
+        let led = process.standing().filter(|standing| is_calm && standing.role == Role::Leader);
+        // A transfer that has begun may take longer than the driver waits, and a slow disk may keep it from beginning.
+        let is_fast = self.scenario.shape.slow_write <= 100;
+        if led.is_some_and(|standing| has_left || (is_fast && !self.checkers.has_transferred(standing.term)))
+        {
             self.checkers.broken(
                 Rule::Procedures,
                 format!("the node on host {node} has shut down without a successor"),

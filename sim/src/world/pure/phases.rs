@@ -97,7 +97,11 @@ impl<A: Application> World<A> {
             .filter(|(node, _)| present.contains(node));
         let states = nodes.filter_map(|(node, host)| {
             let process = host.process.as_ref()?;
-            Some((node, (process.indexes()?.applied, process.node()?.state_machine().snapshot())))
+            let machine = process.node()?;
+            Some((
+                node,
+                (process.indexes()?.applied, (machine.state_machine().snapshot(), machine.cluster_state())),
+            ))
         });
         self.checkers.compare_states(&states.collect());
     }

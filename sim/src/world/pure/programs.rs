@@ -19,6 +19,7 @@ use rivven_cluster::quic::{
     BoxFuture, Client, ClientConfig, JoinConfig, JoinError, SimulatedTransport, Welcome,
 };
 use rivven_cluster::rng::Seed;
+use rivven_cluster::session::{Proposal, Ticket};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -26,6 +27,7 @@ use tokio::time::{Instant, advance, sleep_until};
 
 use super::event::{Attempt, Event};
 use super::{MILLISECOND, World};
+use crate::checkers::Rule;
 use crate::runtime::lock::lock;
 use crate::workload::app::Application;
 use crate::workload::programs::Programs;
@@ -49,6 +51,8 @@ pub(super) struct Running {
     /// Programs that wait for a reply, by the number of the request.
     waiting: BTreeMap<u64, oneshot::Sender<Outcome>>,
     arrived: Vec<(u64, Outcome)>,
+    /// Tickets of those requests that are commands in a session.
+    tickets: BTreeMap<u64, Ticket>,
     /// Time of the next turn, in milliseconds.
     due: u64,
 }
@@ -121,6 +125,17 @@ impl Site for Outbox {
 }
 
 impl Running {
+    /// Records the ticket of a request. Returns a command in flight whose result it lets the cluster discard.
+    fn discarded_by(&mut self, request: u64, ticket: Ticket, is_renewal: bool) -> Option<u64> {
+        self.tickets.extend((!is_renewal).then_some((request, ticket)));
+        self.tickets
+            .retain(|request, _| self.waiting.get(request).is_some_and(|program| !program.is_closed()));
+        let earlier = self.tickets.values().filter(|other| other.session == ticket.session);
+        earlier
+            .map(|other| other.number)
+            .find(|number| *number < ticket.oldest && ticket.number != Ticket::END)
+    }
+
     /// Runs all tasks up to a time in milliseconds. Returns whether all programs have ended.
     fn take_turn(&mut self, now: u64) -> bool {
         let Running { runtime, origin, task, waiting, arrived, .. } = self;
@@ -157,8 +172,8 @@ impl<A: Application> World<A> {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
         let origin = runtime.block_on(async { Instant::now() });
-        let (task, (waiting, arrived)) = (runtime.spawn(programs.run()), Default::default());
-        self.programs = Some(Running { runtime, origin, task, outbox, waiting, arrived, due: 1 });
+        let (task, (waiting, arrived, tickets)) = (runtime.spawn(programs.run()), Default::default());
+        self.programs = Some(Running { runtime, origin, task, outbox, waiting, arrived, tickets, due: 1 });
         self.queue.push(MILLISECOND, Event::Programs);
     }
 
@@ -190,6 +205,13 @@ impl<A: Application> World<A> {
         let unsent = core::mem::take(&mut lock(&programs.outbox.0).unsent);
         for (attempt, request, connected_by, program) in unsent {
             programs.waiting.insert(attempt.request, program);
+            if let Request::Propose(Proposal::Once { ticket, command }) = &request
+                && let Some(number) = programs.discarded_by(attempt.request, *ticket, command.is_empty())
+            {
+                let what =
+                    format!("{ticket:?} discards the result of command {number}, which is still awaited");
+                self.checkers.broken(Rule::Clients, what);
+            }
             let connected_by = connected_by.saturating_duration_since(programs.origin).as_nanos();
             self.send_request(attempt, request, u64::try_from(connected_by).unwrap_or(u64::MAX));
         }

@@ -5,6 +5,7 @@
 
 use core::time::Duration;
 
+use bytes::Bytes;
 use rivven_cluster::client::{ClientError, ClientInput};
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::machine::Machine as _;
@@ -44,7 +45,7 @@ pub(super) struct Worker<M> {
 #[derive(Clone)]
 struct UnderWay {
     call: Call,
-    /// Whether the session for it is being opened.
+    /// Whether the session for it is being opened or renewed.
     is_opening: bool,
     /// Time at which the program does not want to wait any longer.
     until: Instant,
@@ -75,20 +76,22 @@ impl<M> Worker<M> {
         self.ticket.client.is_multiple_of(3)
     }
 
-    /// Returns the request that sends a command, or opens a session for it.
-    fn command(&mut self, has_session: bool, may_be_short: bool) -> ClientInput {
+    /// Returns the request that sends a command, or opens or renews a session for it.
+    fn command(&mut self, has_session: bool, has_faults: bool) -> ClientInput {
+        let renews = has_faults && self.choices.chance(1, 8);
         let Some(UnderWay { call, is_opening, until, .. }) = &mut self.under_way else {
             unreachable!("a command is under way")
         };
         let (command, until) = (self.ticket.wrap(call.bytes()), *until);
         let session = self.session.filter(|_| has_session);
-        *is_opening = session.is_none() && self.ticket.client.is_multiple_of(2);
+        *is_opening = (session.is_none() || renews) && self.ticket.client.is_multiple_of(2);
         let id = self.request();
         match session {
+            Some(session) if renews => ClientInput::Execute { id, session, command: Bytes::new(), until },
             Some(session) => ClientInput::Execute { id, session, command, until },
             None if self.ticket.client.is_multiple_of(2) => {
                 let lifetime =
-                    SESSION_LIFETIMES[usize::from(may_be_short && self.ticket.client.is_multiple_of(4))];
+                    SESSION_LIFETIMES[usize::from(has_faults && self.ticket.client.is_multiple_of(4))];
                 ClientInput::Ask { id, request: Request::Propose(Proposal::Open { lifetime }), until }
             }
             None => ClientInput::Ask { id, request: Request::Propose(Proposal::Command(command)), until },
@@ -107,6 +110,7 @@ impl<A: Application> World<A> {
                 return under_way.cancels_at;
             }
             client.machine.handle(at, ClientInput::Cancel { id: worker.request() });
+            client.attempts.abandon(at);
             let is_command = matches!(under_way.call, Call::Command(_)) && !under_way.is_opening;
             let why = || Outcome::Failed { reason: "the program did not want to wait".to_owned() };
             self.conclude(place, if is_command { Outcome::Unknown } else { why() });
@@ -154,8 +158,10 @@ impl<A: Application> World<A> {
         }
         let is_opening = id & 1 == 1;
         let outcome = match result {
-            Ok(Reply::Opened { session }) => {
-                worker.session = Some(session);
+            Ok(reply) if is_opening => {
+                if let Reply::Opened { session } = reply {
+                    worker.session = Some(session);
+                }
                 let input = worker.command(true, false);
                 return client.machine.handle(at, input);
             }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
-use rivven_cluster::driver::{Clock, DriverError, StorageError};
+use rivven_cluster::driver::{Clock, DriverError, StorageError, Watched};
 use rivven_cluster::formation::LISTENING_TIME;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::node::{Caller, Config, Durable, Halt, StartError};
@@ -26,7 +26,7 @@ use super::pause::Turnstile;
 use super::plan::NodeFaults;
 use super::probe::Probe;
 use super::renewal::Renewals;
-use crate::checkers::Checkers;
+use crate::checkers::{Checkers, Rule};
 use crate::faults::{FaultKind, Host};
 use crate::observe::coverage::Coverage;
 use crate::observe::recording::{Recording, Recordings};
@@ -44,6 +44,8 @@ use crate::world::roster::Roster;
 
 /// Port on which nodes listen.
 const PORT: u16 = 9093;
+/// Time within which a node stops after its owner has dropped it. A pause may delay that.
+const STOPS_WITHIN: Duration = Duration::from_secs(10);
 
 /// State that all hosts of a run share.
 #[derive(Clone)]
@@ -187,13 +189,38 @@ where
     let (stop, renewal) =
         (Arc::new(Notify::new()), shared.renewals.follow(caller, node.certificate_reloader().clone(), seed));
     *lock(&hardware.stop) = Arc::downgrade(&stop);
+    let (watched, is_dropped) = (node.watched(), seed.stream("shutdown", 0).chance(1, 4));
     let ended = tokio::select! {
         biased;
-        ended = node.stopped() => ended,
-        () = stop.notified() => node.shutdown().await,
+        ended = node.stopped() => Some(ended),
+        () = stop.notified() => None,
         () = renewal => unreachable!("it waits for ever"),
     };
-    Ok(ended.map_or_else(|error| exit_of(&shared, host, error), |()| Exit::ShutDown))
+    let ended = match ended {
+        None if !is_dropped => Some(node.shutdown().await),
+        ended => {
+            drop(node);
+            ended
+        }
+    };
+    check_end(&shared.checkers, host, watched).await;
+    Ok(match ended {
+        Some(ended) => ended.map_or_else(|error| exit_of(&shared, host, error), |()| Exit::ShutDown),
+        None => Exit::Failed("its owner has dropped it".to_owned()),
+    })
+}
+
+/// Checks that a node without an owner stops, and no longer shows a fencing token.
+async fn check_end(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadership, .. }: Watched) {
+    let ends = async { while leadership.changed().await.is_ok() {} };
+    let what = if tokio::time::timeout(STOPS_WITHIN, ends).await.is_err() {
+        "still runs"
+    } else if leadership.borrow().fencing_token().is_some() {
+        "still shows a fencing token"
+    } else {
+        return;
+    };
+    lock(checkers).broken(Rule::Invariant, format!("the node on host {host} {what} after its end"));
 }
 
 /// Passes the error that has ended a process, or kept it from starting, to the checkers.
@@ -212,7 +239,7 @@ fn exit_of<A>(shared: &Shared<A>, host: u64, error: RaftNodeError) -> Exit {
         },
         RaftNodeError::Driver(DriverError::Halted(Halt::Removed)) => return Exit::Removed,
         RaftNodeError::Driver(DriverError::Halted(_)) => {}
-        _ => checkers.broken(crate::checkers::Rule::Invariant, format!("node {}: {text}", roster.id(host))),
+        _ => checkers.broken(Rule::Invariant, format!("node {}: {text}", roster.id(host))),
     }
     Exit::Failed(text)
 }

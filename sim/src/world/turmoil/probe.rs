@@ -104,7 +104,7 @@ impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
             checkers.holds(&self.shared.app, self.node, node.state_machine().machine());
         }
         checkers.stepped(self.node, node.standing(), node.indexes());
-        checkers.judge_read_lease(self.node, node, now);
+        checkers.ends_step(self.node, node, now);
         checkers.sessions_ended(self.node, &node.state_machine().take_ended());
         checkers.settled(self.node, outputs, node.standing(), node.indexes());
         if let Some(standing) = node.standing().filter(|_| node.has_committed_in_its_term()) {

@@ -1,0 +1,147 @@
+//! (Ours, client) A client learns from each attempt: it avoids nodes that fail, and counts its lease from the last one.
+//!
+//! A client that does not is still correct, but it overloads a troubled cluster, or gives up its locks too early.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use rivven_cluster::client::{ClientError, ClientMachine, Failure, Numbers};
+use rivven_cluster::id::{LogIndex, PeerName};
+use rivven_cluster::node::{Rejection, Reply, Request};
+use rivven_cluster::session::Proposal;
+use rivven_cluster::time::Instant;
+
+use super::{Rule, Verdict, broken};
+
+/// Time for which a client avoids a node that has failed, and for which it ignores redirects to that node.
+const AVOIDED: Duration = Duration::from_secs(5);
+const IGNORED: Duration = Duration::from_secs(1);
+
+/// Follows the attempts of a client that has one request at a time.
+#[derive(Clone, Default)]
+pub struct Attempts {
+    /// Node in whose process the client runs.
+    own: Option<PeerName>,
+    last: Option<Attempt>,
+    /// The redirect that the last attempt got: its time, and the node that it names.
+    redirect: Option<(Instant, PeerName)>,
+    /// Number of redirects in a row that were followed without a pause.
+    followed: u64,
+    /// Time at which each node has certainly failed, and at which it may have.
+    failed: BTreeMap<PeerName, Instant>,
+    doubted: BTreeMap<PeerName, Instant>,
+    /// Whether the client prefers another node to its own.
+    prefers_another: bool,
+    own_failed: Option<Instant>,
+    /// The session of the last command.
+    session: Option<LogIndex>,
+    /// The lifetime of each session, and that of the last one that was requested.
+    lifetimes: BTreeMap<LogIndex, Duration>,
+    requested: Duration,
+}
+
+#[derive(Clone)]
+struct Attempt {
+    /// Number of the request, and of the attempt.
+    id: (u64, u64),
+    to: PeerName,
+    sent: Instant,
+    is_open: bool,
+    /// Whether it is a query that goes to the own node only because that is local.
+    stays: bool,
+}
+
+impl Attempts {
+    /// Creates the checker for a client that may run in the process of a node.
+    pub fn new(own: Option<PeerName>) -> Attempts {
+        Attempts { own, ..Attempts::default() }
+    }
+
+    /// Checks an attempt. `id` has the numbers of the request and of the attempt.
+    pub fn sends(&mut self, now: Instant, id: (u64, u64), to: &PeerName, request: &Request) -> Verdict {
+        self.abandon(now);
+        let is_recent = |at: Option<&Instant>, time| at.is_some_and(|at| now < *at + time);
+        let hint = self.redirect.take().filter(|(at, _)| *at == now && id.1 > 1).map(|(_, hint)| hint);
+        self.followed = if hint.is_some() { self.followed + 1 } else { 0 };
+        let has_choice =
+            self.last.as_ref().is_some_and(|last| !is_recent(self.doubted.get(&last.to), AVOIDED));
+        let is_first_query = id.1 == 1 && matches!(request, Request::Query { .. });
+        let stays = is_first_query && self.own.as_ref() == Some(to) && self.prefers_another;
+        self.last = Some(Attempt { id, to: to.clone(), sent: now, is_open: true, stays });
+        self.session = None;
+        if let Request::Propose(Proposal::Open { lifetime }) = request {
+            self.requested = *lifetime;
+        } else if let Request::Propose(Proposal::Once { ticket, command }) = request {
+            self.session = Some(ticket.session);
+            if command.is_empty() && ticket.number != Numbers::RENEWAL {
+                return broken(
+                    Rule::Clients,
+                    "a renewal queues up with the commands of its session".to_owned(),
+                );
+            }
+        }
+        let what = if self.followed > 1 {
+            "follows one redirect after another without a pause"
+        } else if hint.as_ref() == Some(to) && has_choice && is_recent(self.failed.get(to), IGNORED) {
+            "follows a redirect to a node that has just failed"
+        } else if stays && is_recent(self.own_failed.as_ref(), IGNORED) {
+            "sends another query to the node in its process, which has just failed one"
+        } else {
+            return Ok(());
+        };
+        broken(Rule::Clients, format!("a client {what}: {to}"))
+    }
+
+    /// Records that the client no longer waits for its last attempt, if that is still open.
+    pub fn abandon(&mut self, now: Instant) {
+        if let Some(last) = self.last.as_mut().filter(|last| last.is_open) {
+            (last.is_open, self.prefers_another) = (false, false);
+            self.doubted.insert(last.to.clone(), now);
+        }
+    }
+
+    /// Records the outcome of an attempt, before the client handles it.
+    pub fn hears(&mut self, now: Instant, id: (u64, u64), outcome: &Result<Reply, Failure>) {
+        let Some(last) = self.last.as_mut().filter(|last| last.is_open && last.id == id) else { return };
+        last.is_open = false;
+        let (has_failed, is_own) =
+            (matches!(outcome, Err(_) | Ok(Reply::Unknown)), self.own.as_ref() == Some(&last.to));
+        self.doubted.extend(has_failed.then(|| (last.to.clone(), now)));
+        self.failed.remove(&last.to);
+        self.failed.extend((has_failed && !is_own).then(|| (last.to.clone(), now)));
+        if let Ok(Reply::Rejected(Rejection::NotLeader { address: Some(hint), .. })) = outcome {
+            self.redirect = Some((now, hint.clone()));
+        }
+        let is_served = !has_failed && !matches!(outcome, Ok(Reply::Rejected(_)));
+        if !last.stays {
+            self.prefers_another = is_served && !is_own;
+        } else if !is_served {
+            self.own_failed = Some(now);
+        }
+    }
+
+    /// Checks the lease of the client when its request is done.
+    pub fn done(
+        &mut self,
+        now: Instant,
+        result: &Result<Reply, ClientError>,
+        machine: &ClientMachine,
+    ) -> Verdict {
+        self.abandon(now);
+        if let Ok(Reply::Opened { session }) = result {
+            self.lifetimes.insert(*session, self.requested);
+            self.session = Some(*session);
+        }
+        let Some((session, last)) = self.session.filter(|_| result.is_ok()).zip(self.last.as_ref()) else {
+            return Ok(());
+        };
+        let until = machine.session(session).and_then(|numbers| numbers.time().until());
+        let due = self.lifetimes.get(&session).map(|lifetime| last.sent + *lifetime / 10 * 9);
+        match until.zip(due).filter(|(until, due)| until != due) {
+            None => Ok(()),
+            Some((until, due)) => {
+                broken(Rule::Leases, format!("a client relies on its lease until {until:?}, not {due:?}"))
+            }
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Raft §7, log compaction: a snapshot frees the memory of its entries, except those that a follower is about to need.
+//!
+//! A leader that drops the entries after a snapshot while it sends that snapshot must send another one. Under load, the
+//! follower then never catches up.
+
+use core::ops::RangeInclusive;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::node::{Event, Input, Message, Output, Peer, SnapshotMessage};
+use rivven_cluster::raft::{self, Body, Content};
+
+use super::{Rule, Verdict, broken};
+
+/// Time for which an acknowledged part shows that a transfer makes progress.
+const RECENT: Duration = Duration::from_millis(50);
+/// Upper bound of the memory that an entry takes besides its command, in bytes.
+const OVERHEAD: u64 = 200;
+
+/// Remembers the lengths of the committed entries, and the snapshots of each node.
+#[derive(Clone, Default)]
+pub struct Compaction {
+    /// Bytes of entries that may stay behind a smaller snapshot; `None` if that is not known.
+    retained_bytes: Option<u64>,
+    lengths: BTreeMap<LogIndex, u64>,
+    nodes: BTreeMap<u64, Log>,
+}
+
+#[derive(Clone, Default)]
+struct Log {
+    /// First entry in memory at the end of the last step.
+    first: Option<LogIndex>,
+    /// Index and length of the last snapshot that the node has saved.
+    saved: (LogIndex, u64),
+    /// Whether that snapshot has become durable in this step.
+    is_new: bool,
+    /// The snapshot that each follower receives, and when it last acknowledged a part.
+    transfers: BTreeMap<u64, (LogIndex, Option<Duration>)>,
+}
+
+fn size(bytes: usize) -> u64 {
+    u64::try_from(bytes).unwrap_or(u64::MAX)
+}
+
+impl Compaction {
+    /// Creates the checker for nodes that keep so many bytes of entries behind a snapshot.
+    pub fn new(retained_bytes: u64) -> Compaction {
+        Compaction { retained_bytes: Some(retained_bytes), ..Compaction::default() }
+    }
+
+    /// Records that a process of `node` started.
+    pub fn started(&mut self, node: u64) {
+        self.nodes.remove(&node);
+    }
+
+    /// Records a committed entry.
+    pub fn committed(&mut self, index: LogIndex, content: Option<&Content>) {
+        if let Some(Content::Command(command)) = content {
+            self.lengths.insert(index, size(command.len()));
+        }
+    }
+
+    /// Records an input of `node`.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no snapshot")]
+    pub fn input(&mut self, node: u64, input: &Input, now: Duration) {
+        let log = self.nodes.entry(node).or_default();
+        match input {
+            Input::SnapshotSaved => log.is_new = true,
+            Input::Message {
+                from,
+                message: Message::Transfer(SnapshotMessage::Received { at, is_done, .. }),
+            } => {
+                if let Some(transfer) = log.transfers.get_mut(&from.value()) {
+                    transfer.1 = (transfer.0 == at.index && !is_done).then_some(now);
+                }
+            }
+            Input::Message {
+                from,
+                message: Message::Raft(raft::Message { body: Body::AppendAccepted { .. }, .. }),
+            }
+            | Input::Unreachable(from) => _ = log.transfers.remove(&from.value()),
+            _ => {}
+        }
+    }
+
+    /// Records an output of `node`.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others concern no snapshot")]
+    pub fn output(&mut self, node: u64, output: &Output) {
+        let log = self.nodes.entry(node).or_default();
+        match output {
+            Output::SaveSnapshot(snapshot) => {
+                (log.saved, log.is_new) = ((snapshot.at.index, size(snapshot.state.len())), false);
+            }
+            Output::Send {
+                to: Peer::Node(to),
+                message: Message::Transfer(SnapshotMessage::Part { parcel, .. }),
+            } if parcel.membership.contains(*to) => {
+                let transfer = log.transfers.entry(to.value()).or_default();
+                *transfer = (parcel.at.index, transfer.1.filter(|_| transfer.0 == parcel.at.index));
+            }
+            Output::Event(Event::Standing(_)) => log.transfers.clear(),
+            _ => {}
+        }
+    }
+
+    /// Checks the first entry that `node` has in memory at the end of a step.
+    pub fn ended(&mut self, node: u64, first: Option<LogIndex>, now: Duration) -> Verdict {
+        let log = self.nodes.entry(node).or_default();
+        let (before, is_new) = (core::mem::replace(&mut log.first, first), core::mem::take(&mut log.is_new));
+        let (Some(before), Some(first), Some(retained_bytes)) = (before, first, self.retained_bytes) else {
+            return Ok(());
+        };
+        if !is_new || first <= before {
+            return Ok(());
+        }
+        let (end, most) = (log.saved.0, retained_bytes.max(log.saved.1));
+        let bytes = |range: RangeInclusive<LogIndex>| {
+            let known = self.lengths.range(range.start()..).take_while(|(index, _)| range.contains(index));
+            known.map(|(_, length)| length).sum::<u64>()
+        };
+        let kept = bytes(first..=end);
+        if kept > most {
+            let what = format!("node {node} keeps {kept} bytes of entries behind its snapshot at {end}");
+            return broken(Rule::Resources, what);
+        }
+        let is_known = self.lengths.last_key_value().is_some_and(|(last, _)| *last >= end);
+        for (follower, (at, acknowledged)) in &log.transfers {
+            let is_active = acknowledged.is_some_and(|acknowledged| now <= acknowledged + RECENT);
+            let needed = bytes(at.next()..=end) + end.value().saturating_sub(at.value()) * OVERHEAD;
+            if is_known && is_active && (before..first).contains(&at.next()) && needed <= most {
+                let what = format!(
+                    "node {node} drops the entries after {at}, whose snapshot it sends to {follower}"
+                );
+                return broken(Rule::Efficiency, what);
+            }
+        }
+        Ok(())
+    }
+}

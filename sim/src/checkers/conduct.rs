@@ -1,0 +1,73 @@
+//! (Ours) Passes the steps of a node to the checkers that judge a bug at its cause, before a client can notice it.
+
+use rivven_cluster::id::Term;
+use rivven_cluster::node::{Message, Node, Output, Peer};
+use rivven_cluster::raft::{Body, Role};
+use rivven_cluster::state_machine::StateMachine;
+use rivven_cluster::time::Instant;
+
+use super::Checkers;
+
+impl Checkers {
+    /// Checks an output of `node`, unless it runs an earlier release.
+    pub(super) fn judge_conduct(&mut self, node: u64, output: &Output) {
+        self.steps.output(node, output);
+        self.compaction.output(node, output);
+        if !self.features.is_current(node) {
+            return;
+        }
+        let verdict = self.links.output(node, output);
+        self.note(verdict);
+        self.cluster_time.iter_mut().for_each(|time| time.output(node, output, self.now));
+        let Output::Send { to: Peer::Node(to), message } = output else { return };
+        if let Message::Dismissed { node: removed } = message
+            && let Some(removal) = self.committed.removal_of(*removed)
+        {
+            self.note(self.promises.dismisses(node, *removed, removal));
+        }
+        let Message::Raft(message) = message else { return };
+        let verdict = self.disruption.sends(node, message);
+        self.note(verdict);
+        if let Some(votes) = &mut self.votes {
+            let verdict = votes.sends(node, message, self.now, self.promise);
+            self.note(verdict);
+        }
+        let leaves = |node: u64| self.to_remove.iter().any(|leaver| leaver.value() == node);
+        if message.body == Body::TimeoutNow && leaves(node) && leaves(to.value()) {
+            let verdict = self.procedures.transfers_among_leavers(message.term);
+            self.note(verdict);
+        }
+    }
+
+    /// Checks whether the leader of a term has asked a successor to campaign.
+    pub fn has_transferred(&self, term: Term) -> bool {
+        self.read_leases.has_transferred(term)
+    }
+
+    /// Checks the state of `node` at the end of a step, at this time of its own clock.
+    pub fn ends_step<S: StateMachine>(&mut self, node: u64, machine: &Node<S>, local: Instant) {
+        if self.clusters.is_elsewhere(node) {
+            return;
+        }
+        let lease = machine.read_lease(local).zip(machine.membership());
+        let led =
+            machine.standing().filter(|standing| standing.role == Role::Leader).zip(machine.membership());
+        let is_following = || {
+            let mut replicas = machine.replicas().into_iter().flat_map(|replicas| replicas.iter());
+            machine.accepts_only_deletions() && replicas.any(|(_, replica)| replica.fetch().is_some())
+        };
+        let verdicts = [
+            self.links.follows(node, is_following),
+            led.map_or(Ok(()), |(standing, members)| self.disruption.leads(node, standing.term, members)),
+            self.read_leases.holds(node, lease, self.now.saturating_sub(self.promise)),
+            self.steps.ended(node, machine, local),
+            self.compaction.ended(node, machine.first_entry(), self.now),
+            match machine.halted() {
+                None => self.features.runs_at(node, machine.metadata().feature_level()),
+                Some(_) => Ok(()),
+            },
+        ];
+        verdicts.into_iter().for_each(|verdict| self.note(verdict));
+        self.links.ended(node, machine.indexes().map(|indexes| indexes.applied).unwrap_or_default());
+    }
+}

@@ -1,0 +1,137 @@
+//! KIP-631, the controller: it does not repeat a command that still waits in the log. (Ours: it completes each plan.)
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use rivven_cluster::id::{LogIndex, NodeId, PartitionId, Term, Token};
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::partition::metadata::{Command, Delta, FenceReason, Metadata, NodeState, Outcome};
+use rivven_cluster::partition::planner::Change;
+use rivven_cluster::raft::{Indexes, Position};
+use rivven_cluster::session::Ordered;
+
+use super::{Rule, Verdict, broken};
+
+/// Number of recent commands that are compared.
+const RECENT: usize = 32;
+/// Maximum number of copies of a command that wait in the log together.
+const COPIES_MAX: usize = 2;
+
+/// Follows the committed metadata commands.
+#[derive(Clone, Default)]
+pub struct Controller {
+    /// Applied index of the leader of a term when its log first reached an index.
+    appended: BTreeMap<(Term, LogIndex), LogIndex>,
+    /// Token of the disk with which each node has last registered.
+    disks: BTreeMap<NodeId, Token>,
+    recent: VecDeque<(Position, Command)>,
+    /// Changes of the active plan whose partitions nothing has touched yet.
+    untouched: BTreeMap<PartitionId, Change>,
+    /// Partitions whose reassignment was ever rejected. A plan leaves them out.
+    rejected: BTreeSet<PartitionId>,
+}
+
+impl Controller {
+    /// Records the indexes of a leader after a step.
+    pub fn leads(&mut self, term: Term, indexes: Indexes) {
+        self.appended.entry((term, indexes.last)).or_insert(indexes.applied);
+    }
+
+    /// Checks a committed command. `state` is the state after it.
+    pub fn ordered(&mut self, ordered: &Ordered, state: &ClusterState) -> Verdict {
+        self.judge_repetition(ordered)?;
+        self.judge_registration(ordered, state.metadata())?;
+        judge_level(ordered, state)?;
+        self.judge_plan(ordered, state.metadata())
+    }
+
+    /// Checks that a node that returns with another disk is not eligible to lead (KIP-966).
+    fn judge_registration(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
+        let (Command::RegisterNode(new), Ok(_)) = (&ordered.command, &ordered.answer) else { return Ok(()) };
+        let (node, before) = (new.node, self.disks.insert(new.node, new.token));
+        let is_eligible =
+            |id: &PartitionId| metadata.partition(*id).is_some_and(|it| it.eligible.contains(&node));
+        match metadata
+            .partitions_of(node)
+            .find(is_eligible)
+            .filter(|_| before.is_some_and(|disk| disk != new.token))
+        {
+            None => Ok(()),
+            Some(id) => {
+                broken(Rule::Metadata, format!("node {node} has another disk, and is eligible for {id}"))
+            }
+        }
+    }
+
+    fn judge_repetition(&mut self, Ordered { at, command, .. }: &Ordered) -> Verdict {
+        let is_own = matches!(command, Command::UnfenceNode { .. } | Command::FinishPlan { .. })
+            || matches!(command, Command::FenceNode { reason, .. } if *reason != FenceReason::Disk);
+        let mut later = self.appended.range((at.term, at.index)..);
+        let Some((_, applied)) = later.next().filter(|((term, _), _)| is_own && *term == at.term) else {
+            return Ok(());
+        };
+        self.recent.push_back((*at, command.clone()));
+        self.recent.drain(..self.recent.len().saturating_sub(RECENT));
+        let waits = |(other, same): &&(Position, Command)| {
+            other.term == at.term && other.index > *applied && same == command
+        };
+        match self.recent.iter().filter(waits).count() {
+            ..=COPIES_MAX => Ok(()),
+            copies => broken(Rule::Efficiency, format!("{copies} copies of {command:?} wait in the log")),
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the others change a plan only through its partitions"
+    )]
+    fn judge_plan(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
+        for delta in &ordered.deltas {
+            if let Delta::Partition(id) = delta {
+                self.untouched.remove(id);
+            }
+        }
+        match (&ordered.command, ordered.answer.as_ref().is_ok_and(|outcome| *outcome != Outcome::Same)) {
+            (Command::StartReassignment { partition, .. }, false) => _ = self.rejected.insert(*partition),
+            (Command::SubmitPlan { changes, .. }, true) => {
+                self.untouched.extend(changes.iter().map(|change| (change.partition, change.clone())));
+            }
+            (Command::CancelPlan { .. }, true) => self.untouched.clear(),
+            (Command::FinishPlan { plan }, true) => {
+                let mut left = core::mem::take(&mut self.untouched).into_values();
+                let is_due = |change: &Change| {
+                    !self.rejected.contains(&change.partition) && can_start(change, metadata)
+                };
+                if let Some(change) = left.find(is_due) {
+                    return broken(Rule::Metadata, format!("plan {plan} has ended without {change:?}"));
+                }
+            }
+            (_, _) => {}
+        }
+        Ok(())
+    }
+}
+
+/// Checks that the feature level is not raised while a listed node has yet to say which one it supports.
+fn judge_level(ordered: &Ordered, state: &ClusterState) -> Verdict {
+    let mut listed = state.directory().iter().filter(|_| ordered.deltas.contains(&Delta::FeatureLevel));
+    match listed.find(|(node, _)| state.metadata().node(*node).is_none()) {
+        None => Ok(()),
+        Some((node, _)) => {
+            broken(Rule::Features, format!("the level is raised before node {node} has registered"))
+        }
+    }
+}
+
+/// Checks that a change is still to be made, and that nothing is in its way.
+fn can_start(change: &Change, metadata: &Metadata) -> bool {
+    let is_available = |node: &NodeId| {
+        metadata.node(*node).is_some_and(|record| record.state == NodeState::Active && !record.is_draining)
+    };
+    metadata.partition(change.partition).is_some_and(|record| {
+        let is_whole = record.in_sync.len() == record.replicas.len() && record.reassignment.is_none();
+        is_whole
+            && record.replicas == change.from
+            && change.from != change.to
+            && change.to.iter().all(is_available)
+    })
+}

@@ -1,0 +1,78 @@
+//! Raft thesis §9.6 and §6.2: no node disrupts a working leader, and no leader outlasts its quorum.
+//!
+//! A candidate raises its term only after another node has granted it a pre-vote. A leader whose heartbeats a quorum has
+//! left unanswered for several election timeouts steps down, so that its clients go elsewhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::{NodeId, Term};
+use rivven_cluster::raft::{Body, Membership, Message};
+
+use super::{Rule, Verdict, broken};
+use crate::scenario::shape::Shape;
+
+/// Remembers the pre-votes and the unanswered heartbeats of each node.
+#[derive(Clone, Default)]
+pub struct Disruption {
+    /// Number of heartbeats after which a leader must have noticed that nobody answers; `None` if it is not known.
+    heartbeats_max: Option<u64>,
+    /// Terms for which each node was granted a pre-vote.
+    encouraged: BTreeSet<(u64, Term)>,
+    /// Number of periodic heartbeats that each leader has sent to a follower in a term since it last heard from it.
+    unanswered: BTreeMap<(u64, u64), (Term, u64)>,
+}
+
+impl Disruption {
+    /// Creates the checker for nodes with the timing of a shape.
+    pub fn new(shape: &Shape) -> Disruption {
+        Disruption {
+            heartbeats_max: Some(4 * shape.election_max / shape.heartbeat + 10),
+            ..Disruption::default()
+        }
+    }
+
+    /// Records a message that `node` receives.
+    pub fn hears(&mut self, node: u64, from: u64, message: &Message) {
+        self.unanswered.remove(&(node, from));
+        if matches!(&message.body, Body::PreVoteResponse(verdict) if verdict.granted) {
+            // raft-rs also counts a late pre-vote for the next election.
+            self.encouraged
+                .extend([(node, message.term), (node, Term::new(message.term.value().saturating_add(1)))]);
+        }
+    }
+
+    /// Checks a message that `node` sends.
+    pub fn sends(&mut self, node: u64, message: &Message) -> Verdict {
+        let term = message.term;
+        if matches!(&message.body, Body::Heartbeat { context, .. } if context.is_empty()) {
+            let count = self.unanswered.entry((node, message.to.value())).or_default();
+            *count = (term, if count.0 == term { count.1 + 1 } else { 1 });
+        }
+        if matches!(&message.body, Body::Vote(ballot) if !ballot.transfer)
+            && !self.encouraged.contains(&(node, term))
+        {
+            return broken(
+                Rule::Disruption,
+                format!("node {node} campaigns in term {term} without a pre-vote"),
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that the leader of a term has heard from a quorum.
+    pub fn leads(&self, node: u64, term: Term, members: &Membership) -> Verdict {
+        let Some(most) = self.heartbeats_max else { return Ok(()) };
+        let is_silent = |(of, count): &(Term, u64)| *of == term && *count > most;
+        if !self.unanswered.range((node, 0)..=(node, u64::MAX)).any(|(_, count)| is_silent(count)) {
+            return Ok(());
+        }
+        let answers = |other: &NodeId| !self.unanswered.get(&(node, other.value())).is_some_and(is_silent);
+        if members.is_quorum(&members.members().filter(answers).collect()) {
+            return Ok(());
+        }
+        broken(
+            Rule::Disruption,
+            format!("node {node} leads term {term} after {most} heartbeats without a quorum"),
+        )
+    }
+}

@@ -1,0 +1,81 @@
+//! Raft thesis §6.4.1: a voter that has confirmed a read votes for no candidate within the shortest election timeout.
+//!
+//! Read leases rest on that promise. It is not durable, so a member that starts must behave as if it had just made one. A
+//! candidate that the leader has chosen is exempt (Raft thesis §3.10).
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rivven_cluster::id::Term;
+use rivven_cluster::raft::{Body, Message};
+
+use super::{Rule, Verdict, broken};
+
+/// Tolerance for the resolution of the clocks.
+const SLACK: Duration = Duration::from_millis(5);
+
+/// Remembers the last promise of each voter.
+#[derive(Clone, Default)]
+pub struct Promises {
+    voters: BTreeMap<u64, Voter>,
+}
+
+#[derive(Clone, Default)]
+struct Voter {
+    promised: Option<Duration>,
+    /// The last read that the leader has asked it to confirm, and the time of that.
+    asked: (Bytes, Duration),
+    /// Time of the first vote request of each term.
+    requests: BTreeMap<Term, Duration>,
+    transfers: BTreeSet<Term>,
+}
+
+impl Promises {
+    /// Records that a process of `node` started, as a member or not.
+    pub fn started(&mut self, node: u64, is_member: bool, now: Duration) {
+        self.voters.insert(node, Voter { promised: is_member.then_some(now), ..Voter::default() });
+    }
+
+    /// Records a message that `node` receives.
+    pub fn hears(&mut self, node: u64, message: &Message, now: Duration) {
+        if let Body::Vote(ballot) | Body::PreVote(ballot) = &message.body {
+            let voter = self.voters.entry(node).or_default();
+            voter.requests.entry(message.term).or_insert(now);
+            voter.transfers.extend(ballot.transfer.then_some(message.term));
+        } else if let Body::Heartbeat { context, .. } = &message.body
+            && !context.is_empty()
+        {
+            self.voters.entry(node).or_default().asked = (context.clone(), now);
+        }
+    }
+
+    /// Checks a message that `node` sends. A promise lasts for `length`.
+    pub fn sends(&mut self, node: u64, message: &Message, now: Duration, length: Duration) -> Verdict {
+        let voter = self.voters.entry(node).or_default();
+        if let Body::HeartbeatResponse { context, .. } = &message.body
+            && !context.is_empty()
+            && *context == voter.asked.0
+        {
+            voter.promised = Some(voter.asked.1);
+        }
+        let (Body::VoteResponse(verdict) | Body::PreVoteResponse(verdict)) = &message.body else {
+            return Ok(());
+        };
+        let requested =
+            voter.requests.get(&message.term).filter(|_| !voter.transfers.contains(&message.term));
+        match voter.promised.zip(requested) {
+            Some((promised, requested))
+                if verdict.granted && promised < *requested && now + SLACK < promised + length =>
+            {
+                let what = format!(
+                    "node {node} votes in term {} only {:?} after its promise",
+                    message.term,
+                    now - promised
+                );
+                broken(Rule::ReadLeases, what)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}

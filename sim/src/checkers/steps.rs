@@ -1,0 +1,154 @@
+//! (Ours, steps) A step stays within its budgets, so that no backlog keeps a node from its heartbeats.
+//!
+//! A step consists of the inputs of one batch and the outputs up to the end of the drain. In production, only a huge backlog
+//! exhausts a budget. Runs lower the budgets, and this checker counts what each step has done.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use rivven_cluster::id::{LogIndex, NodeId};
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::machine::Machine as _;
+use rivven_cluster::node::{Event, Input, Message, Node, Output, Reply};
+use rivven_cluster::partition::metadata::{Delta, FEATURE_LEVEL, Metadata};
+use rivven_cluster::raft::{self, Body, Indexes};
+use rivven_cluster::state_machine::StateMachine;
+use rivven_cluster::time::Instant;
+
+use super::{Rule, Verdict, broken};
+
+/// Budget for applied entries, each with the partitions that it examines.
+const APPLIED_MAX: usize = 2048;
+/// Budget for the entries in appends, and the entries that each follower gets beyond it.
+const SENT_MAX: usize = 4096;
+const SENT_BEYOND: usize = 16;
+/// First bytes of the results that the node itself returns, such as its health. They are short, and have no budget.
+const OWN_ANSWER: &[u8] = b"\0\xf1node query";
+/// Longest time for which a command waits for others to share its append.
+const BATCHING_DELAY: Duration = Duration::from_millis(2);
+
+/// Counts the work of the present step of each node.
+#[derive(Clone, Default)]
+pub struct Steps {
+    /// Budget for the bytes of query results; `None` if it is not known.
+    answer_bytes: Option<usize>,
+    nodes: BTreeMap<u64, Step>,
+}
+
+#[derive(Clone, Default)]
+struct Step {
+    /// The indexes and the first entry in memory, at the end of the previous step.
+    before: Option<(Indexes, Option<LogIndex>)>,
+    /// Number of inputs, and of those that are Raft messages.
+    inputs: (usize, usize),
+    has_changed_role: bool,
+    answers: Tally,
+    sent: BTreeMap<NodeId, Tally>,
+    changes: Vec<(LogIndex, Vec<Delta>)>,
+}
+
+/// A sum of items. One item may exceed a budget, so the largest one does not count.
+#[derive(Clone, Copy, Default)]
+struct Tally {
+    sum: usize,
+    largest: usize,
+}
+
+impl Tally {
+    fn add(&mut self, item: usize) {
+        (self.sum, self.largest) = (self.sum + item, self.largest.max(item));
+    }
+
+    fn counted(self) -> usize {
+        self.sum - self.largest
+    }
+}
+
+impl Steps {
+    /// Creates the checker for nodes with this budget for the bytes of query results.
+    pub fn new(answer_bytes: usize) -> Steps {
+        Steps { answer_bytes: Some(answer_bytes), nodes: BTreeMap::new() }
+    }
+
+    /// Records that a process of `node` started.
+    pub fn started(&mut self, node: u64) {
+        self.nodes.remove(&node);
+    }
+
+    /// Records an input of `node`. A report of an unreachable peer belongs to the drain.
+    pub fn input(&mut self, node: u64, input: &Input) {
+        let (all, of_raft) = &mut self.nodes.entry(node).or_default().inputs;
+        *all += usize::from(!matches!(input, Input::Unreachable(_)));
+        *of_raft += usize::from(matches!(input, Input::Message { message: Message::Raft(_), .. }));
+    }
+
+    /// Records an output of `node`.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others have no budget")]
+    pub fn output(&mut self, node: u64, output: &Output) {
+        let step = self.nodes.entry(node).or_default();
+        match output {
+            Output::Reply { reply: Reply::Answer { answer, .. }, .. } if !answer.starts_with(OWN_ANSWER) => {
+                step.answers.add(answer.len());
+            }
+            Output::Send {
+                message: Message::Raft(raft::Message { to, body: Body::Append { entries, .. }, .. }),
+                ..
+            } => step.sent.entry(*to).or_default().add(entries.len()),
+            Output::Event(Event::Metadata { at, deltas }) => step.changes.push((*at, deltas.clone())),
+            Output::Event(Event::Standing(_)) => step.has_changed_role = true,
+            _ => {}
+        }
+    }
+
+    /// Checks the step that `node` has completed at this time of its own clock.
+    pub fn ended<S: StateMachine>(&mut self, node: u64, machine: &Node<S>, local: Instant) -> Verdict {
+        let after = machine.indexes().map(|indexes| (indexes, machine.first_entry()));
+        let step = self.nodes.insert(node, Step { before: after, ..Step::default() }).unwrap_or_default();
+        let violation = |what: String| broken(Rule::Resources, format!("in one step, node {node} {what}"));
+        if self.answer_bytes.is_some_and(|most| step.answers.counted() > most) {
+            return violation(format!("returns {} bytes of query results", step.answers.sum));
+        }
+        // A new cluster holds its first commands until it has its feature level.
+        if machine.commands_waiting() > 0
+            && machine.metadata().feature_level() == FEATURE_LEVEL
+            && machine.halted().is_none()
+            && machine.deadline() > Some(local + BATCHING_DELAY)
+        {
+            return violation("leaves commands waiting without a deadline".to_owned());
+        }
+        // A node that changes its role or installs a snapshot also works while it handles the inputs.
+        let Some(((before, _), (after, _))) =
+            step.before.zip(after).filter(|(before, after)| before.1 == after.1 && !step.has_changed_role)
+        else {
+            return Ok(());
+        };
+        let applied = after.applied.value().saturating_sub(before.applied.value());
+        let examined = match &step.changes[..] {
+            [(at, deltas)] if *at < after.applied => examined(machine.metadata(), deltas),
+            _ => 0,
+        };
+        if usize::try_from(applied).unwrap_or(usize::MAX) + examined > Knob::AppliedPerStep.or(APPLIED_MAX) {
+            return violation(format!("applies {applied} entries, and examines {examined} partitions"));
+        }
+        // Each input and each proposal has a budget of its own.
+        let most = 2 * (Knob::SentPerStep.or(SENT_MAX) + SENT_BEYOND);
+        match step.sent.iter().find(|(_, sent)| sent.counted() > most) {
+            Some((to, sent)) if step.inputs == (1, 1) && before.last == after.last => {
+                violation(format!("sends {} entries to node {to}", sent.sum))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+/// Returns the number of partitions that a command with these changes has examined.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others leave no partition to count")]
+fn examined(metadata: &Metadata, deltas: &[Delta]) -> usize {
+    let count = |delta: &Delta| match delta {
+        Delta::Partition(_) => 1,
+        Delta::Node(node) => metadata.partitions_of(*node).count(),
+        Delta::Topic(topic) => metadata.topic(*topic).map_or(0, |topic| topic.partitions.len()),
+        _ => 0,
+    };
+    deltas.iter().map(count).sum()
+}
