@@ -80,10 +80,6 @@ impl Controller {
         }
     }
 
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the others change a plan only through its partitions"
-    )]
     fn judge_plan(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
         for delta in &ordered.deltas {
             if let Delta::Partition(id) = delta {

@@ -1,12 +1,13 @@
 //! Raft thesis §9.6 and §6.2: no node disrupts a working leader, and no leader outlasts its quorum.
 //!
 //! A candidate raises its term only after another node has granted it a pre-vote. A leader whose heartbeats a quorum has
-//! left unanswered for several election timeouts steps down, so that its clients go elsewhere.
+//! left unanswered for several election timeouts steps down, so that its clients go elsewhere. It proposes no membership
+//! whose quorum needs such silent members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::id::{NodeId, Term};
-use rivven_cluster::raft::{Body, Membership, Message};
+use rivven_cluster::raft::{Body, Change, Content, Membership, Message, Position};
 
 use super::{Rule, Verdict, broken};
 use crate::scenario::shape::Shape;
@@ -20,6 +21,10 @@ pub struct Disruption {
     encouraged: BTreeSet<(u64, Term)>,
     /// Number of periodic heartbeats that each leader has sent to a follower in a term since it last heard from it.
     unanswered: BTreeMap<(u64, u64), (Term, u64)>,
+    /// Position of the latest membership change that a leader has sent.
+    last_change: Option<Position>,
+    /// That change and its leader, until it is checked.
+    proposed: Option<(u64, Change)>,
 }
 
 impl Disruption {
@@ -48,6 +53,15 @@ impl Disruption {
             let count = self.unanswered.entry((node, message.to.value())).or_default();
             *count = (term, if count.0 == term { count.1 + 1 } else { 1 });
         }
+        if let Body::Append { entries, .. } = &message.body {
+            for entry in entries.iter().filter(|entry| entry.at.term == term) {
+                if let Content::Change(change) = &entry.content
+                    && self.last_change.is_none_or(|last| (last.term, last.index) < (term, entry.at.index))
+                {
+                    (self.last_change, self.proposed) = (Some(entry.at), Some((node, change.clone())));
+                }
+            }
+        }
         if matches!(&message.body, Body::Vote(ballot) if !ballot.transfer)
             && !self.encouraged.contains(&(node, term))
         {
@@ -59,16 +73,24 @@ impl Disruption {
         Ok(())
     }
 
-    /// Checks that the leader of a term has heard from a quorum.
-    pub fn leads(&self, node: u64, term: Term, members: &Membership) -> Verdict {
+    /// Checks that the leader of a term has heard from a quorum, also of a membership that it has just proposed.
+    pub fn leads(&mut self, node: u64, term: Term, members: &Membership) -> Verdict {
+        let proposed = self.proposed.take_if(|(leader, change)| *leader == node && *change != Change::Leave);
         let Some(most) = self.heartbeats_max else { return Ok(()) };
         let is_silent = |(of, count): &(Term, u64)| *of == term && *count > most;
         if !self.unanswered.range((node, 0)..=(node, u64::MAX)).any(|(_, count)| is_silent(count)) {
             return Ok(());
         }
         let answers = |other: &NodeId| !self.unanswered.get(&(node, other.value())).is_some_and(is_silent);
-        if members.is_quorum(&members.members().filter(answers).collect()) {
-            return Ok(());
+        let active = members.members().filter(answers).collect();
+        if members.is_quorum(&active) {
+            return match proposed.and_then(|(_, change)| members.after(&change, term).ok()) {
+                Some(next) if !next.is_quorum(&active) => broken(
+                    Rule::Disruption,
+                    format!("node {node} proposes {next:?}, although only {active:?} answer"),
+                ),
+                Some(_) | None => Ok(()),
+            };
         }
         broken(
             Rule::Disruption,

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use rivven_cluster::client::{GroupKeys, RecordPosition};
 use rivven_cluster::history::Change;
-use rivven_cluster::id::{LogIndex, Offset, PartitionId};
+use rivven_cluster::id::{LogIndex, Offset, PartitionId, TopicId};
 use rivven_cluster::kv::Entry;
 use rivven_cluster::partition::metadata::Metadata;
 
@@ -61,6 +61,8 @@ pub enum Processed {
 pub struct Groups {
     /// Whether the group skips the records from before its creation; `None` if there is no group.
     begins_at_end: Option<bool>,
+    /// Partitions of each topic that had records when the group first processed one of that topic.
+    begun: BTreeMap<TopicId, BTreeSet<u32>>,
     /// Whether the cluster may have lost committed positions.
     has_lost: bool,
     /// The processed records, each with whether its position was committed.
@@ -88,6 +90,7 @@ impl Groups {
                 return Ok(());
             }
         };
+        self.begun.entry(partition.topic).or_insert_with(|| records.written_partitions(partition.topic));
         let may_repeat = self.has_lost || records.may_have_lost(partition);
         for offset in (offsets.start.value()..offsets.end.value()).map(Offset::new) {
             let is_committed = self.processed.entry(partition).or_default().entry(offset).or_default();
@@ -141,7 +144,9 @@ impl Groups {
             let id = PartitionId { topic, number };
             let (due, processed) =
                 (records.readable(metadata, members, id)?, self.processed.get(&id).unwrap_or(&none));
-            let start = if begins_at_end {
+            let is_newer =
+                self.begun.get(&topic).is_some_and(|begun| !begun.contains(&number) && !self.has_lost);
+            let start = if begins_at_end && !is_newer {
                 due.start.max(*processed.keys().next().filter(|_| !self.has_lost)?)
             } else {
                 due.start
@@ -175,8 +180,6 @@ pub fn judge_owners(changes: &[Change<Entry>]) -> Verdict {
 
 #[cfg(test)]
 mod tests {
-    use rivven_cluster::id::TopicId;
-
     use super::*;
 
     #[test]

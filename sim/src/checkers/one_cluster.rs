@@ -108,11 +108,11 @@ mod tests {
         checker.write(1, &founds(&[1]));
         assert!(!checker.is_elsewhere(1), "the first time its disk had not done it");
         checker.written(1);
-        assert_eq!(checker.answers(1, &opened()), Ok(()));
+        assert_eq!(checker.answers(1, &opened(), Duration::ZERO), Ok(()));
         checker.write(1, &founds(&[1]));
         assert!(checker.is_elsewhere(1), "it has founded twice");
-        assert_eq!(checker.answers(1, &opened()), Ok(()), "the first one is silent");
-        assert!(checker.answers(2, &opened()).is_err());
+        assert_eq!(checker.answers(1, &opened(), Duration::ZERO), Ok(()), "the first one is silent");
+        assert!(checker.answers(2, &opened(), Duration::ZERO).is_err());
     }
 
     #[test]

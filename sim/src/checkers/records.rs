@@ -14,7 +14,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId};
+use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TopicId};
 use rivven_cluster::node::{Durable, Input, Request, WriteBatch};
 use rivven_cluster::partition::log::{Change, Entry, Log, Logs, What};
 use rivven_cluster::partition::metadata::{Delta, Metadata, Partition};
@@ -56,6 +56,8 @@ pub struct Records {
     /// Latest time that the wall clock has shown to the process of each node.
     readings: BTreeMap<u64, WallSeconds>,
     committed: BTreeMap<PartitionId, Committed>,
+    /// Highest offset up to which each node has ever written each partition.
+    reached: BTreeMap<(PartitionId, u64), Offset>,
     /// Offset up to which each node's log was compared with `committed`.
     judged: BTreeMap<(u64, PartitionId), Offset>,
     /// Batches that each node has dropped from the start of its logs since its last check.
@@ -200,6 +202,9 @@ impl Records {
                 }
                 What::Append(_) | What::Committed(_) => {}
             }
+            let end = self.logs.get(&node).and_then(|logs| logs.get(change.partition)).map(Log::end);
+            let reached = self.reached.entry((change.partition, node)).or_default();
+            *reached = end.unwrap_or_default().max(*reached);
         }
         verdict
     }
@@ -420,6 +425,19 @@ impl Records {
                 None if batch.first < committed.end => {}
                 None => match leads {
                     Some(epoch) => {
+                        let copies = self
+                            .reached
+                            .range((id, 0)..=(id, u64::MAX))
+                            .filter(|(_, end)| **end >= batch.end())
+                            .count();
+                        if self.minimum.get(&id).is_some_and(|minimum| copies < *minimum)
+                            && !self.has_lost.contains(&id)
+                        {
+                            return violation(format!(
+                                "node {node} commits {} of {id} with only {copies} copies",
+                                batch.first
+                            ));
+                        }
                         committed.add(id, batch.first, place, epoch)?;
                         let written = self.written.get(&(id, batch.first, batch.epoch));
                         committed.add_values(id, batch.first, place.count, written)?;
@@ -463,6 +481,11 @@ impl Records {
 }
 
 impl Records {
+    /// Returns the partitions of a topic to which any node has written.
+    pub fn written_partitions(&self, topic: TopicId) -> BTreeSet<u32> {
+        self.written.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
+    }
+
     /// Checks whether a partition may have lost committed records, as the manual allows.
     pub fn may_have_lost(&self, id: PartitionId) -> bool {
         self.given_up.contains(&id) || self.has_lost.contains(&id)

@@ -98,7 +98,12 @@ impl Shape {
         self.tidies = stream.chance(1, 2);
         if self.upgrade_at > 0 && stream.chance(1, 2) {
             let level = stream.between(FEATURE_LEVEL_FIRST.into(), FEATURE_LEVEL.into());
-            self.old_level = u16::try_from(level).unwrap_or_default();
+            // Most upgrades start from the last release.
+            self.old_level = if stream.chance(1, 2) {
+                FEATURE_LEVEL - 1
+            } else {
+                u16::try_from(level).unwrap_or_default()
+            };
         }
         if self.is_large() {
             return;

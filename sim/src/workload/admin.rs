@@ -35,7 +35,7 @@ pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command
     match choices.below(16) {
         0..=2 => create(metadata, format!("topic-{}", choices.below(TOPICS_MAX)), choices),
         3 if choices.below(3) == 0 => Some(Command::DeleteTopic { topic: found?.0.topic }),
-        4 => extend(metadata, found?.0),
+        3 | 4 => extend(metadata, found?.0),
         5 | 6 => drain(metadata, choices),
         7 => plan(metadata),
         8 if choices.below(2) == 0 => Some(Command::CancelPlan { plan: metadata.plan()?.id }),

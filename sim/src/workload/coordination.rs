@@ -38,9 +38,14 @@ pub const LIFETIME_MAX: u64 = 3;
 /// First byte of a transaction in the log.
 const TRANSACTION: u8 = 0xc1;
 
-/// Checks whether a command is a transaction of this workload.
+/// Key of the transactions that read the past. Their outcome depends on compaction, so the model leaves them out.
+const UNMODELLED: &str = "atomic key";
+
+/// Checks whether a command is a transaction of this workload that the model executes.
 pub fn is_transaction(command: &[u8]) -> bool {
-    command.first() == Some(&TRANSACTION) && Ticket::unwrap(command).is_none()
+    command.first() == Some(&TRANSACTION)
+        && Ticket::unwrap(command).is_none()
+        && !command.windows(UNMODELLED.len()).any(|part| part == UNMODELLED.as_bytes())
 }
 
 /// Decodes a command, if it is a transaction of this workload.

@@ -53,7 +53,7 @@ impl Plan {
     pub(super) fn draw(choices: &mut Stream) -> Plan {
         let guarantee =
             *pick(choices, &[Guarantee::AtLeastOnce, Guarantee::AtMostOnce, Guarantee::ExactlyOnce]);
-        Plan { guarantee, begins_at_end: choices.chance(1, 6) }
+        Plan { guarantee, begins_at_end: choices.chance(1, 3) }
     }
 
     /// Returns the program of a member. It starts again after each crash.

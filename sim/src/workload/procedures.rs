@@ -7,8 +7,9 @@ use core::fmt::Display;
 use core::time::Duration;
 
 use rivven_cluster::id::{LogIndex, NodeId, PeerName};
-use rivven_cluster::node::{Caller, Members};
-use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL};
+use rivven_cluster::node::{Caller, Members, Part};
+use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, Recovery, TopicSpec};
+use rivven_cluster::partition::retention::Retention;
 use rivven_cluster::quic::{JoinConfig, JoinError, JoinToken, Welcome};
 use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, ClientError};
@@ -26,7 +27,8 @@ use crate::world::names::{Address, Names};
 const INTERVAL: Duration = Duration::from_millis(40);
 /// Lifetime of a join token.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
-
+/// Name of a topic with a single replica.
+const SCRATCH: &str = "scratch";
 /// Lifetime of a token that expires during the run.
 const BRIEF_LIFETIME: Duration = Duration::from_secs(1);
 
@@ -222,6 +224,7 @@ impl Operator {
             let members = self.wait_all_ready().await;
             let Some((_, former)) = members.into_iter().find(|(of, _)| *of == host) else { continue };
             self.raise_feature_level().await;
+            let has_last_copy = self.actor.one_in(2) && self.create_scratch_topic(former).await;
             self.wait_all_ready().await;
             self.order(host, Order::Wipe(true));
             if self.actor.one_in(2) {
@@ -234,6 +237,9 @@ impl Operator {
                 self.order(host, Order::Wipe(false));
                 self.join(host).await;
             }
+            if has_last_copy {
+                self.give_up_scratch_topic(former).await;
+            }
             self.wait_ready(host).await;
             let is_removed = || async {
                 let members = self.client.members().await.map_err(text)?;
@@ -241,6 +247,36 @@ impl Operator {
             };
             self.repeat("the former member is removed", is_removed).await;
         }
+    }
+
+    /// Creates a topic whose only replica is on a node. Returns whether it may exist.
+    async fn create_scratch_topic(&self, node: NodeId) -> bool {
+        if self.actor.shape().beat_interval == 0 {
+            return false;
+        }
+        let (name, recovery, retention) = (SCRATCH.to_owned(), Recovery::Manual, Retention::default());
+        let spec = TopicSpec { name, replicas: 1, min_in_sync: 1, recovery, retention };
+        let _ =
+            self.client.propose_metadata(Command::CreateTopic { spec, assignments: vec![vec![node]] }).await;
+        true
+    }
+
+    /// Waits until a replaced node has lost its vote. It must stay a member until its only copy is deleted.
+    async fn give_up_scratch_topic(&self, former: NodeId) {
+        let step = || async {
+            let members = self.client.members().await.map_err(text)?;
+            if members.members.iter().any(|member| member.node == former && member.part != Part::Learner) {
+                return Err(format!("the members are {members:?}"));
+            }
+            let (_, metadata) = self.client.metadata().await.map_err(text)?;
+            let Some((topic, record)) = metadata.topic_named(SCRATCH) else { return Ok(()) };
+            if members.removed.contains(&former) && record.partitions.len() == 1 {
+                self.violates(format!("node {former} was removed with the only copy of a partition"));
+            }
+            self.client.propose_metadata(Command::DeleteTopic { topic }).await.map_err(text)?;
+            Err("it was still there".to_owned())
+        };
+        self.repeat("the topic of the former member is deleted", step).await;
     }
 
     /// Starts to move a replica to a node, as a colleague may who does not know that it is gone.

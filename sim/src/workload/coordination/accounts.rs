@@ -6,14 +6,16 @@ use bytes::Bytes;
 use rivven_cluster::Client;
 use rivven_cluster::client::{ClientError, ClientSession};
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::{Entry, Operation, Outcome, Page, Range, SYSTEM_KEYS, Scan, Test, Transaction};
+use rivven_cluster::kv::{
+    Entry, Operation, Outcome, Page, Range, SYSTEM_KEYS, SYSTEM_PREFIX, Scan, Test, Transaction,
+};
 use tokio::time::timeout;
 
-use super::draw_lifetime;
 use super::keys::Keys;
-use crate::checkers::{Found, Observation};
+use super::{UNMODELLED, draw_lifetime};
+use crate::checkers::{Found, Observation, Rule};
 use crate::scenario::conditions::Traffic;
-use crate::workload::stage::Actor;
+use crate::workload::stage::{Act, Actor};
 
 /// Keys before and after those of the recipes. A program that deletes what is in between does not mean the recipes.
 const AROUND_RECIPES: (&str, &str) = ("p", "s");
@@ -26,6 +28,8 @@ struct Accountant<'a> {
     known_at: LogIndex,
     /// Whether the cluster leaves the recipes alone when a range around them is deleted.
     spares_recipes: bool,
+    /// Whether a transaction has succeeded, so that the history of the store has begun.
+    has_transacted: bool,
 }
 
 /// Works until its session expires. Sends no transaction before `transacts_at`, in milliseconds.
@@ -37,6 +41,7 @@ pub(super) async fn keep(actor: &Actor, client: &Client, name: u64, transacts_at
         known: BTreeMap::new(),
         known_at: LogIndex::default(),
         spares_recipes: false,
+        has_transacted: false,
     };
     let mut values = (0..).map(|count| Bytes::from(format!("{name:x}.{count}")));
     let mut value = || values.next().unwrap_or_default();
@@ -49,7 +54,8 @@ pub(super) async fn keep(actor: &Actor, client: &Client, name: u64, transacts_at
     accountant.spares_recipes = metadata.feature_level() >= SYSTEM_KEYS && !accountant.keys.has_prefix();
     let Ok(session) = accountant.keys.client.open_session(draw_lifetime(actor)).await else { return };
     while actor.works_on(Traffic::Log) {
-        match actor.below(12) {
+        match actor.below(13) {
+            12 => accountant.write_and_read_the_past(value()).await,
             0 | 1 => accountant.scan().await,
             2 | 3 => accountant.read().await,
             4 => accountant.write_plainly(value()).await,
@@ -61,7 +67,10 @@ pub(super) async fn keep(actor: &Actor, client: &Client, name: u64, transacts_at
                 let done = tokio::join!(biased; transact(value()), transact(value()), transact(value()));
                 for result in [done.0, done.1, done.2] {
                     match result {
-                        Ok(Some(page)) => accountant.learn(page),
+                        Ok(Some(page)) => {
+                            accountant.has_transacted = true;
+                            accountant.learn(page);
+                        }
                         Err(ClientError::SessionExpired) => return,
                         Ok(None) | Err(_) => {}
                     }
@@ -98,12 +107,17 @@ impl Accountant<'_> {
             _ => put(to),
         };
         let scan = || Operation::Scan(Scan::of(keys.accounts()));
-        Transaction::new()
-            .when(from.clone(), test)
-            .then(put(from))
-            .then(change)
-            .then(scan())
-            .otherwise(scan())
+        let mut transaction =
+            Transaction::new().when(from.clone(), test).then(put(from.clone())).then(change);
+        match actor.below(8) {
+            0 => transaction = transaction.when(keys.account(actor), Test::UnchangedAfter(self.known_at)),
+            1 => transaction = transaction.otherwise(put(from)),
+            2 if !keys.has_prefix() => {
+                transaction = transaction.then(put(Bytes::from(format!("{SYSTEM_PREFIX}note"))))
+            }
+            _ => {}
+        }
+        transaction.then(scan()).otherwise(scan())
     }
 
     /// Sends a transaction, or none in a third of the cases. Returns the accounts after it.
@@ -136,6 +150,23 @@ impl Accountant<'_> {
         let (done, returned) = (self.keys.transacted_in_store(done), actor.moment().now);
         actor.observe(Observation::Transacted { done, called, returned });
         Ok(page)
+    }
+
+    /// Sends a transaction that fails after its write if the history is compacted. Then it must have no effect.
+    async fn write_and_read_the_past(&self, value: Bytes) {
+        if !self.has_transacted || self.keys.has_prefix() {
+            return;
+        }
+        let (client, past) =
+            (&self.keys.client, Scan { range: self.keys.accounts(), limit: 1, at: Some(LogIndex::new(1)) });
+        let transaction =
+            Transaction::new().then(Operation::put(UNMODELLED, value.clone())).then(Operation::Scan(past));
+        if let Err(refusal @ ClientError::Refused(_)) = client.transact(&transaction).await
+            && client.get(UNMODELLED).await == Ok(Some(value))
+        {
+            let what = format!("a transaction has written a key, and then failed: {refusal}");
+            self.actor.report(Act::Violated(Rule::Transactions, what));
+        }
     }
 
     /// Reads a page of the accounts, as they are or as they were.

@@ -12,6 +12,7 @@ use rivven_cluster::partition::metadata::Command;
 use rivven_cluster::session::Proposal;
 
 use super::event::Event;
+use super::process::Process;
 use super::{MICROSECOND, MILLISECOND, World};
 use crate::reachable;
 use crate::runtime::choice::Draw;
@@ -40,6 +41,13 @@ impl<A: Application> World<A> {
         let most = self.scenario.shape.stall_micros;
         if most > 0 && self.choices.stream(Draw::Stall, node).chance(1, STALL_IN) {
             cost += self.choices.choose(Draw::Stall, node, most * MICROSECOND);
+        }
+        // A stall in the middle of a backlog lets other inputs overtake the entries that wait to be applied.
+        let indexes = self.host(node).process.as_ref().and_then(Process::indexes);
+        let lags = indexes.is_some_and(|indexes| indexes.applied < indexes.commit.min(indexes.persisted));
+        if lags && most > 0 && self.now < self.scenario.shape.faults_until * MILLISECOND && !self.leads(node)
+        {
+            cost += self.choices.choose(Draw::Stall, node, most * MICROSECOND * 2);
         }
         if cost == 0 {
             return;
