@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use rivven_cluster::id::{LogIndex, NodeId, PartitionId, Term, Token};
+use rivven_cluster::id::{LogIndex, NodeEpoch, NodeId, PartitionId, Term, Token};
 use rivven_cluster::ledger::ClusterState;
-use rivven_cluster::partition::metadata::{Command, Delta, FenceReason, Metadata, NodeState, Outcome};
+use rivven_cluster::partition::metadata::{
+    Alteration, Command, Delta, FenceReason, Metadata, NodeState, Outcome,
+};
 use rivven_cluster::partition::planner::Change;
 use rivven_cluster::raft::{Indexes, Position};
 use rivven_cluster::session::Ordered;
@@ -23,6 +25,8 @@ pub struct Controller {
     appended: BTreeMap<(Term, LogIndex), LogIndex>,
     /// Token of the disk with which each node has last registered.
     disks: BTreeMap<NodeId, Token>,
+    /// Epoch in which each node was last unfenced.
+    epochs: BTreeMap<NodeId, NodeEpoch>,
     recent: VecDeque<(Position, Command)>,
     /// Changes of the active plan whose partitions nothing has touched yet.
     untouched: BTreeMap<PartitionId, Change>,
@@ -40,6 +44,7 @@ impl Controller {
     pub fn ordered(&mut self, ordered: &Ordered, state: &ClusterState) -> Verdict {
         self.judge_repetition(ordered)?;
         self.judge_registration(ordered, state.metadata())?;
+        self.judge_late_proposals(ordered, state.metadata())?;
         judge_level(ordered, state)?;
         self.judge_plan(ordered, state.metadata())
     }
@@ -58,6 +63,46 @@ impl Controller {
             None => Ok(()),
             Some(id) => {
                 broken(Rule::Metadata, format!("node {node} has another disk, and is eligible for {id}"))
+            }
+        }
+    }
+
+    /// Checks that a delayed proposal cannot add a node to the in-sync replicas after that node was fenced (KIP-841) or has
+    /// restarted (KIP-903). The proposal is applied to a copy of the metadata, since a run rarely delays one for so long.
+    fn judge_late_proposals(&mut self, ordered: &Ordered, metadata: &Metadata) -> Verdict {
+        let known = match (&ordered.command, &ordered.answer) {
+            (Command::FenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => Some((*node, *epoch)),
+            (Command::UnfenceNode { node, epoch, .. }, Ok(Outcome::Changed)) => self
+                .epochs
+                .insert(*node, *epoch)
+                .filter(|before| before != epoch)
+                .map(|before| (*node, before)),
+            (_, _) => None,
+        };
+        let Some((node, epoch)) = known else { return Ok(()) };
+        let proposal = metadata.partitions_of(node).find_map(|partition| {
+            let record = metadata.partition(partition).filter(|record| !record.in_sync.contains(&node))?;
+            let leader = record.leader?;
+            let node_epoch = metadata.node(leader)?.epoch;
+            let in_sync = vec![(leader, node_epoch), (node, epoch)];
+            let (leader_epoch, epoch) = (record.leader_epoch, record.epoch);
+            Some(Alteration {
+                partition,
+                leader,
+                node_epoch,
+                leader_epoch,
+                epoch,
+                in_sync,
+                is_recovered: true,
+                voids_earlier: false,
+            })
+        });
+        let is_accepted =
+            |command: &Command| metadata.clone().apply(ordered.at.index.next(), command).0.is_ok();
+        match proposal.map(Command::AlterPartition).filter(is_accepted) {
+            None => Ok(()),
+            Some(late) => {
+                broken(Rule::Metadata, format!("after {:?}, {late:?} is accepted", ordered.command))
             }
         }
     }

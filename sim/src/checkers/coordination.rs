@@ -4,7 +4,7 @@
 //! when every node has applied the whole log.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
@@ -110,6 +110,8 @@ pub struct Coordination {
     transactions: Transactions,
     watches: Watches,
     locks: MutualExclusion,
+    /// Session of each transaction that has one.
+    sessions: BTreeMap<LogIndex, LogIndex>,
 }
 
 impl Coordination {
@@ -152,6 +154,7 @@ impl Coordination {
         }
         let applied = Applied { at: index, session: ticket.map(|ticket| ticket.session), level: self.level };
         if let Some(transaction) = transaction_in(command) {
+            self.sessions.extend(applied.session.map(|session| (index, session)));
             self.locks.executed(index, &transaction);
             self.transactions.execute(applied, transaction);
         } else if let Ok(command) = codec::decode(command) {
@@ -221,6 +224,7 @@ impl Coordination {
             if self.are_clocks_even { self.leases.judge_promises() } else { Ok(()) },
             if knows_keys { self.watches.judge_rejections(changes, self.read) } else { Ok(()) },
             groups::judge_owners(changes),
+            groups::judge_commits(changes, &self.sessions),
             self.leases.judge_delays(healthy_since, delay_max),
             self.transactions.judge(self.read, self.applied),
             self.watches.judge(changes, self.read),

@@ -2,11 +2,11 @@
 //!
 //! A candidate raises its term only after another node has granted it a pre-vote. A leader whose heartbeats a quorum has
 //! left unanswered for several election timeouts steps down, so that its clients go elsewhere. It proposes no membership
-//! whose quorum needs such silent members.
+//! whose quorum needs such silent members, and promotes no learner that lags (§4.2.1).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rivven_cluster::id::{NodeId, Term};
+use rivven_cluster::id::{LogIndex, NodeId, Term};
 use rivven_cluster::raft::{Body, Change, Content, Membership, Message, Position};
 
 use super::{Rule, Verdict, broken};
@@ -21,6 +21,8 @@ pub struct Disruption {
     encouraged: BTreeSet<(u64, Term)>,
     /// Number of periodic heartbeats that each leader has sent to a follower in a term since it last heard from it.
     unanswered: BTreeMap<(u64, u64), (Term, u64)>,
+    /// For each leader and follower: the term, an index that the follower has yet to reach, and the heartbeats since then.
+    rounds: BTreeMap<(u64, u64), (Term, LogIndex, u64)>,
     /// Position of the latest membership change that a leader has sent.
     last_change: Option<Position>,
     /// That change and its leader, until it is checked.
@@ -39,6 +41,11 @@ impl Disruption {
     /// Records a message that `node` receives.
     pub fn hears(&mut self, node: u64, from: u64, message: &Message) {
         self.unanswered.remove(&(node, from));
+        if let Body::AppendAccepted { index, .. } = message.body
+            && self.rounds.get(&(node, from)).is_some_and(|(_, due, _)| index >= *due)
+        {
+            self.rounds.remove(&(node, from));
+        }
         if matches!(&message.body, Body::PreVoteResponse(verdict) if verdict.granted) {
             // raft-rs also counts a late pre-vote for the next election.
             self.encouraged
@@ -52,8 +59,13 @@ impl Disruption {
         if matches!(&message.body, Body::Heartbeat { context, .. } if context.is_empty()) {
             let count = self.unanswered.entry((node, message.to.value())).or_default();
             *count = (term, if count.0 == term { count.1 + 1 } else { 1 });
+            self.rounds.entry((node, message.to.value())).and_modify(|(_, _, heartbeats)| *heartbeats += 1);
         }
         if let Body::Append { entries, .. } = &message.body {
+            if let Some(last) = entries.last() {
+                let round = self.rounds.entry((node, message.to.value())).or_default();
+                *round = if round.0 == term { *round } else { (term, last.at.index, 0) };
+            }
             for entry in entries.iter().filter(|entry| entry.at.term == term) {
                 if let Content::Change(change) = &entry.content
                     && self.last_change.is_none_or(|last| (last.term, last.index) < (term, entry.at.index))
@@ -77,6 +89,15 @@ impl Disruption {
     pub fn leads(&mut self, node: u64, term: Term, members: &Membership) -> Verdict {
         let proposed = self.proposed.take_if(|(leader, change)| *leader == node && *change != Change::Leave);
         let Some(most) = self.heartbeats_max else { return Ok(()) };
+        let lags = |learner: &NodeId| {
+            self.rounds.get(&(node, learner.value())).is_some_and(|round| round.0 == term && round.2 > most)
+        };
+        if let Some(learner) = proposed.iter().flat_map(|(_, change)| change.promoted()).find(lags) {
+            return broken(
+                Rule::Disruption,
+                format!("node {node} promotes node {learner}, which has lagged for {most} heartbeats"),
+            );
+        }
         let is_silent = |(of, count): &(Term, u64)| *of == term && *count > most;
         if !self.unanswered.range((node, 0)..=(node, u64::MAX)).any(|(_, count)| is_silent(count)) {
             return Ok(());

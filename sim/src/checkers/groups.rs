@@ -178,6 +178,25 @@ pub fn judge_owners(changes: &[Change<Entry>]) -> Verdict {
     Ok(())
 }
 
+/// Checks that only members commit positions (KIP-447). `sessions` has the session of each transaction that has one.
+pub fn judge_commits(changes: &[Change<Entry>], sessions: &BTreeMap<LogIndex, LogIndex>) -> Verdict {
+    let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
+    let (members, positions, mut joined) = (keys.members(), keys.positions(), BTreeMap::new());
+    for Change { at, key, after, .. } in changes {
+        if members.contains(key) {
+            joined.insert(key, after.as_ref().and_then(|entry| entry.session));
+        } else if let Some(session) = sessions.get(at).filter(|_| positions.contains(key))
+            && !joined.values().any(|member| *member == Some(*session))
+        {
+            return broken(
+                Rule::Groups,
+                format!("at index {at}, session {session} commits, and is no member"),
+            );
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

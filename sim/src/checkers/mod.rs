@@ -64,6 +64,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::id::{LogIndex, NodeId, PartitionId, Term};
+use rivven_cluster::kv::SYSTEM_KEYS;
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Output, Peer, Reply, WriteBatch};
 use rivven_cluster::partition::metadata::Metadata;
@@ -702,6 +703,13 @@ impl Checkers {
                 format!("node {node} saves a snapshot of which a restore loses a part"),
             );
         }
+        let own = &snapshot.state[..snapshot.state.len() - state.len()];
+        if cluster.metadata().feature_level() < SYSTEM_KEYS && !own.ends_with(&cluster.metadata_snapshot()) {
+            self.broken(
+                Rule::Features,
+                format!("node {node} saves a section after the metadata, which its feature level lacks"),
+            );
+        }
         if !self.expects_unreadable_state {
             return;
         }
@@ -861,6 +869,7 @@ impl Checkers {
                 coordination.executed(command);
             }
         }
+        self.commands.settled(node);
     }
 
     /// Checks the rules of the application on the state machine of `node`.

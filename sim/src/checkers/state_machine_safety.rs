@@ -22,6 +22,8 @@ pub struct StateMachineSafety {
     reached: BTreeMap<u64, (LogIndex, LogIndex)>,
     /// Index of each command, by the hash of the command. No two commands with a ticket are equal.
     places: BTreeMap<u128, LogIndex>,
+    /// Index of a snapshot that a node has installed in this step. It may have applied earlier commands before that.
+    installed: BTreeMap<u64, LogIndex>,
     /// Range of indexes whose commands were lost when the cluster continued with one node.
     lost: Option<(LogIndex, LogIndex)>,
 }
@@ -30,6 +32,7 @@ impl StateMachineSafety {
     /// Records that `node` started. Its state machine begins after its snapshot.
     pub fn started(&mut self, node: u64, snapshot: Option<LogIndex>) {
         let start = snapshot.unwrap_or_default();
+        self.installed.remove(&node);
         self.reached.insert(node, (start, start));
     }
 
@@ -55,8 +58,13 @@ impl StateMachineSafety {
 
     /// Records a batch that `node` writes. A snapshot in it replaces the state machine.
     pub fn write(&mut self, node: u64, batch: &WriteBatch) {
-        if let Some(snapshot) = &batch.snapshot {
-            self.started(node, Some(snapshot.at.index));
+        self.installed.extend(batch.snapshot.as_ref().map(|snapshot| (node, snapshot.at.index)));
+    }
+
+    /// Records that all commands of a step of `node` have been checked.
+    pub fn settled(&mut self, node: u64) {
+        if let Some(snapshot) = self.installed.remove(&node) {
+            self.started(node, Some(snapshot));
         }
     }
 
@@ -65,6 +73,9 @@ impl StateMachineSafety {
         let Executed { index, command, .. } = executed;
         let index = *index;
         let violation = |what: String| broken(Rule::StateMachineSafety, what);
+        if self.installed.get(&node).is_some_and(|snapshot| *snapshot < index) {
+            self.settled(node);
+        }
         let (_, reached) = self.reached.entry(node).or_default();
         if *reached >= index {
             return violation(format!("node {node} went back to index {index}"));

@@ -13,17 +13,20 @@ use rivven_cluster::history::Change;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::kv::{
-    Command, Entry, Outcome, Page, Range, Refusal, Transacted, Transaction, decode_answer,
+    Command, Entry, Operation, Outcome, Page, Range, Refusal, Transacted, Transaction, decode_answer,
 };
 
 pub use self::model::Applied;
 use self::model::{Model, Replay};
 use super::{Rule, Verdict, broken};
+use crate::workload::coordination::is_account;
 
 /// The results that follow from the log, and those that state machines and clients have seen.
 #[derive(Clone, Default)]
 pub struct Transactions {
     model: Model,
+    /// Indexes of the transactions on accounts, by the unique value that each one writes.
+    executions: BTreeMap<Bytes, Vec<LogIndex>>,
     /// Answer to each transaction.
     answers: BTreeMap<LogIndex, Result<Transacted, Refusal>>,
     /// Answers of the first state machine that executed each transaction. The others have the same ones.
@@ -89,7 +92,15 @@ pub struct Times {
 impl Transactions {
     /// Executes a transaction.
     pub fn execute(&mut self, applied: Applied, transaction: Transaction) {
-        self.answers.insert(applied.at, self.model.transact(applied, transaction));
+        let first = transaction.then.first().cloned();
+        let answer = self.model.transact(applied, transaction);
+        // A client may repeat a transaction that was refused.
+        if let Some(Operation::Put { key, value, .. }) = first.filter(|_| answer.is_ok())
+            && is_account(&key)
+        {
+            self.executions.entry(value).or_default().push(applied.at);
+        }
+        self.answers.insert(applied.at, answer);
     }
 
     /// Executes a plain command.
@@ -140,6 +151,12 @@ impl Transactions {
     /// Checks all answers. The log was read up to `read`, and some state machine has applied it up to `applied`.
     pub fn judge(&self, read: LogIndex, applied: LogIndex) -> Verdict {
         self.judge_answers(read, applied)?;
+        if let Some(indexes) = self.executions.values().find(|indexes| indexes.len() > 1) {
+            return broken(
+                Rule::Transactions,
+                format!("one transaction was executed at the indexes {indexes:?}"),
+            );
+        }
         self.judge_scans(read)?;
         self.judge_reads(read)?;
         self.judge_order()
@@ -247,7 +264,7 @@ impl Transactions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rivven_cluster::kv::{KeyValue, Operation, Scan, TRANSACTIONS, Test};
+    use rivven_cluster::kv::{KeyValue, Scan, TRANSACTIONS, Test};
     use rivven_cluster::state_machine::{Context, StateMachine};
 
     const SESSION: LogIndex = LogIndex::new(2);

@@ -177,6 +177,26 @@ impl Plan<'_> {
                 if shortest < 150 { stream.between(shortest, 150) } else { stream.between(150, longest) };
             let ends = (now + lasts).min(until.max(now + 150));
             self.add(Window { id: 0, begins: now, ends, fault });
+            if kind == FaultKind::Removal && stream.chance(2, 3) {
+                self.hinder_removal(stream, node, (now, ends));
+            }
+        }
+    }
+
+    /// Makes a removal unsafe for a while: a minority of other nodes is cut off, or the learner that is to take over is slow.
+    fn hinder_removal(&mut self, stream: &mut Stream, node: u64, (now, ends): (u64, u64)) {
+        let (nodes, begins) =
+            (self.shape.nodes, now.saturating_sub(stream.between(2000, 4000)).max(QUIET_START).min(now));
+        if nodes > self.shape.founders() && stream.chance(1, 2) {
+            return self.add(Window {
+                id: 0,
+                begins,
+                ends,
+                fault: Fault::SlowSync { node: nodes, most: 5000 },
+            });
+        }
+        for other in (0..(nodes - 1) / 2).map(|step| (node + step) % nodes + 1) {
+            self.add(Window { id: 0, begins, ends, fault: Fault::Isolation { node: other } });
         }
     }
 

@@ -33,7 +33,9 @@ pub fn add_operation(
 ) {
     let is_possible =
         |kind: &FaultKind| (FaultKind::Recovery..=FaultKind::WallClock).contains(kind) && kind.is_of(world);
-    let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().filter(is_possible).collect();
+    // A loss of data concerns every feature, so these two get twice as many runs.
+    let losses = [FaultKind::Recovery, FaultKind::Restore];
+    let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().chain(losses).filter(is_possible).collect();
     let place = variant * u64::try_from(kinds.len()).unwrap_or_default() / VARIANTS;
     let Some(kind) = usize::try_from(place).ok().and_then(|place| kinds.get(place)) else { return };
     let mut plan = Plan::new(stream, shape, faults);

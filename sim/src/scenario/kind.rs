@@ -28,9 +28,9 @@ pub enum Kind {
 /// Number of runs of each kind in a thousand. They follow from the costs of a run, in processor time relative to a short
 /// one: 2 for maintenance, 3 for redb, 4 for an operation, 5 for everything, 7 for a long one, and about 40 for a large one.
 const PURE: [(Kind, u64); 7] = [
-    (Kind::Short, 711),
-    (Kind::Long, 30),
-    (Kind::Operation, 50),
+    (Kind::Short, 686),
+    (Kind::Long, 20),
+    (Kind::Operation, 85),
     (Kind::Redb, 50),
     (Kind::Large, 4),
     (Kind::Maintenance, 130),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rivven_cluster::driver::{Folder, Owner, ReadOnly, SegmentStorage, Storage as _, StorageError};
 use rivven_cluster::formation::FormationState;
-use rivven_cluster::id::PartitionId;
+use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::Durable;
 use rivven_cluster::partition::log::{Log, Logs, Stored};
 use rivven_cluster::partition::replica::producers::Sequel;
@@ -32,6 +32,7 @@ pub(crate) fn with_batches<F: Folder>(
         ("formation state", resumed.standing == whole.standing || is_marked),
         ("snapshot", resumed.snapshot == whole.snapshot),
         ("entries", resumed.entries == whole.entries),
+        ("high watermarks", watermarks(&resumed.logs).eq(watermarks(&whole.logs))),
         ("hard state", resumed.hard_state == whole.hard_state),
     ];
     if let Some((what, _)) = equal.into_iter().find(|(_, is_equal)| !is_equal) {
@@ -40,10 +41,16 @@ pub(crate) fn with_batches<F: Folder>(
     Ok(with_listed(resumed, &whole.logs))
 }
 
-/// Checks that a start has found logs with the offsets and epochs of these batches.
+/// Checks that a start has found logs with the offsets and epochs of these batches. A high watermark may be lower, because a
+/// damaged record may have held it.
 pub(crate) fn has_extents(resumed: &Durable, listed: &Logs<()>) -> bool {
-    let extent = |log: Stored| (log.partition, log.start, log.end, log.high_watermark, log.epochs);
+    let extent = |log: Stored| (log.partition, log.start, log.end, log.epochs);
     resumed.logs.stored().into_iter().map(extent).eq(listed.stored().into_iter().map(extent))
+        && watermarks(&resumed.logs).zip(watermarks(listed)).all(|(found, written)| found <= written)
+}
+
+fn watermarks<T>(logs: &Logs<T>) -> impl Iterator<Item = Offset> {
+    logs.iter().map(|(_, log)| log.high_watermark())
 }
 
 /// Adds the batches that a store has to what it has found at a start.
@@ -52,11 +59,16 @@ pub(crate) fn has_extents(resumed: &Durable, listed: &Logs<()>) -> bool {
 ///
 /// If its summaries do not follow from them.
 pub(crate) fn with_listed(mut resumed: Durable, listed: &Logs<()>) -> Durable {
-    let summaries = resumed.logs.stored();
+    let extents = |logs: Vec<Stored>| {
+        Vec::from_iter(
+            logs.into_iter().map(|log| (log.partition, log.start..log.end, log.high_watermark, log.epochs)),
+        )
+    };
     assert!(
         has_extents(&resumed, listed),
-        "a start finds {summaries:?}, but the store has {:?}",
-        listed.stored()
+        "a start finds {:?}, but the store has {:?}",
+        extents(resumed.logs.stored()),
+        extents(listed.stored())
     );
     for (partition, log) in listed.iter() {
         let found = resumed.logs.get_mut(partition).expect("it has a summary");

@@ -5,7 +5,7 @@
 
 mod requests;
 
-use rivven_cluster::id::{NodeId, PartitionId};
+use rivven_cluster::id::{NodeId, PartitionId, TopicId};
 use rivven_cluster::partition::metadata::{
     Command, Election, FEATURE_LEVEL, Metadata, Partition, PlanPart, Recovery, TopicSpec,
 };
@@ -35,7 +35,13 @@ pub fn draw_command(metadata: &Metadata, choices: &mut Stream) -> Option<Command
     match choices.below(16) {
         0..=2 => create(metadata, format!("topic-{}", choices.below(TOPICS_MAX)), choices),
         3 if choices.below(3) == 0 => Some(Command::DeleteTopic { topic: found?.0.topic }),
-        3 | 4 => extend(metadata, found?.0),
+        3 | 4 => extend(
+            metadata,
+            metadata
+                .topic_named(FIRST_TOPIC)
+                .filter(|_| choices.chance(1, 2))
+                .map_or(found?.0.topic, |(topic, _)| topic),
+        ),
         5 | 6 => drain(metadata, choices),
         7 => plan(metadata),
         8 if choices.below(2) == 0 => Some(Command::CancelPlan { plan: metadata.plan()?.id }),
@@ -122,12 +128,12 @@ fn keep(choices: &mut Stream) -> Retention {
     Retention { bytes, seconds }
 }
 
-fn extend(metadata: &Metadata, partition: PartitionId) -> Option<Command> {
-    let topic = metadata.topic(partition.topic)?;
+fn extend(metadata: &Metadata, id: TopicId) -> Option<Command> {
+    let topic = metadata.topic(id)?;
     let from = u32::try_from(topic.partitions.len()).ok().filter(|from| *from < 12)?;
     let (name, replicas) = (&topic.spec.name, topic.spec.replicas);
     let assignments = planning::assign(metadata, name, (from, 1), replicas).ok()?;
-    Some(Command::AddPartitions { topic: partition.topic, from, assignments })
+    Some(Command::AddPartitions { topic: id, from, assignments })
 }
 
 /// Starts or ends the draining of a node. Only one node drains at a time.

@@ -48,6 +48,11 @@ pub fn is_transaction(command: &[u8]) -> bool {
         && !command.windows(UNMODELLED.len()).any(|part| part == UNMODELLED.as_bytes())
 }
 
+/// Checks whether a key of the store is that of an account.
+pub(crate) fn is_account(key: &[u8]) -> bool {
+    key.strip_prefix(PREFIX.as_bytes()).is_some_and(|rest| rest.starts_with(b"account "))
+}
+
 /// Decodes a command, if it is a transaction of this workload.
 pub fn transaction_in(command: &[u8]) -> Option<Transaction> {
     codec::decode(command.get(1..).filter(|_| is_transaction(command))?).ok()

@@ -7,7 +7,8 @@ use core::time::Duration;
 use std::sync::Arc;
 
 use rivven_cluster::client::{
-    ClientError, GroupFailure, GroupPositions, GroupRecords, GroupSettings, RecordPosition, StartAt,
+    ClientError, GroupFailure, GroupKeys, GroupPositions, GroupRecords, GroupSettings, RecordPosition,
+    StartAt,
 };
 use rivven_cluster::kv::{Operation, Transaction};
 use rivven_cluster::node::Caller;
@@ -110,7 +111,7 @@ impl Plan {
             if !actor.is_over() && actor.one_in(80) {
                 break;
             }
-            if actor.fails_one_in(80) {
+            if actor.fails_one_in(30) {
                 self.administer(actor, client, &manager).await;
             }
         }
@@ -148,12 +149,13 @@ impl Plan {
         actor.report(Act::Delivered(Delivery::Processed { partition, offsets, how }));
     }
 
-    /// Inspects the group as an operator does. Rewinds it, if its records may come again.
+    /// Inspects the group as an operator does. Rewinds it if its records may come again, or else removes its members.
     async fn administer(self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
         let positions = GroupPositions::new(Arc::clone(manager), GROUP, FIRST_TOPIC);
         let _ =
             tokio::join!(biased; GroupPositions::list(client), positions.committed(), positions.members());
         if self.guarantee != Guarantee::AtLeastOnce || self.begins_at_end {
+            let _ = client.transact(&GroupKeys::new(GROUP, FIRST_TOPIC).fence()).await;
             return;
         }
         if actor.one_in(3) {

@@ -77,7 +77,9 @@ pub(super) async fn open_manager(
 fn choose(actor: &Actor, manager: &PartitionManager) -> Option<(String, u32)> {
     manager.with_metadata(|metadata| {
         let (_, topic) = actor.pick(metadata.topics())?;
-        let number = actor.below(u64::try_from(topic.partitions.len()).ok()?.max(1));
+        let count = u64::try_from(topic.partitions.len()).ok()?.max(1);
+        // The last partition may be new, and get records before its readers know it.
+        let number = if actor.one_in(4) { count - 1 } else { actor.below(count) };
         Some((topic.spec.name.clone(), u32::try_from(number).ok()?))
     })
 }

@@ -112,8 +112,12 @@ impl Accountant<'_> {
         match actor.below(8) {
             0 => transaction = transaction.when(keys.account(actor), Test::UnchangedAfter(self.known_at)),
             1 => transaction = transaction.otherwise(put(from)),
-            2 if !keys.has_prefix() => {
-                transaction = transaction.then(put(Bytes::from(format!("{SYSTEM_PREFIX}note"))))
+            2 | 3 if !keys.has_prefix() => {
+                let note = format!("{SYSTEM_PREFIX}note");
+                transaction = transaction
+                    .then(put(note.clone().into()))
+                    .then(Operation::put(note.clone(), ""))
+                    .then(Operation::put(note, ""));
             }
             _ => {}
         }

@@ -193,8 +193,9 @@ impl<A: Application> World<A> {
         else {
             return;
         };
-        let input = (host.disk.disk_faults() == DiskFaults::default() && host.disk.regains_room())
-            .then(|| machine.room_is_back());
+        let faults = DiskFaults { drops_pages: false, ..host.disk.disk_faults() };
+        let input =
+            (faults == DiskFaults::default() && host.disk.regains_room()).then(|| machine.room_is_back());
         reachable!(self.marks, OnlyDeletions);
         self.queue.push(self.now + ROOM_INTERVAL, Event::Room { node, process });
         input.into_iter().for_each(|input| self.deliver(node, input));

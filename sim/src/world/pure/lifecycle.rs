@@ -1,7 +1,7 @@
 //! Starts and ends the processes of the pure world.
 
 use rivven_cluster::ledger::ClusterState;
-use rivven_cluster::node::{Durable, Halt, Node, StartError};
+use rivven_cluster::node::{Durable, Halt, StartError};
 use rivven_cluster::state_machine::OtherRules;
 
 use super::addresses::address;
@@ -183,12 +183,6 @@ impl<A: Application> World<A> {
     pub(super) fn has_halted(&mut self, node: u64, halt: &Halt) {
         if matches!(halt, Halt::ReadFailed { .. }) && self.host(node).disk.verify_at_next_start() {
             self.checkers.suspect(self.roster.id(node));
-        }
-        let machine = self.host(node).process.as_ref().and_then(Process::node);
-        if matches!(halt, Halt::SnapshotFailed { .. }) && machine.is_some_and(Node::accepts_only_deletions) {
-            let what =
-                format!("the node on host {node} has started on a full disk, and halts for a snapshot");
-            self.checkers.broken(Rule::Invariant, what);
         }
         self.end_process(node, Cut::Killed);
         match halt {

@@ -12,12 +12,16 @@ use super::event::{Attempt, Event};
 use super::links::Parcel;
 use super::{MICROSECOND, MILLISECOND, World, client_key};
 use crate::checkers::Told;
+use crate::runtime::choice::Draw;
 use crate::workload::app::Application;
 
 /// Time after which a connection without contact breaks, in nanoseconds.
 pub(super) const IDLE: u64 = 2000 * MILLISECOND;
 /// Delays after which a lost packet is sent again, in milliseconds.
 const RETRANSMISSIONS: [u64; 4] = [0, 100, 300, 700];
+
+/// While the network has a fault, the stream of one in this many commands stalls.
+const STALL_IN: u64 = 16;
 
 /// What the reply to a request claims about committed records.
 #[derive(Clone, Copy)]
@@ -68,9 +72,11 @@ impl<A: Application> World<A> {
         let arrival = RETRANSMISSIONS
             .iter()
             .find_map(|delay| Some(self.cross(path, at, length)? + delay * MILLISECOND));
+        let stall = self.stall(&parcel);
         match (parcel, arrival) {
+            (Parcel::Reply(attempt, _), Some(_)) if stall > 0 => self.connection_breaks(attempt, stall),
             (Parcel::Request(attempt, request, _), Some(at)) => {
-                self.queue.push(at, Event::Request { node: attempt.node, attempt, request })
+                self.queue.push(at + stall, Event::Request { node: attempt.node, attempt, request })
             }
             (Parcel::Reply(attempt, reply), Some(at)) => {
                 self.queue.push(at, Event::Answer { attempt, outcome: Ok(reply) })
@@ -86,6 +92,21 @@ impl<A: Application> World<A> {
             }
             (Parcel::Message(..), _) => unreachable!("messages between nodes are not sent again"),
         }
+    }
+
+    /// Returns the time for which the stream of a command stalls while others overtake it, which is 0 for most. An answer on
+    /// such a stream is lost.
+    fn stall(&mut self, parcel: &Parcel) -> u64 {
+        let (Parcel::Request(attempt, Request::Propose(_), _) | Parcel::Reply(attempt, Reply::Done { .. })) =
+            parcel
+        else {
+            return 0;
+        };
+        let key = client_key(attempt.client);
+        let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
+            && !self.network_faults.active().is_empty()
+            && self.choices.stream(Draw::Stall, key).chance(1, STALL_IN);
+        if stalls { self.pause(key, 20, 500) } else { 0 }
     }
 
     /// Lets a client learn after some time that the connection of its request is lost.
