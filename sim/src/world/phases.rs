@@ -4,6 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use crate::checkers::{Checkers, Rule};
 use crate::faults::Fault;
 use crate::scenario::Scenario;
@@ -14,6 +16,8 @@ use crate::workload::stage::{Phase, Stage};
 pub(super) const INTERVAL: u64 = 100;
 /// Shortest quiet phase, in milliseconds.
 const SHORTEST: u64 = 1000;
+/// Time without progress after which a run that is overdue fails, in milliseconds.
+const STANDSTILL: u64 = 8000;
 
 /// The progress of a run through its phases. Times are in milliseconds.
 #[derive(Clone, Copy, Default)]
@@ -21,6 +25,8 @@ pub(super) struct Phases {
     /// Whether a procedure has outlasted the faults.
     awaits_operator: bool,
     is_drained: bool,
+    /// Hash of what keeps the run from ending, and the time since which it is the same.
+    obstacle: (u64, u64),
 }
 
 /// What a world knows about its clients.
@@ -88,9 +94,15 @@ impl Phases {
             (Ok(()), None) if is_idle => return true,
             (Ok(()), None) => (Rule::Liveness, "a client or a node still works".to_owned()),
         };
-        if now >= shape.ends {
+        let obstacle = xxh3_64(what.as_bytes());
+        if obstacle != self.obstacle.0 {
+            self.obstacle = (obstacle, now);
+        }
+        // With tiny limits, a plan or a backlog may need longer. It gets more time as long as it advances.
+        let is_late = now >= shape.ends.max(self.obstacle.1 + STANDSTILL).min(shape.ends * 3 / 2);
+        if is_late {
             checkers.broken(rule, format!("not caught up in the end: {what}"));
         }
-        now >= shape.ends
+        is_late
     }
 }

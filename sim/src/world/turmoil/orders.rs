@@ -4,6 +4,7 @@ use turmoil::Sim;
 
 use super::host::host_name;
 use super::run::Run;
+use crate::faults::Fault;
 use crate::reachable;
 use crate::runtime::lock::lock;
 use crate::storage::block_device::Cut;
@@ -35,6 +36,24 @@ where
         }
         let phase = self.phases.at(&self.scenario.shape, self.now);
         self.shared.stage.show(self.now * 1_000_000, &lock(&self.shared.checkers), phase);
+    }
+
+    /// Restarts the hosts that are to run another version from now on. One that is down gets it at its next start.
+    pub(super) fn change_versions(&mut self, sim: &mut Sim<'_>) {
+        let (now, faults) = (self.now, &self.scenario.faults);
+        let is_paused = |node| {
+            faults.iter().any(|window| {
+                window.fault == Fault::Pause { node } && (window.begins..=window.ends).contains(&now)
+            })
+        };
+        let due: Vec<_> =
+            self.version_changes.extract_if(.., |(at, host)| *at <= now && !is_paused(*host)).collect();
+        for (_, host) in due {
+            if self.runs(host) && self.stopping != Some(host) {
+                self.crash(sim, host, Cut::Killed);
+                sim.bounce(host_name(host));
+            }
+        }
     }
 
     fn runs(&self, host: u64) -> bool {

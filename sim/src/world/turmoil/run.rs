@@ -82,6 +82,8 @@ pub(super) struct Run<A> {
     images: BTreeMap<usize, Image>,
     pub(super) operation: Operation,
     pub(super) phases: Phases,
+    /// Restarts with another version that are still to come, each with its time and its host.
+    pub(super) version_changes: Vec<(u64, u64)>,
     /// Host whose node is shutting down on an operator's order.
     pub(super) stopping: Option<u64>,
     pub(super) now: u64,
@@ -121,9 +123,11 @@ where
             stop: Arc::default(),
         });
         let hardware = hardware.collect();
+        let roster = Roster::new(scenario, &app);
+        let version_changes = roster.version_changes();
         let shared = Shared {
             seed,
-            roster: Arc::new(Mutex::new(Roster::new(scenario, &app))),
+            roster: Arc::new(Mutex::new(roster)),
             stage: Stage::new(&shape, &scenario.faults),
             enrolled: Arc::default(),
             shape,
@@ -151,6 +155,7 @@ where
             operation: Operation::default(),
             phases: Phases::default(),
             stopping: None,
+            version_changes,
             now: 0,
             undecided: false,
         }
@@ -254,6 +259,7 @@ where
         self.carry_out_due_crashes(sim);
         self.go_on_with_operation(sim);
         self.help_to_form(sim);
+        self.change_versions(sim);
         let due: Vec<u64> =
             self.returning.iter().filter(|(_, at)| **at <= self.now).map(|(node, _)| *node).collect();
         for node in due {
