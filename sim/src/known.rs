@@ -20,13 +20,22 @@ pub struct KnownFailure {
 }
 
 /// All known failures.
-pub const ALL: &[KnownFailure] = &[KnownFailure {
-    name: "unasked-quarantine",
-    cause: "a damaged record that shares its checksum with Raft entries makes a start discard the whole store, whatever other nodes do",
-    seed: 1097,
-    rule: Rule::Rebuild,
-    words: "for a record next to state of Raft",
-}];
+pub const ALL: &[KnownFailure] = &[
+    KnownFailure {
+        name: "unasked-quarantine",
+        cause: "a damaged record that shares its checksum with Raft entries makes a start discard the whole store, whatever other nodes do",
+        seed: 1097,
+        rule: Rule::Rebuild,
+        words: "for a record next to state of Raft",
+    },
+    KnownFailure {
+        name: "copies-behind-copies",
+        cause: "each late or repeated rejection makes a leader send its entries again, behind the copies that still wait on a slow link",
+        seed: 4098,
+        rule: Rule::Efficiency,
+        words: "are distinct while messages are out of order",
+    },
+];
 
 /// Returns the known failure that a violation shows.
 pub(crate) fn find(violation: &Violation) -> Option<&'static KnownFailure> {

@@ -102,6 +102,10 @@ pub use self::timing::{Timing, TimingError};
 #[deprecated(note = "renamed to `SoftState`")]
 pub type Standing = SoftState;
 
+/// Maximum number of committed entries that a node may have yet to apply when it takes over the leadership. raft-rs reads
+/// them all in one step before it campaigns, and the node could not serve before it has applied them.
+const SUCCESSOR_BACKLOG_MAX: u64 = 100_000;
+
 /// One member of a Raft group, as a sans-IO [`Machine`].
 ///
 /// The [module documentation](self) lists its invariants and the duties of its caller.
@@ -300,6 +304,12 @@ impl Raft {
                 let nearer = self.raw.raft.term.saturating_add(guard::TERM_LEAP_MAX);
                 self.raw.raft.become_follower(nearer, raft::INVALID_ID);
             }
+            return;
+        }
+        let Indexes { commit, applied, .. } = self.indexes();
+        if message.body == Body::TimeoutNow
+            && commit.value().saturating_sub(applied.value()) > SUCCESSOR_BACKLOG_MAX
+        {
             return;
         }
         self.promise.renew_if_asked(self.now, self.raw.raft.term, &message);

@@ -144,7 +144,9 @@ impl Coordination {
         for session in self.leases.pass(index, entry, self.level, self.now) {
             self.transactions.session_ended(index, session);
         }
-        let Some((ticket, command)) = command_in(entry) else { return self.leases.open(index, entry) };
+        let Some((ticket, command)) = command_in(entry) else {
+            return self.leases.open(index, entry, self.level);
+        };
         let renewed = ticket.map(|ticket| self.leases.renew(index, &ticket, command, self.level));
         if let (Some(Renewed::Ends), Some(ticket)) = (renewed, ticket) {
             self.transactions.session_ended(index, ticket.session);

@@ -158,7 +158,9 @@ fn print(scenario: &Scenario, report: &Report, replay: &str) {
         report.restarts
     );
     if report.forgiven {
-        println!("a disk lost synced data; from then on, only `invariant` and `stored` were checked");
+        println!(
+            "a disk lost synced data, or another fault that Raft does not tolerate occurred; most invariants were not checked after it"
+        );
     }
     match &report.violation {
         None => println!("no violation"),

@@ -75,6 +75,9 @@ impl Arguments {
 
 /// Runs the sweep.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
+    if let Some(kind) = arguments.only.iter().find(|kind| !kind.is_of(arguments.world)) {
+        return Err(format!("the {} world has no fault {kind}; choose another --world", arguments.world));
+    }
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     let without: BTreeSet<FaultKind> = arguments.without.iter().copied().collect();
     let order = Order {
@@ -97,6 +100,9 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let summary = sweep(&order, |scenario, report| {
         if arguments.hashes {
             bar.suspend(|| println!("seed {}: trace-hash: {:016x}", scenario.seed, report.hash));
+        }
+        if let Some(known) = report.known_failure {
+            bar.suspend(|| println!("seed {}: known failure {}", scenario.seed, known.name));
         }
         if let Some(violation) = &report.violation {
             let (seed, replay) = (scenario.seed, super::replay(scenario));

@@ -124,6 +124,14 @@ impl Shape {
         self.records_flights = stream.chance(1, 16);
     }
 
+    /// Returns a knob whose value is lower than any that a seed draws, and that minimum.
+    pub(super) fn knob_below_minimum(&self) -> Option<(Knob, u64)> {
+        let is_low = |(knob, least, _): &(Knob, u64, u64)| {
+            self.knobs.get(knob).is_some_and(|value| u64::from(value.get()) < *least)
+        };
+        KNOBS.into_iter().find(is_low).map(|(knob, least, _)| (knob, least))
+    }
+
     /// Lowers a random subset of the limits, in two of three runs.
     pub fn lower_limits(&mut self, stream: &mut Stream) {
         let share = *pick(stream, &[0, 3, 7]);

@@ -204,6 +204,9 @@ impl Scenario {
         if let Err(error) = shape.timing().validate() {
             return senseless(error.to_string());
         }
+        if let Some((knob, least)) = shape.knob_below_minimum() {
+            return senseless(format!("the knob {knob:?} must be at least {least}"));
+        }
         let ranges = [shape.think, shape.message_micros, shape.write_micros];
         if let Some((low, high)) = ranges.into_iter().find(|(low, high)| low >= high) {
             return senseless(format!("the range from {low} to {high} is empty"));
@@ -267,7 +270,11 @@ impl Scenario {
             if self.shape.lease_reads && !is_safe_for_leases(&window.fault) {
                 return senseless(format!("fault {}: leases for reads need a steadier clock", window.id));
             }
-            let removed = if let Fault::JointRemoval { nodes } = &window.fault { nodes.len() } else { 0 };
+            let removed = if let Fault::JointRemoval { nodes } = &window.fault {
+                nodes.len()
+            } else {
+                usize::from(kind == FaultKind::ScaleDown)
+            };
             if u64::try_from(removed).unwrap_or(u64::MAX) >= shape.founders() {
                 return senseless(format!("fault {} removes all founders", window.id));
             }

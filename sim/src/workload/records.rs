@@ -142,6 +142,8 @@ async fn send(actor: Actor, producer: Arc<Producer>, acks: Acks, partition: Opti
 struct Reading {
     consumer: Consumer,
     due: Option<Offset>,
+    /// Partition of the offset to which it has last moved. The topic may have been replaced since.
+    sought_in: Option<PartitionId>,
 }
 
 /// Reads the next records of a random partition, again and again.
@@ -153,7 +155,7 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                 let start = actor.pick([StartAt::Earliest, StartAt::Earliest, StartAt::Latest]);
                 let consumer =
                     Consumer::new(Arc::clone(&manager), &topic, number, start.unwrap_or(StartAt::Earliest));
-                Reading { consumer, due: None }
+                Reading { consumer, due: None, sought_in: None }
             };
             let reading = readings.entry((topic.clone(), number)).or_insert_with(open);
             match (actor.below(20), reading.consumer.position().cloned()) {
@@ -163,7 +165,7 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                 (1, Some(position)) => {
                     let offset = Offset::new(actor.below(position.offset().value() + 1));
                     reading.consumer.seek(StartAt::Offset(offset));
-                    reading.due = Some(offset);
+                    (reading.due, reading.sought_in) = (Some(offset), Some(position.partition()));
                 }
                 (2, _) => drop(reading.consumer.offsets().await),
                 (_, _) => reading.read(&actor).await,
@@ -196,7 +198,11 @@ impl Reading {
                     Some(Discontinuity::Deleted { start, .. }) => {
                         actor.report(Act::Told(Told::Trimmed { partition, start }))
                     }
-                    Some(Discontinuity::Differs { .. }) => actor.report(Act::Told(Told::Diverged(partition))),
+                    Some(Discontinuity::Differs { .. })
+                        if self.sought_in.take().is_none_or(|sought| sought == partition) =>
+                    {
+                        actor.report(Act::Told(Told::Diverged(partition)))
+                    }
                     Some(_) => {}
                     None => self.consumer.seek(StartAt::Earliest),
                 }

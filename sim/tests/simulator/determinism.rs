@@ -130,6 +130,17 @@ fn turmoil_world_is_deterministic_within_and_across_processes() {
     assert_that_seeds_repeat(WorldKind::Turmoil, 2);
 }
 
+#[test]
+fn joining_with_a_token_is_deterministic() {
+    let joins = |scenario: &Scenario| scenario.faults.iter().any(|window| window.fault == Fault::ScaleUp);
+    let scenario = (1..)
+        .map(|seed| Scenario::draw(seed, WorldKind::Turmoil))
+        .find(joins)
+        .expect("some seeds add a node");
+    let [first, second] = [(); 2].map(|()| rivven_sim::world::run(&scenario, Options::default()).hash);
+    assert_eq!(first, second);
+}
+
 /// Whoever goes on from an image goes on as if nothing had happened (the second law of flights). Tries it at random
 /// moments of a run, with all nodes: while they write, elect, copy snapshots, and after each crash and restart.
 #[test]

@@ -38,9 +38,12 @@ pub(in crate::node) struct Forwards {
     /// Proposals to forward with the next drain, to the leader and in the term of `bound_for`.
     leaving: Vec<(CallId, Proposal)>,
     bound_for: Option<(NodeId, Term)>,
-    /// Call numbers that were received in a term, for each node and its last known boot number.
-    heard: (Term, BTreeMap<NodeId, (BootId, BTreeSet<u64>)>),
+    /// Call numbers that were received in a term, for each store of a node, with its last known boot number.
+    heard: (Term, BTreeMap<Store, (BootId, BTreeSet<u64>)>),
 }
+
+/// A node, and the upper half of its boot numbers. A node that has lost its store draws a new boot number, which may be lower.
+type Store = (NodeId, u64);
 
 impl Forwards {
     /// Records a forwarded proposal of this term. Returns whether it is the first copy.
@@ -48,7 +51,7 @@ impl Forwards {
         if self.heard.0 != term {
             self.heard = (term, BTreeMap::new());
         }
-        let (boot, numbers) = self.heard.1.entry(from).or_default();
+        let (boot, numbers) = self.heard.1.entry((from, call.boot.value() >> 32)).or_default();
         if *boot > call.boot {
             return false;
         }
@@ -195,4 +198,21 @@ impl Part for Forwards {
 fn reply_unknown(cx: &mut Context, id: RequestId) {
     let reply = cx.unknown();
     cx.reply(id, reply);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rebuilt_node_with_a_lower_boot_number_can_forward() {
+        let (mut forwards, node) = (Forwards::default(), NodeId::new(2).unwrap());
+        let mut is_new =
+            |boot| forwards.is_new(Term::new(3), node, CallId { node, boot: BootId::new(boot), number: 1 });
+        assert!(is_new(7 << 59) && is_new(5 << 59) && is_new((5 << 59) + 1));
+        assert!(
+            !is_new(7 << 59) && !is_new(5 << 59) && !is_new((5 << 59) + 1),
+            "copies are still recognized"
+        );
+    }
 }

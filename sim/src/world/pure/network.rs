@@ -7,7 +7,7 @@ use super::event::Event;
 use super::links::{Parcel, Sent};
 use super::{MICROSECOND, World, link_key};
 use crate::checkers::{Rule, level_of};
-use crate::faults::{Damage, Fate, Fault, FaultKind, Host};
+use crate::faults::{Damage, Fate, Fault, FaultKind, Host, Window};
 use crate::observe::trace::Record;
 use crate::reachable;
 use crate::workload::app::Application;
@@ -43,8 +43,18 @@ impl<A: Application> World<A> {
                 reachable!(self.marks, LinkQueued);
                 due.into_iter().for_each(|at| self.queue.push(at, Event::LinkFree { path }));
                 if let Some(what) = link.waste(kbits) {
-                    self.checkers
-                        .broken(Rule::Efficiency, format!("from host {} to {}, {what}", path.0, path.1));
+                    let is_shuffled = |window: &Window| {
+                        matches!(window.fault, Fault::Reordering { .. } | Fault::Duplication { .. })
+                    };
+                    let when = if self.network_faults.active().iter().any(is_shuffled) {
+                        " while messages are out of order"
+                    } else {
+                        ""
+                    };
+                    self.checkers.broken(
+                        Rule::Efficiency,
+                        format!("from host {} to {}, {what}{when}", path.0, path.1),
+                    );
                 }
             }
             Sent::Dropped(parcel) => {

@@ -1,6 +1,7 @@
 //! The steps of the nodes of the pure world: passes inputs to them, and carries out their outputs.
 
 use rivven_cluster::id::Term;
+use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Event as NodeEvent, Input, Output};
 use rivven_cluster::raft::Role;
 use rivven_cluster::swim;
@@ -121,7 +122,15 @@ impl<A: Application> World<A> {
                 self.finish_later(node, Input::SnapshotBuilt(state.unwrap_or_default()));
             }
             Output::Read { id, read } => self.read(node, id, &read),
-            Output::SaveSnapshot(snapshot) => self.save(node, &snapshot),
+            Output::SaveSnapshot(snapshot) => {
+                // Nothing stops the wrong program before the entry that names the right one.
+                let is_unnamed =
+                    || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
+                if self.host(node).is_impostor && is_unnamed() {
+                    self.checkers.forgive();
+                }
+                self.save(node, &snapshot);
+            }
             Output::Send { to, message } => undelivered.extend(self.send(node, &to, message)),
             Output::Reply { id, reply } => self.replies(node, id, reply),
             Output::Dial(name) => self.plan_dial(node, Address::of(&name)),

@@ -7,6 +7,7 @@ use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use super::addresses::address;
 use super::process::Process;
 use super::{MILLISECOND, World};
+use crate::faults::{Fault, Window};
 use crate::reachable;
 use crate::releases::Release;
 use crate::releases::protocol::Refusal;
@@ -71,7 +72,13 @@ impl<A: Application> World<A> {
 
     /// Restarts a node with the other version, on the same disk.
     pub(super) fn change_version(&mut self, node: u64) {
-        if self.roster.is_enabled(node) && !self.host(node).is_off {
+        // A restart lets the younger of two clusters accept writes again.
+        let is_split =
+            |window: &Window| window.fault == Fault::SplitBrain { node } && self.effects.had(window.id);
+        if !self.scenario.faults.iter().any(is_split)
+            && self.roster.is_enabled(node)
+            && !self.host(node).is_off
+        {
             self.end_process(node, Cut::Killed);
             self.start_within(node, 100, 500);
         }

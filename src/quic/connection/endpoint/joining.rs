@@ -17,7 +17,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 use super::{
-    Endpoint, Environment, TlsSettings, Use, check_chain, in_tls, reset_key_of, secrets, transport_config,
+    Endpoint, Environment, TlsSettings, Use, check_chain, endpoint_config, in_tls, secrets, transport_config,
 };
 use crate::enrollment::AuthorityHash;
 use crate::quic::tls::credentials::{Credentials, CredentialsError};
@@ -97,7 +97,7 @@ pub(in crate::quic) enum NotConnected {
 
 impl Applicant {
     pub(in crate::quic) fn open(environment: Environment, token: JoinToken) -> std::io::Result<Applicant> {
-        let config = quinn::EndpointConfig::new(Arc::new(reset_key_of(&secrets(environment.entropy).0)));
+        let config = endpoint_config(&secrets(environment.entropy).0, environment.entropy);
         let (socket, runtime) = (Arc::clone(&environment.socket), Arc::clone(&environment.runtime));
         Ok(Applicant {
             quinn: quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?,
