@@ -382,6 +382,20 @@ async fn barrier_opens_when_all_participants_have_arrived() {
     until_queued(&client, 0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn waiting_to_leave_a_barrier_ends_with_the_lease() {
+    let cluster = Cluster::start();
+    let (client, other) = (cluster.client(), cluster.client());
+    let stays = enqueue(&other, 1, |lease| async move { lease.barrier("start", 2).await }).await;
+    let lease = client.lease(Duration::from_secs(5)).await.expect("a majority is up");
+    let passed = soon(lease.barrier("start", 2)).await.expect("all have come");
+    let _stays = its_turn(stays).await;
+    let leaves = tokio::spawn(passed.leave());
+    sleep(Duration::from_millis(300)).await;
+    client.close();
+    assert_eq!(soon(leaves).await.expect("no panic"), Err(ClientError::LeaseLost));
+}
+
 /// The first programs to pass leave so early that the others no longer find all of them at the barrier.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_participants_pass_a_barrier_even_if_some_leave_immediately() {

@@ -158,6 +158,19 @@ fn node_with_different_state_machine_can_neither_start_nor_join() {
 }
 
 #[test]
+fn refused_node_joins_with_the_right_binary_although_its_introduction_is_lost() {
+    let mut cluster = Cluster::form(vec![store(1)]);
+    cluster.start(2, list(Rules::new("shop", 1..=1))).unwrap();
+    cluster.pass(Duration::from_secs(5));
+    cluster.loses = Box::new(|_, message| matches!(message, Message::Forwarded { .. }));
+    upgrade(&mut cluster, 2, store(1));
+    assert!(!cluster.nodes[&1].membership().unwrap().contains(NodeId::new(2).unwrap()));
+    cluster.loses = Box::new(|_, _| false);
+    cluster.pass(Duration::from_secs(20));
+    assert!(cluster.nodes[&1].membership().unwrap().contains(NodeId::new(2).unwrap()));
+}
+
+#[test]
 fn nodes_with_different_state_machines_do_not_form_a_cluster() {
     let cluster = Cluster::form(vec![store(1), store(1), list(Rules::new("shop", 1..=1))]);
     for node in cluster.nodes.values() {
