@@ -54,13 +54,13 @@ fn raft_survives_random_input() {
 
 #[test]
 fn store_survives_random_input() {
-    let done = noise("storage", 300, 1600);
+    let done = noise("storage", 800, 1600);
     assert!(done > 20_000, "only {done} steps were done");
 }
 
 #[test]
 fn nodes_survive_random_input() {
-    let answered = noise("node", 120, 8000);
+    let answered = noise("node", 600, 8000);
     assert!(answered > 1000, "only {answered} requests were answered as wished");
 }
 

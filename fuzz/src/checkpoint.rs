@@ -51,7 +51,7 @@ pub fn checkpoint(input: &[u8]) -> usize {
         bytes[..8].copy_from_slice(&checksum.to_le_bytes());
     }
     let folder = SimFolder::of(image.clone());
-    folder.attach().open(NAME).and_then(|mut file| file.write(0, &bytes)).expect("a sound disk");
+    folder.attach().create(NAME).and_then(|mut file| file.write(0, &bytes)).expect("a sound disk");
     folder.settle();
     let found = open(&folder).and_then(|mut store| store.recover());
     assert!(is_forged || found.as_ref().is_ok_and(|found| found == expected), "{found:?}");

@@ -268,11 +268,13 @@ impl<R: Read> Backup<R> {
         storage.recover()?;
         let mut id = WriteId::default();
         let (mut partitions, mut record_bytes, mut parts) = (0, 0, 0);
+        let mut restored = None;
         loop {
             match take(&mut self.input, &mut self.checksum)? {
                 Piece::Head(_) => return Err(BackupError::Damaged("it contains a second header".to_owned())),
                 Piece::Part(logs) => {
                     for change in &logs {
+                        restored = Some(continued(restored, change)?);
                         partitions += usize::from(matches!(change.what, What::Restart(_)));
                         record_bytes += match &change.what {
                             What::Append(batch) => u64::try_from(batch.records.len()).unwrap_or(u64::MAX),
@@ -302,6 +304,28 @@ impl<R: Read> Backup<R> {
         storage.write(&WriteBatch { id: id.next(), standing, ..batch })?;
         Ok(Contents { owner: self.head.owner, last, partitions, record_bytes })
     }
+}
+
+/// Checks that a change continues the log that is being restored, or begins the next one. Returns that log and its end.
+///
+/// A store would accept a log with a gap, and then refuse to open.
+fn continued(
+    restored: Option<(PartitionId, Offset)>,
+    change: &Change,
+) -> Result<(PartitionId, Offset), BackupError> {
+    let partition = change.partition;
+    let end = restored.filter(|(of, _)| *of == partition).map(|(_, end)| end);
+    let next = match &change.what {
+        What::Restart(start) => Some(*start).filter(|_| end.is_none()),
+        What::Append(batch) if end == Some(batch.first) && batch.count > 0 => {
+            batch.first.value().checked_add(batch.count.into()).map(Offset::new)
+        }
+        What::Trim(start) => end.filter(|end| start <= end),
+        What::Committed(_) => end,
+        What::Append(_) | What::Truncate(_) | What::Remove => None,
+    };
+    let gap = || BackupError::Damaged(format!("the records of partition {partition} are not consecutive"));
+    Ok((partition, next.ok_or_else(gap)?))
 }
 
 /// Writes pieces. The checksum of each one covers the piece before it.

@@ -309,7 +309,7 @@ mod tests {
         let ended = machine.take_ended();
         assert_eq!(ended, [SessionEnd { session: LogIndex::new(4), index: LogIndex::new(8) }]);
         ended.into_iter().for_each(|end| checker.session_ended(end));
-        assert_eq!(checker.judge(&shape), vec![Ok(()); 8]);
+        assert_eq!(checker.judge(&shape), vec![Ok(()); 9]);
         assert_eq!(checker.lasting_session(), None);
         assert_eq!(checker.marks()[..2], [(Mark::LeaseRenewed, 1), (Mark::LeaseEnded, 1)]);
         checker.committed(LogIndex::new(11), Some(&Content::Command(Bytes::new())), LEASES);

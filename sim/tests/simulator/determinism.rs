@@ -151,6 +151,8 @@ fn nodes_behave_identically_after_a_serialization_round_trip() {
             // A `WithMap` that was restored wakes all watches once, which changes what their clients do next.
             scenario.shape.program = Program::Map;
         }
+        // A copy of a node does not continue the recording of the original.
+        scenario.shape.records_flights = false;
         // A state that cannot be decoded cannot be copied.
         scenario.faults.retain(|window| window.fault != Fault::UnreadableState);
         let world = || World::new(scenario.clone(), DefaultApp::new(&scenario.shape), Options::default());
