@@ -24,7 +24,7 @@ pub const ALL: &[KnownFailure] = &[
     KnownFailure {
         name: "unasked-quarantine",
         cause: "a damaged record that shares its checksum with Raft entries makes a start discard the whole store, whatever other nodes do",
-        seed: 1097,
+        seed: 5456,
         rule: Rule::Rebuild,
         words: "for a record next to state of Raft",
     },

@@ -350,13 +350,18 @@ impl Place {
                     }
                     Err(error) => return Err(error),
                 };
-                for change in changes.changes {
+                let mut all = changes.changes.into_iter().peekable();
+                while let Some(change) = all.next() {
                     self.entries.retain(|(key, _)| *key != change.key);
                     let after = change.after.filter(is_place);
                     if let Some(entry) = after {
                         let position =
                             self.entries.partition_point(|(_, other)| other.created <= entry.created);
                         self.entries.insert(position, (change.key, entry));
+                    }
+                    // The changes of one log entry are atomic. The next one may delete this participant.
+                    if all.peek().is_some_and(|next| next.at == change.at) {
+                        continue;
                     }
                     self.wait(changes.until)?;
                     if !matches!(self.state, State::Waits { .. } | State::ReadsOpened(_)) {

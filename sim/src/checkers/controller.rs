@@ -16,7 +16,7 @@ use super::{Rule, Verdict, broken};
 /// Number of recent commands that are compared.
 const RECENT: usize = 32;
 /// Maximum number of copies of a command that wait in the log together.
-const COPIES_MAX: usize = 2;
+const COPIES_MAX: usize = 4;
 
 /// Follows the committed metadata commands.
 #[derive(Clone, Default)]

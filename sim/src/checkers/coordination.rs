@@ -104,7 +104,7 @@ pub struct Coordination {
     /// Highest index that some state machine has applied.
     applied: LogIndex,
     /// Whether an entry is missing, so that nothing can be judged. That happens if a newcomer gets a snapshot of
-    /// entries that are not on the leader's own disk yet.
+    /// entries that are not on the leader's own disk yet. The same holds after a full session table has evicted a session.
     is_incomplete: bool,
     leases: Leases,
     transactions: Transactions,
@@ -144,8 +144,9 @@ impl Coordination {
         for session in self.leases.pass(index, entry, self.level, self.now) {
             self.transactions.session_ended(index, session);
         }
+        self.is_incomplete |= self.leases.evicts(entry, self.level);
         let Some((ticket, command)) = command_in(entry) else {
-            return self.leases.open(index, entry, self.level);
+            return self.leases.open(index, entry);
         };
         let renewed = ticket.map(|ticket| self.leases.renew(index, &ticket, command, self.level));
         if let (Some(Renewed::Ends), Some(ticket)) = (renewed, ticket) {

@@ -12,7 +12,7 @@ use rivven_cluster::raft::Content;
 use rivven_cluster::session::{command_in, time_in};
 
 use super::{Rule, Verdict, broken};
-use crate::scenario::shape::Shape;
+use crate::scenario::Scenario;
 
 /// Time in which no founder restarts. One that has does not know that its cluster is new.
 const UNDISTURBED: Duration = Duration::from_millis(1500);
@@ -50,9 +50,16 @@ pub fn level_of(message: &Message) -> u16 {
 }
 
 impl Features {
-    /// Creates the checker for a cluster of this shape.
-    pub fn of(shape: &Shape) -> Features {
-        let holds_until = Duration::from_millis(if shape.upgrade_at == 0 { shape.election_min } else { 0 });
+    /// Creates the checker for a scenario.
+    pub fn of(Scenario { shape, faults, .. }: &Scenario) -> Features {
+        // Upgrades of the application begin after a third of the time with faults.
+        let disturbed_at = faults
+            .iter()
+            .map(|window| window.begins)
+            .filter(|at| *at > 0)
+            .fold(shape.faults_until / 3, u64::min);
+        let is_judged = shape.upgrade_at == 0 && Duration::from_millis(disturbed_at) >= UNDISTURBED;
+        let holds_until = Duration::from_millis(if is_judged { shape.election_min } else { 0 });
         Features { holds_until, ..Features::default() }
     }
 

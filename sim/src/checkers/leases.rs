@@ -88,14 +88,15 @@ impl Leases {
         due.into_iter().map(|(_, session)| session).collect()
     }
 
+    /// Checks whether an entry ends a session that may be in use, as a full table does below feature level 4.
+    pub fn evicts(&self, entry: &[u8], level: u16) -> bool {
+        level < SESSIONS_END
+            && self.open.len() >= Knob::Sessions.or(usize::MAX)
+            && lifetime_in(entry).is_some()
+    }
+
     /// Opens a session if the entry at `index` does so, and the session table has room.
-    pub fn open(&mut self, index: LogIndex, entry: &[u8], level: u16) {
-        // At the first feature levels, a full table drops the session that would expire first.
-        if level < LEASES && self.open.len() >= Knob::Sessions.or(usize::MAX) && lifetime_in(entry).is_some()
-        {
-            let next = self.open.iter().map(|(session, open)| (open.ends, *session)).min();
-            self.open.retain(|session, open| Some((open.ends, *session)) != next);
-        }
+    pub fn open(&mut self, index: LogIndex, entry: &[u8]) {
         if let Some(lifetime) = lifetime_in(entry).filter(|_| self.open.len() < Knob::Sessions.or(LEASES_MAX))
         {
             let ends = self.time + lifetime;
@@ -242,7 +243,7 @@ mod tests {
         let mut leases = Leases::default();
         let open = Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(1)));
         leases.pass(SESSION, &open, LEASES, 0);
-        leases.open(SESSION, &open, LEASES);
+        leases.open(SESSION, &open);
         let ticket = Ticket { session: SESSION, number: 1, oldest: 1 };
         let renewal = Proposal::Once { ticket, command: Bytes::new() }.seal(at(seconds(2)));
         assert_eq!(leases.pass(LogIndex::new(3), &renewal, LEASES, 0), []);
@@ -279,7 +280,7 @@ mod tests {
     #[test]
     fn duplicate_command_is_not_applied() {
         let mut leases = Leases::default();
-        leases.open(SESSION, &Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(0))), LEASES);
+        leases.open(SESSION, &Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(0))));
         let index = LogIndex::new(9);
         let renew = |leases: &mut Leases, number, oldest, command: &[u8]| {
             leases.renew(index, &Ticket { session: SESSION, number, oldest }, command, SESSIONS_END)

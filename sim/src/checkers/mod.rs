@@ -229,7 +229,7 @@ impl Checkers {
             Duration::from_nanos(shape.election_min * (1_000_000 - LEASE_DRIFT_MAX.unsigned_abs()));
         checkers.votes = (shape.lease_reads || scenario.has_even_clocks()).then(Promises::default);
         checkers.disruption = Disruption::new(shape);
-        checkers.features = Features::of(shape);
+        checkers.features = Features::of(scenario);
         let limits = shape.limits();
         checkers.steps = Steps::new(limits.answer_bytes_per_turn);
         checkers.compaction = Compaction::new(limits.retained_bytes);
@@ -466,7 +466,7 @@ impl Checkers {
         self.copies.written(&durable.entries);
         // A store may overlook that it has lost some data. But it must notice that all data is gone.
         let is_forgotten = *durable == Durable::default() && self.promises.is_member(node);
-        let kept = self.promises.started(node, durable);
+        let kept = self.promises.started(node, durable, self.decayed.contains_key(&node));
         let verdict = self.stored.started(node, durable, kept.is_ok());
         match kept {
             // The store could not detect this: its newest blocks were misdirected or damaged.

@@ -176,7 +176,11 @@ impl Shrink for Scenario {
         |scenario| changed(scenario, |shape| shape.clients = shape.clients.max(2) - 1),
         without_a_node,
         |scenario| changed(scenario, |shape| (shape.link_kbits, shape.stall_micros) = (0, 0)),
-        |scenario| changed(scenario, |shape| (shape.rest, shape.tidies) = (None, false)),
+        |scenario| {
+            changed(scenario, |shape| {
+                (shape.rest, shape.tidies, shape.records_flights) = (None, false, false)
+            })
+        },
         |scenario| changed(scenario, |shape| (shape.knobs, shape.record_limits) = Default::default()),
     ];
 

@@ -25,6 +25,8 @@ use crate::scenario::conditions::Traffic;
 
 /// Time for which a producer repeats a batch.
 pub const RETRIES: Duration = Duration::from_millis(1500);
+/// Time after the faults in which producers keep their pace while a procedure goes on, in milliseconds.
+const FULL_SPEED: u64 = 25_000;
 /// A producer uses at most this fraction, as a divisor, of the bandwidth of a link.
 const LINK_SHARE: u64 = 8;
 
@@ -114,7 +116,10 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
         while pending.len() > 6 {
             pending.join_next().await.transpose().expect("sending does not panic");
         }
-        actor.pause(1, 240).await;
+        // With tiny limits, a new replica would hardly gain on the producers, and a procedure would take too long.
+        let is_overdue = actor.phase() == Phase::Quorum
+            && actor.millis_elapsed() > actor.shape().faults_until + FULL_SPEED;
+        actor.pause(1, if is_overdue { 4000 } else { 240 }).await;
         actor.rest(Traffic::Records).await;
     }
     pending.join_all().await;

@@ -75,7 +75,8 @@ fn miscount(scenario: &Scenario) -> Report {
 /// The first seed whose plan brings the bug to light.
 fn failing() -> Scenario {
     let scenarios = (1..).map(|seed| Scenario::draw(seed, WorldKind::Pure));
-    let mut failing = scenarios.filter(|scenario| {
+    // The replay of a flight creates state machines, too.
+    let mut failing = scenarios.filter(|scenario| !scenario.shape.records_flights).filter(|scenario| {
         let violation = miscount(scenario).violation;
         violation.is_some_and(|violation| violation.rule == Rule::StateMachineSafety)
     });

@@ -249,3 +249,14 @@ fn overwriting_a_holders_key_never_creates_two_holders() {
         assert_eq!(holder.removed(&done, false), expected);
     }
 }
+
+#[test]
+fn waiter_that_is_deleted_together_with_the_holder_gets_no_permit() {
+    let mut map = map();
+    let [mut holder, mut waiter] = [1, 2].map(|number| map.enter(Rule::Permits(1), number));
+    assert!(map.goes_on(&mut holder) && !map.goes_on(&mut waiter));
+    let queue = kv::Range::prefix(Queue::Lock.prefix("a"));
+    map.execute(&Transaction::new().then(Operation::Delete(queue)));
+    let answer = map.map.query(&waiter.query().unwrap().encode());
+    assert_eq!(waiter.answered(LogIndex::new(map.last), &answer), Err(ClientError::LeaseLost));
+}

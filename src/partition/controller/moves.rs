@@ -191,7 +191,8 @@ impl Controller {
         }
         let schedule = schedule_part(changes, metadata, self.settings.limits, is_refused);
         let mut commands = Vec::new();
-        let mut is_waiting = schedule.is_paused || is_stuck(changes, metadata);
+        // Changes that are held back in favor of another one do not count, however long that one copies.
+        let mut is_waiting = is_stuck(changes, metadata);
         for start in &schedule.start {
             let Some(partition) = metadata.partition(start.partition) else { continue };
             let is_away =

@@ -95,6 +95,8 @@ fn spares_procedures(actor: &Actor, command: &Command) -> bool {
         Command::StartReassignment { target, .. } => {
             target.len() == REPLICAS_MAX && !actor.has_operator_begun()
         }
+        // A new node takes over no replicas while too few others are left for them.
+        Command::SetDraining { .. } if actor.shape().nodes <= 3 => false,
         Command::DeleteTopic { .. } | Command::AddPartitions { .. } | Command::ConfigureTopic { .. } => true,
         _ => !actor.has_operator_begun(),
     }
