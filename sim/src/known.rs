@@ -35,6 +35,13 @@ pub const ALL: &[KnownFailure] = &[
         rule: Rule::Efficiency,
         words: "are distinct while messages are out of order",
     },
+    KnownFailure {
+        name: "two-wrong-clocks",
+        cause: "a timestamp in the future hides that a later one is far too early, so retention deletes those records early",
+        seed: 6564,
+        rule: Rule::Records,
+        words: "after a clock was ahead",
+    },
 ];
 
 /// Returns the known failure that a violation shows.

@@ -350,24 +350,7 @@ impl Place {
                     }
                     Err(error) => return Err(error),
                 };
-                let mut all = changes.changes.into_iter().peekable();
-                while let Some(change) = all.next() {
-                    self.entries.retain(|(key, _)| *key != change.key);
-                    let after = change.after.filter(is_place);
-                    if let Some(entry) = after {
-                        let position =
-                            self.entries.partition_point(|(_, other)| other.created <= entry.created);
-                        self.entries.insert(position, (change.key, entry));
-                    }
-                    // The changes of one log entry are atomic. The next one may delete this participant.
-                    if all.peek().is_some_and(|next| next.at == change.at) {
-                        continue;
-                    }
-                    self.wait(changes.until)?;
-                    if !matches!(self.state, State::Waits { .. } | State::ReadsOpened(_)) {
-                        break;
-                    }
-                }
+                self.follow(changes)?;
             }
             State::ReadsOpened(seen) => {
                 let (seen, page) = (*seen, decode::<Page>(answer)?);
@@ -400,6 +383,28 @@ impl Place {
             State::Opens(_) | State::GoesOn | State::Leaves { .. } | State::Clears | State::Gone => {}
         }
         Ok(true)
+    }
+
+    /// Applies changes to the known queue, until the participant may proceed.
+    fn follow(&mut self, changes: kv::Changes) -> Result<(), ClientError> {
+        let mut all = changes.changes.into_iter().peekable();
+        while let Some(change) = all.next() {
+            self.entries.retain(|(key, _)| *key != change.key);
+            let after = change.after.filter(is_place);
+            if let Some(entry) = after {
+                let position = self.entries.partition_point(|(_, other)| other.created <= entry.created);
+                self.entries.insert(position, (change.key, entry));
+            }
+            // The changes of one log entry are atomic. The next one may delete this participant.
+            if all.peek().is_some_and(|next| next.at == change.at) {
+                continue;
+            }
+            self.wait(changes.until)?;
+            if !matches!(self.state, State::Waits { .. } | State::ReadsOpened(_)) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Judges the queue as it was at an index, and waits for later changes if necessary.

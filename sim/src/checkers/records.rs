@@ -53,6 +53,8 @@ pub struct Records {
     /// Simulated time, if this world checks the age of records.
     now: Option<Duration>,
     are_clocks_uneven: bool,
+    /// Partitions with a batch whose timestamp was far in the future.
+    stamped_ahead: BTreeSet<PartitionId>,
     /// Latest time that the wall clock has shown to the process of each node.
     readings: BTreeMap<u64, WallSeconds>,
     committed: BTreeMap<PartitionId, Committed>,
@@ -243,6 +245,11 @@ impl Records {
         let What::Append(batch) = &change.what else { return Ok(()) };
         let id = change.partition;
         if let Some(now) = self.now {
+            if batch.time != WallSeconds::UNKNOWN
+                && u64::from(batch.time.0) > WALL + now.as_secs() + PROVES_AFTER
+            {
+                self.stamped_ahead.insert(id);
+            }
             let is_by_new_clock = self.is_by_new_clock(node, batch.time, now);
             if is_by_new_clock {
                 self.forget_births_without_a_time(node, id);
@@ -384,9 +391,10 @@ impl Records {
             return Ok(());
         }
         let wanted = replica.view().retention;
+        let when = if self.stamped_ahead.contains(&id) { ", after a clock was ahead" } else { "" };
         violation(format!(
             "node {node} has dropped what was to be kept of {id}: {left} bytes are left, and some was written \
-             {age:?} ago, of {wanted:?}"
+             {age:?} ago, of {wanted:?}{when}"
         ))
     }
 

@@ -258,6 +258,42 @@ fn move_waiting_for_evacuated_node_is_redirected() {
     assert_eq!(record.replicas.into_iter().collect::<BTreeSet<_>>(), BTreeSet::from([id(1), id(4), id(6)]));
 }
 
+#[test]
+fn slow_copy_of_an_at_risk_partition_is_not_started_again() {
+    let mut world = World::new(5, 0);
+    let (name, retention) = ("moves".to_owned(), Retention::default());
+    let spec = TopicSpec { name, replicas: 3, min_in_sync: 2, recovery: Recovery::Manual, retention };
+    let assignments = [3, 4].map(|third| vec![id(1), id(2), id(third)]).to_vec();
+    world.execute(Command::CreateTopic { spec, assignments }).unwrap();
+    world.die(3);
+    world.pass(SECOND * 10);
+    world.copies = false;
+    let moved = |(partition, record): (_, Partition)| Change {
+        partition,
+        from: record.replicas,
+        to: vec![id(1), id(2), id(5)],
+    };
+    let changes = world.partitions().into_iter().map(moved).collect();
+    submit(&mut world, changes);
+    world.pass(SECOND * 200);
+    world.copies = true;
+    world.pass(SECOND * 10);
+    assert_eq!(world.count(|command| matches!(command, Command::CancelPlan { .. })), 0);
+    assert_eq!((world.holds(5), world.metadata.plan()), (2, None));
+}
+
+#[test]
+fn rejected_reassignment_of_an_operator_does_not_stop_a_drain() {
+    let mut world = World::new(5, 10);
+    for (partition, record) in world.partitions() {
+        let twice = Command::StartReassignment { partition, epoch: record.epoch, target: vec![id(1), id(1)] };
+        assert!(world.execute(twice).is_err());
+    }
+    drain(&mut world, 5, true);
+    world.pass(SECOND * 120);
+    assert_eq!(world.holds(5), 0);
+}
+
 /// Seed 289 of the pure world: a survivor's partitions have one replica, and writes ask for two.
 #[test]
 fn plan_never_leaves_fewer_replicas_than_min_isr() {
