@@ -15,6 +15,8 @@ use crate::scenario::shape::{NODES_MAX, Shape};
 const FIRST_ID: u64 = 1001;
 /// Time by which newcomers have joined, in milliseconds.
 const ALL_ARE_THERE: u64 = 14_000;
+/// Time without faults in which all newcomers become voters, in milliseconds.
+const ALL_VOTE_WITHIN: u64 = 7000;
 /// Time after its start in which the founder finds its cluster, or founds another one, in milliseconds.
 const FOUNDING: u64 = 6000;
 /// Longest time that a wall clock is wrong, in milliseconds, and its largest error, in seconds.
@@ -152,7 +154,7 @@ impl<'a> Plan<'a> {
         self.need_one_founder();
         self.need_all_nodes();
         let begins = self.stream.between(ALL_ARE_THERE, 18_000);
-        self.need_calm(begins - 1000, u64::MAX);
+        self.need_calm(begins - ALL_VOTE_WITHIN, u64::MAX);
         (self.shape.upgrade_at, self.shape.downgrade_at) = (0, 0);
         self.shape.rest = None;
         self.add(begins, begins + 3000, Fault::Partition { island: vec![1] });
