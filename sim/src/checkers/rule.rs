@@ -94,7 +94,8 @@ rules! {
     Rebuild "rebuild",
     /// Nodes report it when their state machines diverge.
     Divergence "divergence",
-    /// Nodes send clients only where they can be served, and clients avoid nodes that fail.
+    /// Nodes send clients only where they can be served, and clients avoid nodes that fail. Invalid and forbidden requests
+    /// fail.
     Clients "clients",
     /// Nothing is sent or appended again and again while the first copy is on its way.
     Efficiency "efficiency",

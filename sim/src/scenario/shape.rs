@@ -123,6 +123,15 @@ pub struct Shape {
     /// Whether the flight recorders are on, in the pure world. Their recordings are replayed during the run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub records_flights: bool,
+    /// Whether a program sends requests that are invalid or not permitted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub blunders: bool,
+    /// Whether an operator adds the last newcomer, at about the time when it asks to join.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub adds_by_hand: bool,
+    /// Whether nodes gossip at `0.0.0.0` and must find their own addresses, in the pure world.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gossips_at_wildcard: bool,
     /// Bytes of compacted entries that stay in memory; 0 for the default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retained_bytes: u64,
@@ -475,6 +484,9 @@ impl Shape {
             link_kbits: 0,
             record_bytes_max: 0,
             tidies: false,
+            blunders: false,
+            adds_by_hand: false,
+            gossips_at_wildcard: false,
             records_flights: false,
             retained_bytes: 0,
             rest: None,

@@ -181,6 +181,11 @@ impl Shrink for Scenario {
                 (shape.rest, shape.tidies, shape.records_flights) = (None, false, false)
             })
         },
+        |scenario| {
+            changed(scenario, |shape| {
+                (shape.blunders, shape.adds_by_hand, shape.gossips_at_wildcard) = Default::default();
+            })
+        },
         |scenario| changed(scenario, |shape| (shape.knobs, shape.record_limits) = Default::default()),
     ];
 

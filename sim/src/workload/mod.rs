@@ -9,10 +9,12 @@
 //! | [`records`] | producers and consumers |
 //! | [`group`] | the members of a consumer group |
 //! | [`admin`] | an administrator who constantly changes topics and placement |
+//! | `blunders` | a client and an operator whose requests must all fail |
 //! | `operator`, `procedures` | membership changes, and the procedures of the operations manual |
 
 pub mod admin;
 pub mod app;
+mod blunders;
 pub mod coordination;
 pub mod default_app;
 pub mod group;

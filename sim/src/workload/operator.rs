@@ -1,4 +1,4 @@
-//! An operator who changes the membership, transfers the leadership or moves replicas, for one fault of the plan.
+//! An operator who changes the membership, transfers the leadership or moves replicas.
 
 use core::time::Duration;
 
@@ -12,6 +12,9 @@ use tokio::time::sleep;
 use super::admin::move_replicas;
 use super::stage::{Act, Actor};
 use crate::faults::{Fault, Window};
+use crate::observe::coverage::Mark;
+use crate::world::identities::node_id;
+use crate::world::names::Names;
 
 /// Interval between the requests.
 const INTERVAL: Duration = Duration::from_millis(150);
@@ -33,6 +36,20 @@ pub(super) async fn request(actor: Actor, window: Window) {
         } else {
             sleep(INTERVAL).await;
         }
+    }
+}
+
+/// Tries to add the last newcomer as a member, until shortly after its first start.
+pub(super) async fn add_newcomer(actor: Actor) {
+    let (client, shape) = (actor.open(Caller::Operator), actor.shape());
+    let (host, arrives) = (shape.nodes, shape.arrives(shape.nodes));
+    let address = Names::default().own(host).name();
+    sleep(actor.millis(arrives / 2, arrives + 200)).await;
+    while actor.millis_elapsed() < arrives + 1000 {
+        if client.add_member(node_id(host), address.clone(), shape.votes(host)).await.is_ok() {
+            return actor.reach(Mark::AddedByHand);
+        }
+        sleep(INTERVAL).await;
     }
 }
 

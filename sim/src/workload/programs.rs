@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 
 use super::app::Application;
 use super::stage::{Site, Stage};
-use super::{admin, coordination, group, operator, procedures, records};
+use super::{admin, blunders, coordination, group, operator, procedures, records};
 use crate::faults::{Fault, Window};
 use crate::scenario::Scenario;
 
@@ -49,6 +49,12 @@ impl Programs {
             } else if matches!(window.fault, Fault::Divergence { .. }) && app.coordinates() {
                 all.push(Box::pin(coordination::probe_results(actor(), window)));
             }
+        }
+        if shape.blunders {
+            all.push(Box::pin(blunders::commit(actor())));
+        }
+        if shape.adds_by_hand {
+            all.push(Box::pin(operator::add_newcomer(actor())));
         }
         Programs(all)
     }

@@ -15,7 +15,7 @@ pub(super) fn cluster() -> ClusterName {
     "simulated".parse().expect("a valid name")
 }
 
-pub(super) fn node_id(node: u64) -> NodeId {
+pub(crate) fn node_id(node: u64) -> NodeId {
     NodeId::new(node).expect("nodes are numbered from 1")
 }
 

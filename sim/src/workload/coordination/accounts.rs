@@ -7,8 +7,9 @@ use rivven_cluster::Client;
 use rivven_cluster::client::{ClientError, ClientSession};
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{
-    Entry, Operation, Outcome, Page, Range, SYSTEM_KEYS, SYSTEM_PREFIX, Scan, Test, Transaction,
+    Answer, Entry, Operation, Outcome, Page, Range, SYSTEM_KEYS, SYSTEM_PREFIX, Scan, Test, Transaction,
 };
+use rivven_cluster::node::{Reply, Request};
 use tokio::time::timeout;
 
 use super::keys::Keys;
@@ -16,6 +17,7 @@ use super::{UNMODELLED, draw_lifetime};
 use crate::checkers::{Found, Observation, Rule};
 use crate::scenario::conditions::Traffic;
 use crate::workload::stage::{Act, Actor};
+use crate::world::names::Names;
 
 /// Keys before and after those of the recipes. A program that deletes what is in between does not mean the recipes.
 const AROUND_RECIPES: (&str, &str) = ("p", "s");
@@ -197,6 +199,9 @@ impl Accountant<'_> {
     async fn read(&self) {
         let (actor, keys, from) = (self.actor, &self.keys, self.actor.moment().committed);
         let (client, key) = (&keys.client, keys.account(actor));
+        if actor.shape().blunders && actor.one_in(3) {
+            return self.read_stale(keys.key_in_store(&key)).await;
+        }
         let (range, found) = match actor.below(4) {
             0 => (Range::key(key.clone()), client.get(key).await.map(Found::Value)),
             1 => (Range::key(key.clone()), client.version(key).await.map(Found::Version)),
@@ -210,6 +215,19 @@ impl Accountant<'_> {
         if let Ok(found) = found {
             let (range, until) = (keys.range_in_store(range), actor.moment().last);
             actor.observe(Observation::Read { range, found, from, until });
+        }
+    }
+
+    /// Reads a key from any node, which answers with the state at the index that it has applied.
+    async fn read_stale(&self, key: Bytes) {
+        let host = 1 + self.actor.below(self.actor.shape().nodes);
+        let (address, request) =
+            (Names::default().own(host).name(), Request::QueryStale { query: key.clone() });
+        if let Ok(Reply::Answer { applied, answer }) = self.keys.client.request(&address, request).await
+            && let Ok(Answer::Value(value)) = Answer::decode(&answer)
+        {
+            let (range, found) = (Range::key(key), Found::Value(value));
+            self.actor.observe(Observation::Read { range, found, from: applied, until: applied });
         }
     }
 

@@ -1,8 +1,13 @@
 //! The gossip addresses of the hosts.
 
-use core::net::{Ipv4Addr, SocketAddr};
+use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::scenario::shape::GOSSIP_PORT;
+
+/// The address of a node that listens on all interfaces.
+pub(super) const WILDCARD: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), GOSSIP_PORT);
+/// The address to which Debian resolves the name of a host on that host itself.
+pub(super) const LOOPBACK: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 1, 1)), GOSSIP_PORT);
 
 /// Returns the gossip address of a node.
 pub(super) fn address(node: u64) -> SocketAddr {

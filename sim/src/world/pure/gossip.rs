@@ -7,12 +7,14 @@ use rivven_cluster::id::PeerName;
 use rivven_cluster::node::Input;
 use rivven_cluster::swim::{self, CallId, Question, Target, WallSeconds};
 
-use super::addresses::{address, node_of};
+use super::addresses::{LOOPBACK, WILDCARD, address, node_of};
 use super::event::Event;
 use super::{MICROSECOND, MILLISECOND, SECOND, World};
+use crate::checkers::Rule;
 use crate::faults::{Fate, FaultKind, Host};
 use crate::observe::trace::Record;
 pub(super) use crate::quic::clock::WALL;
+use crate::reachable;
 use crate::workload::app::Application;
 use crate::world::identities::node_id;
 use crate::world::names::Address;
@@ -76,6 +78,9 @@ impl<A: Application> World<A> {
     }
 
     fn send_datagram(&mut self, from: u64, to: Target, bytes: Vec<u8>) {
+        if to.address == LOOPBACK {
+            self.checkers.broken(Rule::Gossip, format!("host {from} knows a member at {LOOPBACK}"));
+        }
         let Some(to) = node_of(to.address) else { return };
         for delay in self.gossip_fate(from, to, bytes.len()) {
             let at = self.now + delay * MICROSECOND;
@@ -94,7 +99,14 @@ impl<A: Application> World<A> {
 
     fn resolve(&mut self, node: u64, name: PeerName) {
         let process = self.host(node).started;
-        let addresses = vec![address(Address::of(&name).node)];
+        let is_debian = self.scenario.shape.gossips_at_wildcard && node % 2 == 1;
+        let addresses = if name.as_str().parse() == Ok(WILDCARD) {
+            reachable!(self.marks, OwnAddressFound);
+            vec![address(node)]
+        } else {
+            let named = Address::of(&name).node;
+            vec![if is_debian && named == node { LOOPBACK } else { address(named) }]
+        };
         self.tell_later(1000, node, process, swim::Input::Resolved { name, addresses });
     }
 

@@ -4,7 +4,7 @@ use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Durable, Halt, StartError};
 use rivven_cluster::state_machine::OtherRules;
 
-use super::addresses::address;
+use super::addresses::{WILDCARD, address};
 use super::event::Event;
 use super::process::{Process, Start};
 use super::{MILLISECOND, World, link_key};
@@ -48,7 +48,8 @@ impl<A: Application> World<A> {
         let (at, now, installed) = (self.now / MILLISECOND, self.now, self.original(node));
         let (features, release) = (self.roster.features(installed, at), self.roster.release(installed, at));
         self.checkers.understands(self.roster.id(node), features);
-        let config = self.roster.config(installed, features, self.names, address(node));
+        let gossips_at = if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { address(node) };
+        let config = self.roster.config(installed, features, self.names, gossips_at);
         let peers = config.peers.iter().map(Address::of).collect();
         let seed = self.seed.child("node", node * 10_000 + number);
         let machine = match self.host(node).is_impostor.then(|| self.app.impostor()).flatten() {
