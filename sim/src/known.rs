@@ -36,6 +36,13 @@ pub const ALL: &[KnownFailure] = &[
         words: "are distinct while messages are out of order",
     },
     KnownFailure {
+        name: "fetches-behind-fetches",
+        cause: "a consumer with a backlog repeats a fetch whose answer still waits on a slow link",
+        seed: 4757,
+        rule: Rule::Efficiency,
+        words: " to the clients, ",
+    },
+    KnownFailure {
         name: "two-wrong-clocks",
         cause: "a timestamp in the future hides that a later one is far too early, so retention deletes those records early",
         seed: 6564,

@@ -337,6 +337,20 @@ mod tests {
     }
 
     #[test]
+    fn avoided_nodes_are_tried_if_all_others_are_out_of_service() {
+        for (rejection, next) in [(Rejection::NotFormed, 1), (Rejection::Halted, 1), (hint(3), 3)] {
+            let (mut call, mut nodes) = (query(), nodes());
+            for node in [1, 2] {
+                assert_eq!(call.begin(NOW, &mut nodes), Ok(name(node)));
+                call.answered(NOW, &name(node), Err(Failure::NotSent("no route".to_owned())), &mut nodes);
+            }
+            assert_eq!(call.begin(NOW, &mut nodes), Ok(name(3)));
+            rejected(&mut call, &mut nodes, 3, rejection);
+            assert_eq!(call.begin(NOW, &mut nodes), Ok(name(next)));
+        }
+    }
+
+    #[test]
     fn query_fails_over_from_a_busy_or_partitioned_node() {
         for rejection in [Rejection::Unconfirmed, Rejection::Busy] {
             let (mut call, mut nodes) = (query(), nodes());

@@ -4,7 +4,7 @@
 //! responds.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::PeerName;
 use crate::node::Rejection;
@@ -38,14 +38,16 @@ pub struct Nodes {
     next: usize,
     /// Time until which each node that could not be reached is avoided.
     avoided: BTreeMap<PeerName, Instant>,
+    /// Nodes whose last answer was that they have halted or have no cluster.
+    out_of_service: BTreeSet<PeerName>,
 }
 
 impl Nodes {
     /// Creates the list. The first request goes to the first address.
     #[must_use]
     pub fn new(addresses: Vec<PeerName>) -> Nodes {
-        let (own_after, avoided) = (Instant::ORIGIN, BTreeMap::new());
-        Nodes { addresses, own: None, own_after, preferred: None, next: 0, avoided }
+        let (own_after, avoided, out_of_service) = (Instant::ORIGIN, BTreeMap::new(), BTreeSet::new());
+        Nodes { addresses, own: None, own_after, preferred: None, next: 0, avoided, out_of_service }
     }
 
     /// Sets the node that runs in the client's process.
@@ -76,15 +78,20 @@ impl Nodes {
     }
 
     /// Returns the preferred node, or the next one that did not fail a short time ago, or else the next one.
+    ///
+    /// No node is avoided while all others are out of service.
     pub(super) fn choose(&mut self, now: Instant) -> Option<PeerName> {
         if let Some(preferred) = &self.preferred {
             return Some(preferred.clone());
         }
         self.avoided.retain(|_, until| *until > now);
         let count = self.addresses.len();
-        let places = (0..count).map(|step| self.next.wrapping_add(step) % count);
-        let is_avoided = |place: &usize| self.avoided.contains_key(&self.addresses[*place]);
-        let place = places.clone().find(|place| !is_avoided(place)).or(places.clone().next())?;
+        let mut places = (0..count).map(|step| self.next.wrapping_add(step) % count);
+        let may_serve =
+            |address| !self.avoided.contains_key(address) && !self.out_of_service.contains(address);
+        let has_choice = self.addresses.iter().any(may_serve);
+        let is_avoided = |place: &usize| has_choice && self.avoided.contains_key(&self.addresses[*place]);
+        let place = places.find(|place| !is_avoided(place))?;
         self.next = place + 1;
         Some(self.addresses[place].clone())
     }
@@ -100,6 +107,7 @@ impl Nodes {
         if !self.avoided.is_empty() {
             self.avoided.remove(address);
         }
+        self.out_of_service.remove(address);
         if self.preferred.as_ref() != Some(address) {
             self.preferred = Some(address.clone());
         }
@@ -113,6 +121,11 @@ impl Nodes {
         asked: &PeerName,
         is_proposal: bool,
     ) -> bool {
+        if matches!(rejection, Rejection::NotFormed | Rejection::Halted) && self.addresses.contains(asked) {
+            self.out_of_service.insert(asked.clone());
+        } else {
+            self.out_of_service.remove(asked);
+        }
         match rejection {
             // A node that names its own address answers at the address of the leader: the hint does not help.
             Rejection::NotLeader { address, .. } => {

@@ -270,7 +270,10 @@ impl Operator {
             }
             let (_, metadata) = self.client.metadata().await.map_err(text)?;
             let Some((topic, record)) = metadata.topic_named(SCRATCH) else { return Ok(()) };
-            if members.removed.contains(&former) && record.partitions.len() == 1 {
+            // The controller may have moved the copy before the disk was lost.
+            let has_only_copy =
+                matches!(&record.partitions[..], [partition] if partition.replicas == [former]);
+            if members.removed.contains(&former) && has_only_copy {
                 self.violates(format!("node {former} was removed with the only copy of a partition"));
             }
             self.client.propose_metadata(Command::DeleteTopic { topic }).await.map_err(text)?;

@@ -198,6 +198,16 @@ fn pure_seed_4006_keeps_resources() {
     );
 }
 
+/// After one failed attempt at each working node, a client asked only a node without a cluster for five seconds.
+///
+/// Detected by `liveness`.
+#[test]
+fn pure_seed_7691_keeps_liveness() {
+    passes(
+        r#"{"format":1,"seed":7691,"world":"pure","shape":{"nodes":3,"newcomers":0,"replace_after":0,"gossip_period":200,"beat_interval":100,"relieve_after":3000,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"program":"map-upgrade","stall_micros":5000,"tidies":true,"clients":5,"election_min":277,"election_max":486,"heartbeat":40,"proposals_max":2,"append_bytes_max":1,"appends_in_flight_max":128,"snapshot_entries":3,"retained_entries":0,"snapshot_part_bytes":1000,"think":[50,70],"patience":1286,"shared_keys":4,"value_bytes_max":16,"message_micros":[300,8000],"write_micros":[500,20500],"slow_write_in":2,"slow_write":400,"store":"batches","faults_until":8221,"quorum_until":20560,"work_until":31613,"ends":46613,"ends_early":true},"faults":[{"id":4,"begins":2509,"ends":3182,"fault":{"disk-wiped":{"node":3}}},{"id":9,"begins":4472,"ends":4820,"fault":{"one-way":{"from":1,"to":2}}},{"id":12,"begins":5655,"ends":8129,"fault":{"isolation":{"node":2}}},{"id":16,"begins":7358,"ends":8200,"fault":{"pause":{"node":1}}}]}"#,
+    );
+}
+
 /// The table in the guide says what the simulator has found. After a change of this file, run this once with `UPDATE=1`.
 #[test]
 fn guide_lists_every_regression_seed() {

@@ -51,10 +51,9 @@ impl<A: Application> World<A> {
                     } else {
                         ""
                     };
-                    self.checkers.broken(
-                        Rule::Efficiency,
-                        format!("from host {} to {}, {what}{when}", path.0, path.1),
-                    );
+                    let to = if path.1 == 0 { "the clients".to_owned() } else { format!("host {}", path.1) };
+                    self.checkers
+                        .broken(Rule::Efficiency, format!("from host {} to {to}, {what}{when}", path.0));
                 }
             }
             Sent::Dropped(parcel) => {
