@@ -263,3 +263,23 @@ impl Reader {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::TopicId;
+
+    #[test]
+    fn position_is_validated_again_in_a_new_leader_epoch() {
+        let (partition, end) = (PartitionId { topic: TopicId::new(1), number: 0 }, Offset::new(5));
+        let offsets =
+            Answer::Offsets { start: Offset::new(0), high_watermark: end, end, followers: Vec::new() };
+        let mut reader = Reader::new(StartAt::Latest);
+        reader.answered(partition, LeaderEpoch::new(1), Ok(offsets));
+        for (epoch, is_checked) in [(1, true), (2, false)] {
+            let nothing = Answer::Consumed { batches: Vec::new(), high_watermark: end };
+            reader.answered(partition, LeaderEpoch::new(epoch), Ok(nothing));
+            assert_eq!(reader.is_checked(), is_checked, "in epoch {epoch}");
+        }
+    }
+}

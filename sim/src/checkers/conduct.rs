@@ -16,7 +16,7 @@ impl Checkers {
         if !self.features.is_current(node) {
             return;
         }
-        let verdict = self.links.output(node, output);
+        let verdict = self.links.output(node, output).and(self.forwards.output(node, output));
         self.note(verdict);
         self.cluster_time.iter_mut().for_each(|time| time.output(node, output, self.now));
         let Output::Send { to: Peer::Node(to), message } = output else { return };

@@ -28,6 +28,7 @@ mod election_safety;
 mod features;
 mod fencing_tokens;
 mod formation;
+mod forwards;
 mod gossip;
 mod groups;
 mod leader_append_only;
@@ -121,6 +122,7 @@ use self::cluster_time::ClusterTime;
 use self::compaction::Compaction;
 use self::controller::Controller;
 use self::disruption::Disruption;
+use self::forwards::Forwards;
 use self::groups::Groups;
 use self::links::Links;
 use self::procedures::Procedures;
@@ -170,6 +172,7 @@ pub struct Checkers {
     disruption: Disruption,
     steps: Steps,
     compaction: Compaction,
+    forwards: Forwards,
     links: Links,
     controller: Controller,
     /// Simulated time since the run began.

@@ -1,0 +1,32 @@
+//! (Ours, forward) A leader handles a forwarded proposal once, however often it arrives.
+//!
+//! Otherwise it could reject one copy and append the other, and the client would be wrong about the outcome.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::node::{CallId, Event, Message, Output, Peer, Reply};
+
+use super::{Rule, Verdict, broken};
+
+/// Remembers the calls that each node has answered since its role or term last changed.
+#[derive(Clone, Default)]
+pub struct Forwards {
+    answered: BTreeMap<u64, BTreeSet<CallId>>,
+}
+
+impl Forwards {
+    /// Checks an output of `node`.
+    pub fn output(&mut self, node: u64, output: &Output) -> Verdict {
+        if let Output::Event(Event::Standing(_)) = output {
+            self.answered.remove(&node);
+        }
+        if let Output::Send { to: Peer::Node(to), message: Message::Forwarded { call, reply } } = output
+            && call.node == *to
+            && **reply != Reply::Unknown
+            && !self.answered.entry(node).or_default().insert(*call)
+        {
+            return broken(Rule::Acknowledged, format!("node {node} answers {call:?} twice"));
+        }
+        Ok(())
+    }
+}
