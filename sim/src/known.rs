@@ -24,16 +24,16 @@ pub const ALL: &[KnownFailure] = &[
     KnownFailure {
         name: "unasked-quarantine",
         cause: "a damaged record that shares its checksum with Raft entries makes a start discard the whole store, whatever other nodes do",
-        seed: 5456,
+        seed: 720,
         rule: Rule::Rebuild,
         words: "for a record next to state of Raft",
     },
     KnownFailure {
         name: "copies-behind-copies",
-        cause: "each late or repeated rejection makes a leader send its entries again, behind the copies that still wait on a slow link",
-        seed: 4098,
+        cause: "each late or repeated rejection or fetch makes a leader send its entries or records again, behind the copies that still wait on a slow link",
+        seed: 1380,
         rule: Rule::Efficiency,
-        words: "are distinct while messages are out of order",
+        words: " while messages are out of order",
     },
     KnownFailure {
         name: "fetches-behind-fetches",
@@ -43,9 +43,16 @@ pub const ALL: &[KnownFailure] = &[
         words: " to the clients, ",
     },
     KnownFailure {
+        name: "move-stalls-at-damage",
+        cause: "a move never ends while its leader has a damaged batch and may not be rebuilt, because no batch is repaired in place",
+        seed: 9988,
+        rule: Rule::Liveness,
+        words: "a node has damaged records, and plan",
+    },
+    KnownFailure {
         name: "two-wrong-clocks",
         cause: "a timestamp in the future hides that a later one is far too early, so retention deletes those records early",
-        seed: 6564,
+        seed: 24885,
         rule: Rule::Records,
         words: "after a clock was ahead",
     },

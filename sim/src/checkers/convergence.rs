@@ -64,7 +64,9 @@ impl Checkers {
         if let Some(id) = self.survivor.unled() {
             return Err(format!("{id} has no leader, though the remaining node has a copy"));
         }
-        let is_missing = self.metadata.unsettled(others, self.removed());
+        let damage = if self.readiness.has_damage() { "a node has damaged records, and " } else { "" };
+        let is_missing =
+            self.metadata.unsettled(others, self.removed()).map(|what| format!("{damage}{what}"));
         let records = &mut self.records;
         let are_judged = !self.ignored.contains(&Rule::Records);
         let unsettled = || records.unsettled(self.metadata.newest().filter(|_| are_judged)?, others);

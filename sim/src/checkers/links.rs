@@ -30,6 +30,8 @@ struct Known {
     ungreeted: BTreeMap<PeerName, u64>,
     /// Requests of this step that no change of a link has followed.
     requests: BTreeSet<RequestId>,
+    /// All requests of this step.
+    arrived: BTreeSet<RequestId>,
     is_leaderless: bool,
     /// Whether the last step has applied an entry, up to `applied`. Its watchers get an answer, even an empty one.
     has_news: bool,
@@ -68,7 +70,10 @@ impl Links {
                 known.links.entry(name.clone()).and_modify(|(_, is_up)| *is_up = false);
                 known.ungreeted.remove(name);
             }
-            Input::Request { id, .. } => _ = known.requests.insert(*id),
+            Input::Request { id, .. } => {
+                known.requests.insert(*id);
+                known.arrived.insert(*id);
+            }
             Input::Written(_) => {
                 known.ungreeted.values_mut().for_each(|writes| *writes += 1);
                 if let Some((name, _)) = known.ungreeted.iter().find(|(_, writes)| **writes > WRITES_MAX) {
@@ -106,7 +111,7 @@ impl Links {
                 if commands.is_empty()
                     && known.is_leaderless
                     && (*applied, known.has_news) == (known.applied, false)
-                    && !known.requests.contains(id) =>
+                    && !known.arrived.contains(id) =>
             {
                 let what = format!("node {node} has no leader, and reports that the metadata is unchanged");
                 return broken(Rule::Clients, what);
@@ -136,5 +141,6 @@ impl Links {
         let known = self.nodes.entry(node).or_default();
         known.has_news = core::mem::replace(&mut known.applied, applied) != applied;
         known.requests.clear();
+        known.arrived.clear();
     }
 }

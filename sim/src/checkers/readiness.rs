@@ -64,6 +64,11 @@ impl Readiness {
         self.damaged.insert(node);
     }
 
+    /// Checks whether any node runs with damaged records.
+    pub fn has_damage(&self) -> bool {
+        !self.damaged.is_empty()
+    }
+
     /// Checks a node that reports that it is ready. It replaces the nodes in `predecessors`.
     pub fn judge(&self, node: NodeId, ready: &Ready<'_>, predecessors: &[NodeId], now: Duration) -> Verdict {
         let Ready { applied, members, metadata } = ready;
