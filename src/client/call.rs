@@ -370,7 +370,7 @@ mod tests {
             if address == name(2) {
                 assert_eq!(call.answered(NOW, &address, failed(), &mut nodes), Next::Pause);
             } else {
-                rejected(&mut call, &mut nodes, u8::from(address == name(1)) * 2 + 1, Rejection::NotFormed);
+                rejected(&mut call, &mut nodes, u8::from(address == name(1)) * 2 + 1, Rejection::Unconfirmed);
             }
             asked.push(address);
         }
