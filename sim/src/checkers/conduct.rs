@@ -19,6 +19,9 @@ impl Checkers {
         let verdict = self.links.output(node, output).and(self.forwards.output(node, output));
         self.note(verdict);
         self.cluster_time.iter_mut().for_each(|time| time.output(node, output, self.now));
+        if let Output::Write(batch) = output {
+            self.disruption.has(node, &batch.entries);
+        }
         let Output::Send { to: Peer::Node(to), message } = output else { return };
         if let Message::Dismissed { node: removed } = message
             && let Some(removal) = self.committed.removal_of(*removed)
@@ -52,6 +55,11 @@ impl Checkers {
         let lease = machine.read_lease(local).zip(machine.membership());
         let led =
             machine.standing().filter(|standing| standing.role == Role::Leader).zip(machine.membership());
+        if let (Some(rebuilds), Some((standing, members)), Some(indexes)) =
+            (&mut self.rebuilds, led, machine.indexes())
+        {
+            rebuilds.leads(node, (standing.term, indexes.last), members, self.now);
+        }
         let is_following = || {
             let mut replicas = machine.replicas().into_iter().flat_map(|replicas| replicas.iter());
             machine.accepts_only_deletions() && replicas.any(|(_, replica)| replica.fetch().is_some())

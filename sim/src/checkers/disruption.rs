@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::id::{LogIndex, NodeId, Term};
-use rivven_cluster::raft::{Body, Change, Content, Membership, Message, Position};
+use rivven_cluster::raft::{Body, Change, Content, Entry, Membership, Message, Position};
 
 use super::{Rule, Verdict, broken};
 use crate::scenario::shape::Shape;
@@ -23,10 +23,10 @@ pub struct Disruption {
     unanswered: BTreeMap<(u64, u64), (Term, u64)>,
     /// For each leader and follower: the term, an index that the follower has yet to reach, and the heartbeats since then.
     rounds: BTreeMap<(u64, u64), (Term, LogIndex, u64)>,
-    /// Position of the latest membership change that a leader has sent.
+    /// Position of the latest membership change that a leader has proposed.
     last_change: Option<Position>,
-    /// That change and its leader, until it is checked.
-    proposed: Option<(u64, Change)>,
+    /// That change with its leader and term, until it is checked.
+    proposed: Option<((u64, Term), Change)>,
 }
 
 impl Disruption {
@@ -53,6 +53,17 @@ impl Disruption {
         }
     }
 
+    /// Records entries that `node` writes or sends. The first node that has a membership change has proposed it.
+    pub fn has(&mut self, node: u64, entries: &[Entry]) {
+        for Entry { at, content, .. } in entries {
+            if let Content::Change(change) = content
+                && self.last_change.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
+            {
+                (self.last_change, self.proposed) = (Some(*at), Some(((node, at.term), change.clone())));
+            }
+        }
+    }
+
     /// Checks a message that `node` sends.
     pub fn sends(&mut self, node: u64, message: &Message) -> Verdict {
         let term = message.term;
@@ -66,13 +77,7 @@ impl Disruption {
                 let round = self.rounds.entry((node, message.to.value())).or_default();
                 *round = if round.0 == term { *round } else { (term, last.at.index, 0) };
             }
-            for entry in entries.iter().filter(|entry| entry.at.term == term) {
-                if let Content::Change(change) = &entry.content
-                    && self.last_change.is_none_or(|last| (last.term, last.index) < (term, entry.at.index))
-                {
-                    (self.last_change, self.proposed) = (Some(entry.at), Some((node, change.clone())));
-                }
-            }
+            self.has(node, entries);
         }
         if matches!(&message.body, Body::Vote(ballot) if !ballot.transfer)
             && !self.encouraged.contains(&(node, term))
@@ -87,7 +92,8 @@ impl Disruption {
 
     /// Checks that the leader of a term has heard from a quorum, also of a membership that it has just proposed.
     pub fn leads(&mut self, node: u64, term: Term, members: &Membership) -> Verdict {
-        let proposed = self.proposed.take_if(|(leader, change)| *leader == node && *change != Change::Leave);
+        let proposed =
+            self.proposed.take_if(|(leader, change)| *leader == (node, term) && *change != Change::Leave);
         let Some(most) = self.heartbeats_max else { return Ok(()) };
         let lags = |learner: &NodeId| {
             self.rounds.get(&(node, learner.value())).is_some_and(|round| round.0 == term && round.2 > most)

@@ -49,6 +49,7 @@ mod promises;
 mod read_indexes;
 mod read_leases;
 mod readiness;
+mod rebuilds;
 mod records;
 mod resources;
 mod retained;
@@ -130,6 +131,7 @@ use self::promises::Promises;
 use self::read_indexes::{ReadIndexes, is_probe};
 use self::read_leases::ReadLeases;
 use self::readiness::Readiness;
+use self::rebuilds::Rebuilds;
 use self::rule::broken;
 use self::steps::Steps;
 
@@ -166,6 +168,8 @@ pub struct Checkers {
     read_indexes: ReadIndexes,
     read_leases: ReadLeases,
     readiness: Readiness,
+    /// `None` unless records decay and all clocks are even.
+    rebuilds: Option<Rebuilds>,
     procedures: Procedures,
     /// `None` if the clock of a node may be too fast for read leases.
     votes: Option<Promises>,
@@ -243,6 +247,9 @@ impl Checkers {
         for window in &scenario.faults {
             if let Fault::Forgery { node } = window.fault {
                 checkers.forgers.insert(node);
+            }
+            if window.fault == Fault::Decay && scenario.has_even_clocks() {
+                checkers.rebuilds = Some(Rebuilds::new(Duration::from_millis(shape.election_max)));
             }
             checkers.expects_unreadable_state |= window.fault == Fault::UnreadableState;
         }
@@ -466,6 +473,10 @@ impl Checkers {
         }
         self.read_indexes.started(node);
         self.readiness.started(node, durable.logs.damage().is_some());
+        let is_sound = !self.suspects.contains(&node) && !self.decayed.contains_key(&node);
+        if let Some(damage) = durable.logs.damage().filter(|_| is_sound) {
+            self.broken(Rule::Stored, format!("node {node} finds damaged records on a sound disk: {damage}"));
+        }
         self.copies.written(&durable.entries);
         // A store may overlook that it has lost some data. But it must notice that all data is gone.
         let is_forgotten = *durable == Durable::default() && self.promises.is_member(node);
@@ -547,6 +558,7 @@ impl Checkers {
     }
 
     fn hears(&mut self, node: u64, from: u64, message: &Message) {
+        self.rebuilds.iter_mut().for_each(|rebuilds| rebuilds.hears(node, from, self.now));
         let verdict = self.features.hears(node, message);
         self.note(verdict);
         if let Message::Raft(message) = message {
@@ -765,7 +777,9 @@ impl Checkers {
             self.note(verdict);
             if let Some((ordered, state)) = self.copies.take_ordered() {
                 let verdict = self.controller.ordered(&ordered, state);
-                self.note(verdict);
+                self.note(
+                    verdict.and(self.rebuilds.as_ref().map_or(Ok(()), |rebuilds| rebuilds.ordered(&ordered))),
+                );
             }
             let verdict = self.procedures.judge_members(self.committed.members(), self.now);
             self.note(verdict);

@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::path::{Path, PathBuf};
 
+use anstream::println;
 use rivven_cluster::flight::{Flight, Payloads, Step};
 use rivven_cluster::raft::SoftState;
 use rivven_sim::flight::branch::{Branched, Parting, Turn, branch};

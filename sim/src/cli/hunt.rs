@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use anstream::println;
 use rivven_sim::checkers::Rule;
 use rivven_sim::faults::FaultKind;
 use rivven_sim::runtime::lock::lock;

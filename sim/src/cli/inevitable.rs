@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use anstream::{print, println};
 use rivven_sim::checkers::Rule;
 use rivven_sim::report::Picture;
 use rivven_sim::runtime::lock::lock;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anstream::println;
 use rivven_sim::search::shards::{Shard, merge};
 
 /// The arguments of `merge`.

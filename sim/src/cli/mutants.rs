@@ -11,6 +11,7 @@ use core::ops::Range;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use anstream::println;
 use rivven_sim::faults::FaultKind;
 use serde::Deserialize;
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Instant;
 
+use anstream::println;
 use rivven_sim::runtime::lock::lock;
 use rivven_sim::search::sweep::each_seed;
 use rivven_sim::storage::threads;

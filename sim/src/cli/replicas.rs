@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use anstream::println;
 use rivven_sim::replicas::scenarios::SCENARIOS;
 use rivven_sim::replicas::{Counts, play};
 use rivven_sim::runtime::lock::lock;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use anstream::println;
 use rivven_sim::checkers::Rule;
 use rivven_sim::observe::trace::Trace;
 use rivven_sim::report::{Caption, Picture, Verdict, html};

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use anstream::println;
 use rivven_sim::checkers::Rule;
 use rivven_sim::faults::FaultKind;
 use rivven_sim::observe::trace::{TRACE_FORMAT, Trace};

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use anstream::println;
 use indicatif::{ProgressBar, ProgressStyle};
 use rivven_sim::checkers::Rule;
 use rivven_sim::faults::FaultKind;

@@ -3,6 +3,7 @@
 use core::time::Duration;
 use std::time::Instant;
 
+use anstream::println;
 use clap::ValueEnum;
 use rivven_sim::swim::chaos;
 use rivven_sim::swim::gates::{

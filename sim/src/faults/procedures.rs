@@ -16,8 +16,9 @@ use crate::scenario::shape::{NEVER, Shape, Store};
 
 /// Time that one procedure may take, in milliseconds.
 const PROCEDURE_MAX: u64 = 90_000;
-/// Time for which a member must be silent before a joining node replaces it, in milliseconds.
-const SILENCE: u64 = 2000;
+/// Times for which a member must be silent before a joining node replaces it, in milliseconds. The second one is much longer
+/// than a join.
+const SILENCES: [u64; 2] = [2000, 6000];
 
 /// The kinds of maintenance, in the order in which a run with several of them has them.
 const KINDS: [FaultKind; 9] = [
@@ -81,7 +82,7 @@ impl Plan<'_> {
             FaultKind::ScaleUp => self.procedure(Fault::ScaleUp),
             FaultKind::RollingRestart => self.procedure(Fault::RollingRestart),
             FaultKind::VolumeReplacement => {
-                self.shape.set_knob(Knob::ReplacementMillis, SILENCE);
+                self.shape.set_knob(Knob::ReplacementMillis, SILENCES[usize::from(node.is_multiple_of(2))]);
                 let count = self.stream.between(1, 3);
                 let nodes = (0..count).map(|step| (node + step) % self.shape.nodes + 1).collect();
                 self.procedure(Fault::VolumeReplacement { nodes });

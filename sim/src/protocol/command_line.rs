@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
+use anstream::println;
 use clap::{Args, Parser, Subcommand};
 use indicatif::ProgressBar;
 

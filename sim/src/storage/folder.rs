@@ -185,25 +185,20 @@ impl SimFolder {
         flips
     }
 
-    /// Damages these bytes wherever an old segment has them, beyond what a checksum corrects. Returns whether one has.
-    pub(crate) fn decay(&self, payload: &[u8]) -> bool {
+    /// Damages the newest copy of these bytes beyond what a checksum corrects, unless it is in one of the last
+    /// `spared` segments. Returns whether it has. Older copies belong to other writes, which were truncated or moved.
+    pub(crate) fn decay(&self, payload: &[u8], spared: usize) -> bool {
         let image = self.image();
         let segments = image.names.iter().filter(|(name, _)| name.starts_with("log-"));
-        let mut has_found = false;
-        // The last two segments are the end of the log, where damage has other rules.
-        for (_, file) in segments.rev().skip(2) {
-            let Some(bytes) = image.files.get(file).map(|content| content.copy(0..content.len())) else {
-                continue;
-            };
-            let Some(start) = bytes.windows(payload.len().max(1)).position(|window| window == payload) else {
-                continue;
-            };
-            let middle = start + payload.len() / 2;
-            lock(&self.disk)
-                .change(|files| (middle..middle + 3).for_each(|place| files.file(*file).flip(place, 0xff)));
-            has_found = true;
-        }
-        has_found
+        let newest = segments.rev().enumerate().find_map(|(age, (_, file))| {
+            let bytes = image.files.get(file).map(|content| content.copy(0..content.len()))?;
+            Some((age, *file, bytes.windows(payload.len().max(1)).rposition(|window| window == payload)?))
+        });
+        let Some((_, file, start)) = newest.filter(|(age, ..)| *age >= spared) else { return false };
+        let middle = start + payload.len() / 2;
+        lock(&self.disk)
+            .change(|files| (middle..middle + 3).for_each(|place| files.file(file).flip(place, 0xff)));
+        true
     }
 
     /// Lets the files grow by only so many bytes from now on, or lifts that limit. Deleting a file makes room.

@@ -11,22 +11,24 @@
 //! ```
 //!
 //! After a process ends, the next one must recover every acknowledged batch, and the batch in progress either
-//! completely or not at all. One seed in eight tests redb instead, which has one thread.
+//! completely or not at all. One seed in eight tests redb instead, which has one thread, and another one lets records decay.
 //!
 //! [turns]: crate::runtime::turns
 
+mod decay;
 mod folder;
 mod process;
 
 use core::fmt;
 use rivven_cluster::rng::Seed;
 
+use self::decay::Decay;
 use self::process::Processes;
 use crate::runtime::panics::caught;
 use crate::storage::suite::{RedbRig, survives_its_ends};
 
-/// One seed in this many plays redb.
-const REDB_IN: u64 = 8;
+/// One seed in this many plays redb, and another one decay.
+const ONE_IN: u64 = 8;
 
 /// How often each event happened.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -49,12 +51,16 @@ pub struct Coverage {
     pub lost: u64,
     /// Syncs that failed.
     pub failed_syncs: u64,
+    /// Starts that have found damaged records, and continued.
+    pub started_with_damage: u64,
+    /// Starts that have rejected a damaged store.
+    pub rejected: u64,
 }
 
 impl Coverage {
     /// Returns all counts with their names.
     #[must_use]
-    pub fn all(&self) -> [(&'static str, u64); 9] {
+    pub fn all(&self) -> [(&'static str, u64); 11] {
         [
             ("a batch was written while a snapshot was saved", self.written_during_a_save),
             ("a file was created in advance", self.made_in_advance),
@@ -65,6 +71,8 @@ impl Coverage {
             ("the batch in progress was there after the end", self.kept),
             ("the batch in progress was gone after the end", self.lost),
             ("a sync failed", self.failed_syncs),
+            ("a start continued with damaged records", self.started_with_damage),
+            ("a start rejected a damaged store", self.rejected),
         ]
     }
 
@@ -79,6 +87,8 @@ impl Coverage {
         self.kept += other.kept;
         self.lost += other.lost;
         self.failed_syncs += other.failed_syncs;
+        self.started_with_damage += other.started_with_damage;
+        self.rejected += other.rejected;
     }
 }
 
@@ -102,9 +112,14 @@ pub struct Outcome {
 /// Runs several processes on one disk, one after the other. `narrates` prints each call of the file system.
 #[must_use]
 pub fn play(seed: u64, narrates: bool) -> Outcome {
-    if seed.is_multiple_of(REDB_IN) {
+    if seed.is_multiple_of(ONE_IN) {
         let violation = caught(|| survives_its_ends::<RedbRig>(seed)).err();
         return Outcome { trace: 0, marks: Coverage::default(), violation };
+    }
+    if seed % ONE_IN == 1 {
+        let mut decay = Decay::new(Seed::new(seed).child("decay of a store", 0));
+        let violation = caught(|| decay.run()).and_then(|result| result).err();
+        return Outcome { trace: 0, marks: decay.marks, violation };
     }
     let mut processes = Processes::new(Seed::new(seed).child("threads of a store", 0), narrates);
     let violation = caught(|| processes.run()).and_then(|result| result).err();

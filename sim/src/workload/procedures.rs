@@ -261,7 +261,8 @@ impl Operator {
         true
     }
 
-    /// Waits until a replaced node has lost its vote. It must stay a member until its only copy is deleted.
+    /// Waits until a replaced node has lost its vote and its other replicas. It must stay a member until its only copy is
+    /// deleted.
     async fn give_up_scratch_topic(&self, former: NodeId) {
         let step = || async {
             let members = self.client.members().await.map_err(text)?;
@@ -275,6 +276,9 @@ impl Operator {
                 matches!(&record.partitions[..], [partition] if partition.replicas == [former]);
             if members.removed.contains(&former) && has_only_copy {
                 self.violates(format!("node {former} was removed with the only copy of a partition"));
+            }
+            if let Some(other) = metadata.partitions_of(former).find(|id| id.topic != topic) {
+                return Err(format!("node {former} still has a replica of {other}"));
             }
             self.client.propose_metadata(Command::DeleteTopic { topic }).await.map_err(text)?;
             Err("it was still there".to_owned())

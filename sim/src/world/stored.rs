@@ -251,8 +251,9 @@ impl<M: Medium> Stored for StoredDisk<M> {
     fn decay(&mut self, (partition, from): (PartitionId, Offset)) -> bool {
         let read = self.read(&Read { partition, from, until: from.next(), bytes: 0 });
         let batch = read.ok().and_then(|batches| batches.into_iter().next());
+        // The last two segments are the end of the log, where damage has other rules.
         let has_decayed =
-            batch.zip(self.medium.folder()).is_some_and(|(batch, folder)| folder.decay(&batch.records));
+            batch.zip(self.medium.folder()).is_some_and(|(batch, folder)| folder.decay(&batch.records, 2));
         if has_decayed {
             self.listing.decay((partition, from));
         }

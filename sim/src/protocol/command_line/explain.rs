@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use anstream::{print, println};
 use clap::Args;
 
 use super::{Which, save};

@@ -1,5 +1,6 @@
 //! The command `explore`: tries every order of events in a small world.
 
+use anstream::{print, println};
 use clap::Args;
 
 use crate::protocol::{Explored, Limits, Protocol};

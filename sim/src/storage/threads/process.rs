@@ -250,7 +250,7 @@ impl Processes {
 }
 
 /// Describes the first part in which a store differs from what it should hold.
-fn difference(found: &Durable, expected: &Durable) -> String {
+pub(super) fn difference(found: &Durable, expected: &Durable) -> String {
     let snapshot = |durable: &Durable| {
         durable
             .snapshot

@@ -20,7 +20,7 @@ impl<A: Application> World<A> {
         let random = self.choices.stream(Draw::Fault, id);
         self.queue.push(self.now + random.between(20, 150) * MILLISECOND, Event::Operation { place: fault });
         let (node, pick) = (random.between(1, self.scenario.shape.nodes + 1), random.draw());
-        let restarts = random.chance(1, 4);
+        let (restarts, is_with_neighbor) = (random.chance(1, 4), pick.is_multiple_of(2));
         let Some(listing) = self.hosts[place(node)].disk.listing() else { return };
         let own = listing.intact();
         let pick =
@@ -41,6 +41,14 @@ impl<A: Application> World<A> {
                 // A checkpoint is only a cache. Without it, the start reads the damaged segment.
                 self.end_process(node, Cut::Killed);
                 self.host(node).disk.lose_checkpoint();
+                let (other, timeout) =
+                    (node % self.scenario.shape.nodes + 1, self.scenario.shape.election_max);
+                let left = ends - self.now / MILLISECOND;
+                if is_with_neighbor && left > 3 * timeout && self.host(other).process.is_some() {
+                    // The node asks to be rebuilt before the metadata shows that another one has failed.
+                    self.end_process(other, Cut::Killed);
+                    self.start_within(other, left / 2, left);
+                }
                 self.start_within(node, 50, 300);
             }
         }

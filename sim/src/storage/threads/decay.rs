@@ -1,0 +1,135 @@
+//! The processes of a node whose records decay on the disk.
+//!
+//! A start may reject the store only if a damaged write has state of Raft, or does not end with records. Otherwise it must
+//! find all state of Raft and the extent of every log. No read may return a damaged record.
+
+use rivven_cluster::driver::{Folder, SegmentStorage, Storage, StorageError};
+use rivven_cluster::id::LeaderEpoch;
+use rivven_cluster::node::{Durable, WriteBatch};
+use rivven_cluster::partition::log::{Change, Logs, What};
+use rivven_cluster::rng::{Seed, Stream};
+
+use super::Coverage;
+use super::process::difference;
+use crate::storage::busy_disk::below;
+use crate::storage::folder::SimFolder;
+use crate::storage::resumed::has_extents;
+use crate::storage::suite::{Life, SEGMENT_BYTES, Step, carry_out, owner};
+
+/// Number of processes in a run.
+const PROCESSES: u64 = 6;
+/// Length from which on a payload occurs only in its own batch, in bytes.
+const UNIQUE_BYTES: usize = 32;
+
+/// The disk of a node, and what it must hold.
+pub(super) struct Decay {
+    choices: Stream,
+    disk: SimFolder,
+    life: Life,
+    /// Whether writes with records may also have state of Raft.
+    mixes: bool,
+    /// Epoch of the last batch of records.
+    epoch: LeaderEpoch,
+    may_reject: bool,
+    pub(super) marks: Coverage,
+}
+
+impl Decay {
+    pub(super) fn new(seed: Seed) -> Decay {
+        let mut choices = seed.stream("processes", 0);
+        Decay {
+            mixes: choices.chance(1, 2),
+            choices,
+            disk: SimFolder::default(),
+            life: Life::of(seed.stream("operations", 0)),
+            epoch: LeaderEpoch::default(),
+            may_reject: false,
+            marks: Coverage::default(),
+        }
+    }
+
+    /// Runs processes until one rejects the store. Returns the broken rule, if any.
+    pub(super) fn run(&mut self) -> Result<(), String> {
+        for number in 0..PROCESSES {
+            let opened =
+                SegmentStorage::resume_sized(self.disk.attach(), &owner(), number, SEGMENT_BYTES, |_| {});
+            let worked = match opened {
+                Err(StorageError::Damaged { .. }) if self.may_reject => {
+                    self.marks.rejected += 1;
+                    return Ok(());
+                }
+                Err(error) => Err(format!("the start fails, although only records are damaged: {error}")),
+                Ok(store) => self.work(store),
+            };
+            worked.map_err(|what| format!("process {number}: {what}"))?;
+            if self.choices.chance(1, 2) {
+                let _ = self.disk.attach().remove("checkpoint");
+            }
+            self.disk.settle();
+        }
+        Ok(())
+    }
+
+    fn work(&mut self, mut store: impl Storage) -> Result<(), String> {
+        let failed = |error: StorageError| format!("the store fails: {error}");
+        let found = store.recover().map_err(failed)?;
+        self.marks.started_with_damage += u64::from(found.logs.damage().is_some());
+        let expected = &self.life.durable;
+        let of_raft = |durable: &Durable| Durable { logs: Logs::default(), ..durable.clone() };
+        if of_raft(&found) != of_raft(expected) || !has_extents(&found, &expected.logs) {
+            return Err(difference(&found, expected));
+        }
+        self.life.take_saved();
+        for _ in 0..self.choices.between(5, 60) {
+            let step = self.step();
+            carry_out(&mut store, &step).map_err(failed)?;
+            self.disk.settle();
+            self.life.done(&step);
+            if let Step::Write(batch) = &step
+                && self.choices.chance(1, 10)
+            {
+                self.damage(batch);
+            }
+            match self.life.try_records(&mut store) {
+                Ok(()) | Err(StorageError::Damaged { .. }) => {}
+                Err(error) => return Err(failed(error)),
+            }
+        }
+        // Only a later write proves that a damaged one was not torn.
+        let last =
+            Step::Write(WriteBatch { boot: Some(self.life.durable.boot.next()), ..WriteBatch::default() });
+        carry_out(&mut store, &last).map_err(failed)?;
+        self.life.done(&last);
+        store.finish().map_err(failed)
+    }
+
+    /// Draws the next operation. As in a cluster, an epoch and an offset identify a record.
+    fn step(&mut self) -> Step {
+        let mut step = self.life.step();
+        let Step::Write(batch) = &mut step else { return step };
+        // The generator also lowers high watermarks, which a node never does.
+        batch.logs.retain(|change| !matches!(change.what, What::Committed(_)));
+        for change in &mut batch.logs {
+            if let What::Append(appended) = &mut change.what {
+                self.epoch = self.epoch.next();
+                appended.epoch = self.epoch;
+            }
+        }
+        if !self.mixes && !batch.logs.is_empty() {
+            *batch = WriteBatch { id: batch.id, logs: batch.logs.clone(), ..WriteBatch::default() };
+        }
+        step
+    }
+
+    /// Damages one of the payloads of a write.
+    fn damage(&mut self, batch: &WriteBatch) {
+        let payload = |change: &Change| match &change.what {
+            What::Append(appended) => Some(appended.records.clone()),
+            What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Remove | What::Committed(_) => None,
+        };
+        let chosen = batch.logs.get(below(&mut self.choices, batch.logs.len().max(1))).and_then(payload);
+        if chosen.is_some_and(|chosen| chosen.len() >= UNIQUE_BYTES && self.disk.decay(&chosen, 0)) {
+            self.may_reject |= self.mixes || batch.logs.last().and_then(payload).is_none();
+        }
+    }
+}
