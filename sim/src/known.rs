@@ -23,7 +23,7 @@ pub struct KnownFailure {
 pub const ALL: &[KnownFailure] = &[
     KnownFailure {
         name: "unasked-quarantine",
-        cause: "a damaged record that shares its checksum with Raft entries makes a start discard the whole store, whatever other nodes do",
+        cause: "a damaged record that shares its checksum with Raft entries or a deletion makes a start discard the whole store, whatever other nodes do",
         seed: 720,
         rule: Rule::Rebuild,
         words: "for a record next to state of Raft",
@@ -38,7 +38,7 @@ pub const ALL: &[KnownFailure] = &[
     KnownFailure {
         name: "fetches-behind-fetches",
         cause: "a consumer with a backlog repeats a fetch whose answer still waits on a slow link",
-        seed: 4757,
+        seed: 7127,
         rule: Rule::Efficiency,
         words: " to the clients, ",
     },
@@ -47,14 +47,14 @@ pub const ALL: &[KnownFailure] = &[
         cause: "a move never ends while its leader has a damaged batch and may not be rebuilt, because no batch is repaired in place",
         seed: 9988,
         rule: Rule::Liveness,
-        words: "a node has damaged records, and plan",
+        words: "the leader of a move has damaged records, and ",
     },
     KnownFailure {
         name: "two-wrong-clocks",
         cause: "a timestamp in the future hides that a later one is far too early, so retention deletes those records early",
         seed: 24885,
         rule: Rule::Records,
-        words: "after a clock was ahead",
+        words: "after two wrong clocks",
     },
 ];
 

@@ -272,7 +272,8 @@ impl<R: Read> Backup<R> {
         loop {
             match take(&mut self.input, &mut self.checksum)? {
                 Piece::Head(_) => return Err(BackupError::Damaged("it contains a second header".to_owned())),
-                Piece::Part(logs) => {
+                Piece::Part(mut logs) => {
+                    include_first_batch(&mut logs);
                     for change in &logs {
                         restored = Some(continued(restored, change)?);
                         partitions += usize::from(matches!(change.what, What::Restart(_)));
@@ -303,6 +304,15 @@ impl<R: Read> Backup<R> {
         let standing = Some(self.head.standing.clone());
         storage.write(&WriteBatch { id: id.next(), standing, ..batch })?;
         Ok(Contents { owner: self.head.owner, last, partitions, record_bytes })
+    }
+}
+
+/// Lets a log begin with its first batch if that one is partly trimmed. A store that lists no batches names only the start.
+fn include_first_batch(part: &mut [Change]) {
+    if let [Change { what: What::Restart(start), .. }, Change { what: What::Append(batch), .. }, ..] = part
+        && start.value().checked_sub(batch.first.value()).is_some_and(|trimmed| trimmed < batch.count.into())
+    {
+        *start = batch.first;
     }
 }
 

@@ -225,6 +225,7 @@ impl<S: StateMachine> Node<S> {
                     self.state.transfers.handle_unreachable(&mut self.cx, node);
                     self.state.programs.introduce_to(&mut self.cx, node);
                     self.state.gossiping.introduce_to(&mut self.cx, node);
+                    self.state.join.note_connected(&self.cx);
                 }
                 self.cx.formation.handle(self.cx.now, formation::Input::Identified { name, node });
             }

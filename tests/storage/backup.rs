@@ -87,6 +87,20 @@ fn restore(file: &[u8], folder: &Path) -> Result<Contents, BackupError> {
 }
 
 #[test]
+fn backup_of_a_store_that_lists_no_batches_restores_a_half_trimmed_one() {
+    let [from, listed, resumed] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    fill(from.path());
+    restore(&backed_up(from.path()).0, listed.path()).unwrap();
+    let folder = SystemFolder::claim(from.path()).unwrap();
+    let mut storage = SegmentStorage::resume_sized(folder, &owner(1), 7, 64 * 1024, |_| {}).unwrap();
+    let mut file = Vec::new();
+    back_up(&mut storage, &owner(1), &mut file).unwrap();
+    restore(&file, resumed.path()).unwrap();
+    let logs = |folder: &Path| open(folder).recover().unwrap().logs;
+    assert_eq!(logs(resumed.path()), logs(listed.path()));
+}
+
+#[test]
 fn restored_node_is_the_only_member_and_has_all_data() {
     let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     fill(from.path());

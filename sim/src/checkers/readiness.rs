@@ -64,9 +64,9 @@ impl Readiness {
         self.damaged.insert(node);
     }
 
-    /// Checks whether any node runs with damaged records.
-    pub fn has_damage(&self) -> bool {
-        !self.damaged.is_empty()
+    /// Checks whether a node runs with damaged records.
+    pub fn has_damage(&self, node: NodeId) -> bool {
+        self.damaged.contains(&node.value())
     }
 
     /// Checks a node that reports that it is ready. It replaces the nodes in `predecessors`.

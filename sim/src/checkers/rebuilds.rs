@@ -39,7 +39,9 @@ impl Rebuilds {
         let is_silent = |voter: &NodeId| {
             self.heard.get(&(node, voter.value())).is_some_and(|at| *at + self.silence < now)
         };
-        let silent = || members.voters().iter().copied().filter(is_silent).collect();
+        let silent = || {
+            members.voters().iter().copied().filter(|voter| voter.value() != node).filter(is_silent).collect()
+        };
         self.silent.entry(last).or_insert_with(silent);
     }
 

@@ -40,11 +40,12 @@ pub fn commit() -> String {
 pub fn load(path: &Path) -> Result<Scenario, String> {
     let place = path.display();
     let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {place}: {error}"))?;
-    let scenario = Scenario::parse(&text).map_err(|error| format!("{place}: {error}"))?;
+    let text = text.trim_start_matches('\u{feff}');
+    let scenario = Scenario::parse(text).map_err(|error| format!("{place}: {error}"))?;
     let warn =
         |field: serde_ignored::Path<'_>| eprintln!("warning: {place}: the unknown field {field} is ignored");
     let _: Result<Scenario, _> =
-        serde_ignored::deserialize(&mut serde_json::Deserializer::from_str(&text), warn);
+        serde_ignored::deserialize(&mut serde_json::Deserializer::from_str(text), warn);
     Ok(scenario)
 }
 

@@ -116,7 +116,8 @@ fn play(scenario: &Scenario, outputs: Outputs, replay: &str) -> Result<bool, Str
         let written = report.history.write(&app, &mut file).and_then(|()| file.flush());
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
-    print(scenario, &report, replay);
+    let strict = if outputs.strict { " --strict" } else { "" };
+    print(scenario, &report, &format!("{replay}{strict}"));
     if let Some(known) = report.known_failure {
         println!("the run ended at the known failure {}: {}", known.name, known.cause);
     }

@@ -156,7 +156,7 @@ impl World {
         {
             self.now = at;
             if self.narrates {
-                println!("{at:>6} member {session}: {event:?}");
+                anstream::println!("{at:>6} member {session}: {event:?}");
             }
             self.on_event(session, event);
         }

@@ -361,7 +361,7 @@ impl World {
     /// Prints what happens, if the run is narrated.
     pub(super) fn tell(&self, text: impl FnOnce() -> String) {
         if self.narrates {
-            println!("{}", text());
+            anstream::println!("{}", text());
         }
     }
 

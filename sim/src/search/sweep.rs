@@ -18,7 +18,7 @@ use crate::workload::history::Counts;
 use crate::world::{Options, Report, run};
 
 /// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
-pub const COVERING_SEEDS: u64 = 500;
+pub const COVERING_SEEDS: u64 = 800;
 
 /// The configuration of a sweep.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

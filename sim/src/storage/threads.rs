@@ -117,7 +117,7 @@ pub fn play(seed: u64, narrates: bool) -> Outcome {
         return Outcome { trace: 0, marks: Coverage::default(), violation };
     }
     if seed % ONE_IN == 1 {
-        let mut decay = Decay::new(Seed::new(seed).child("decay of a store", 0));
+        let mut decay = Decay::new(Seed::new(seed).child("decay of a store", 0), narrates);
         let violation = caught(|| decay.run()).and_then(|result| result).err();
         return Outcome { trace: 0, marks: decay.marks, violation };
     }

@@ -19,7 +19,7 @@ pub(super) struct Listing {
     /// Number of the write that has stored each batch. One checksum covers all batches of a write.
     written_by: BTreeMap<(PartitionId, Offset), u64>,
     writes: u64,
-    /// Writes that also have state of Raft.
+    /// Writes that also have state of Raft, or that do not end with records.
     mixed: BTreeSet<u64>,
     /// Logs that were ever truncated.
     truncated: BTreeSet<PartitionId>,
@@ -47,7 +47,9 @@ impl Listing {
         self.last.clone_from(&batch.logs);
         self.writes += 1;
         let records_only = WriteBatch { id: batch.id, logs: batch.logs.clone(), ..WriteBatch::default() };
-        self.mixed.extend((!batch.logs.is_empty() && *batch != records_only).then_some(self.writes));
+        let last = batch.logs.iter().rfind(|change| !matches!(change.what, What::Committed(_)));
+        let is_mixed = |last: &Change| *batch != records_only || !matches!(last.what, What::Append(_));
+        self.mixed.extend(last.is_some_and(is_mixed).then_some(self.writes));
         for change in &batch.logs {
             if let What::Append(appended) = &change.what {
                 self.written_by.insert((change.partition, appended.first), self.writes);
@@ -64,7 +66,7 @@ impl Listing {
         together.map(|(other, _)| *other).chain([batch]).collect()
     }
 
-    /// Checks whether a batch may share its checksum with state of Raft.
+    /// Checks whether a batch may share its checksum with state of Raft, or with a deletion.
     pub(super) fn is_mixed(&self, batch: (PartitionId, Offset)) -> bool {
         self.written_by.get(&batch).is_none_or(|write| self.mixed.contains(write))
     }

@@ -16,6 +16,8 @@ use crate::workload::stage::{Phase, Stage};
 pub(super) const INTERVAL: u64 = 100;
 /// Shortest quiet phase, in milliseconds.
 const SHORTEST: u64 = 1000;
+/// Time by which the state of a ready node may lag, in milliseconds.
+const LAG: u64 = 2000;
 /// Time without progress after which a run that is overdue fails, in milliseconds.
 const STANDSTILL: u64 = 8000;
 
@@ -45,7 +47,7 @@ impl Phases {
     /// Checks that the last fault is so long ago that it cannot make the signals of the manual stale. Decay can
     /// come to light at any time.
     pub(super) fn is_calm(scenario: &Scenario, now: u64) -> bool {
-        now >= scenario.shape.faults_until + SHORTEST
+        now >= scenario.shape.faults_until + LAG
             && scenario.faults.iter().all(|window| window.fault != Fault::Decay)
     }
 

@@ -10,8 +10,8 @@
 //! A joining node repeats its announcement, and each time the leader performs the next missing step. The progress is
 //! in the log, so a lost message, a failover or a restart costs only a retry.
 //!
-//! A member also announces itself in two cases: when the directory lists another address for it, and when it has known
-//! no leader for a long time, because it may have missed the notice of its removal. A member that receives such an
+//! A member also announces itself when the directory lists another address for it, and when it has not reached a leader
+//! for a long time, because it may have missed the notice of its removal or the new address of the leader. A member that receives such an
 //! announcement and knows no leader either passes on the new addresses that it knows, so all members can change their
 //! addresses at the same time.
 //!
@@ -103,6 +103,13 @@ impl JoinState {
         self.announces_at = wanted.map(|wanted| self.announces_at.unwrap_or(wanted));
     }
 
+    /// Stops the announcements if a new connection has ended the need for them.
+    pub(in crate::node) fn note_connected(&mut self, cx: &Context) {
+        if self.announces_at.is_some() {
+            self.consider_announcing(cx);
+        }
+    }
+
     fn announce_if_due(&mut self, cx: &mut Context) {
         if self.announces_at.is_none_or(|at| at > cx.now) {
             return;
@@ -123,7 +130,7 @@ impl JoinState {
         let message = Message::Announce { listing: cx.listing(), life, proves };
         let is_member = |raft: &raft::Raft| raft.membership().contains(cx.config.id);
         let is_member = cx.raft.as_ref().is_some_and(is_member);
-        match cx.leader().filter(|_| is_member) {
+        match reached_leader(cx).filter(|_| is_member) {
             Some(leader) if leader == cx.config.id => record_listing(cx, leader, cx.listing()),
             Some(leader) => cx.send_to(leader, message),
             None => {
@@ -249,7 +256,12 @@ fn is_misplaced(cx: &Context) -> bool {
     let is_member = raft.membership().contains(cx.config.id);
     let is_listed = cx.listed(cx.config.id) == Some(&cx.listing());
     let is_alone = raft.membership().members().eq([cx.config.id]);
-    !is_member || !is_listed || (raft.standing().leader.is_none() && !is_alone)
+    !is_member || !is_listed || (reached_leader(cx).is_none() && !is_alone)
+}
+
+/// Returns the leader, unless this node has no connection to it. A node may hear a leader whose new address it has missed.
+fn reached_leader(cx: &Context) -> Option<NodeId> {
+    cx.leader().filter(|leader| *leader == cx.config.id || cx.links.reached_at(*leader).is_some())
 }
 
 /// Answers the announcement of a node, unless this node leads and has to take a step for it. Returns whether it has.

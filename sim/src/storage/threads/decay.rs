@@ -31,11 +31,12 @@ pub(super) struct Decay {
     /// Epoch of the last batch of records.
     epoch: LeaderEpoch,
     may_reject: bool,
+    narrates: bool,
     pub(super) marks: Coverage,
 }
 
 impl Decay {
-    pub(super) fn new(seed: Seed) -> Decay {
+    pub(super) fn new(seed: Seed, narrates: bool) -> Decay {
         let mut choices = seed.stream("processes", 0);
         Decay {
             mixes: choices.chance(1, 2),
@@ -44,6 +45,7 @@ impl Decay {
             life: Life::of(seed.stream("operations", 0)),
             epoch: LeaderEpoch::default(),
             may_reject: false,
+            narrates,
             marks: Coverage::default(),
         }
     }
@@ -51,6 +53,7 @@ impl Decay {
     /// Runs processes until one rejects the store. Returns the broken rule, if any.
     pub(super) fn run(&mut self) -> Result<(), String> {
         for number in 0..PROCESSES {
+            self.narrate(format_args!("process {number} starts"));
             let opened =
                 SegmentStorage::resume_sized(self.disk.attach(), &owner(), number, SEGMENT_BYTES, |_| {});
             let worked = match opened {
@@ -63,6 +66,7 @@ impl Decay {
             };
             worked.map_err(|what| format!("process {number}: {what}"))?;
             if self.choices.chance(1, 2) {
+                self.narrate(format_args!("the checkpoint is lost"));
                 let _ = self.disk.attach().remove("checkpoint");
             }
             self.disk.settle();
@@ -82,6 +86,7 @@ impl Decay {
         self.life.take_saved();
         for _ in 0..self.choices.between(5, 60) {
             let step = self.step();
+            self.narrate(format_args!("{step:?}"));
             carry_out(&mut store, &step).map_err(failed)?;
             self.disk.settle();
             self.life.done(&step);
@@ -101,6 +106,12 @@ impl Decay {
         carry_out(&mut store, &last).map_err(failed)?;
         self.life.done(&last);
         store.finish().map_err(failed)
+    }
+
+    fn narrate(&self, event: core::fmt::Arguments<'_>) {
+        if self.narrates {
+            anstream::println!("{event}");
+        }
     }
 
     /// Draws the next operation. As in a cluster, an epoch and an offset identify a record.
@@ -129,6 +140,7 @@ impl Decay {
         };
         let chosen = batch.logs.get(below(&mut self.choices, batch.logs.len().max(1))).and_then(payload);
         if chosen.is_some_and(|chosen| chosen.len() >= UNIQUE_BYTES && self.disk.decay(&chosen, 0)) {
+            self.narrate(format_args!("a payload of that write decays"));
             self.may_reject |= self.mixes || batch.logs.last().and_then(payload).is_none();
         }
     }

@@ -66,7 +66,7 @@ impl TurnFolder {
         let hash = xxh3_64_with_seed(call.as_bytes(), self.counts.trace.load(Ordering::Relaxed));
         self.counts.trace.store(hash, Ordering::Relaxed);
         if self.narrates {
-            println!("{call}");
+            anstream::println!("{call}");
         }
         let mut faults = lock(&self.faults);
         faults.ends_after = faults.ends_after.saturating_sub(1);

@@ -205,21 +205,22 @@ impl Link {
     }
 
     /// Describes the waste, if most of the payload that waits is copies, and they take more than a second.
-    pub(super) fn waste(&self, kbits: u64) -> Option<String> {
+    pub(super) fn waste(&self, kbits: u64, is_shuffled: bool) -> Option<String> {
+        let when = if is_shuffled { " while messages are out of order" } else { "" };
         let Link { waiting, distinct, .. } = self;
         if let Some((partition, first)) = self.repeated {
             return Some(format!(
-                "the batch at {first} of {partition} waits for a follower {REPETITIONS_MAX} more times"
+                "the batch at {first} of {partition} waits for a follower {REPETITIONS_MAX} more times{when}"
             ));
         }
         let is_wasteful = *waiting > distinct * COPIES_MAX && time_of(waiting - distinct, kbits) > SECOND;
         let (piece, _) = is_wasteful.then(|| self.copies.iter().max_by_key(|(_, copies)| **copies))??;
-        let what = match piece {
-            Piece::Entry(..) => "log entries",
-            Piece::SnapshotPart(..) => "snapshot parts",
-            Piece::Batch(..) | Piece::Produced(..) => "records",
+        let (what, when) = match piece {
+            Piece::Entry(..) => ("log entries", when),
+            Piece::SnapshotPart(..) => ("snapshot parts", ""),
+            Piece::Batch(..) | Piece::Produced(..) => ("records", ""),
         };
-        Some(format!("{waiting} bytes of {what} wait, of which only {distinct} are distinct"))
+        Some(format!("{waiting} bytes of {what} wait, of which only {distinct} are distinct{when}"))
     }
 }
 
@@ -266,7 +267,7 @@ mod tests {
         let waste = |indexes: [u64; 5]| {
             let mut link = Link::default();
             indexes.into_iter().for_each(|index| drop(link.send(0, 1000, append(index))));
-            link.waste(1000)
+            link.waste(1000, false)
         };
         assert_eq!(waste([1, 2, 3, 4, 5]), None);
         assert!(waste([1; 5]).is_some_and(|what| what.contains("log entries")));

@@ -42,18 +42,12 @@ impl<A: Application> World<A> {
             Sent::Waits(due) => {
                 reachable!(self.marks, LinkQueued);
                 due.into_iter().for_each(|at| self.queue.push(at, Event::LinkFree { path }));
-                if let Some(what) = link.waste(kbits) {
-                    let is_shuffled = |window: &Window| {
-                        matches!(window.fault, Fault::Reordering { .. } | Fault::Duplication { .. })
-                    };
-                    let when = if self.network_faults.active().iter().any(is_shuffled) {
-                        " while messages are out of order"
-                    } else {
-                        ""
-                    };
+                let shuffles = |window: &Window| {
+                    matches!(window.fault, Fault::Reordering { .. } | Fault::Duplication { .. })
+                };
+                if let Some(what) = link.waste(kbits, self.network_faults.active().iter().any(shuffles)) {
                     let to = if path.1 == 0 { "the clients".to_owned() } else { format!("host {}", path.1) };
-                    self.checkers
-                        .broken(Rule::Efficiency, format!("from host {} to {to}, {what}{when}", path.0));
+                    self.checkers.broken(Rule::Efficiency, format!("from host {} to {to}, {what}", path.0));
                 }
             }
             Sent::Dropped(parcel) => {

@@ -8,7 +8,7 @@ use crate::formation::VoterSet;
 use crate::kv::KeyValue;
 use crate::ledger::ClusterState;
 use crate::node::tests::{config, id, messages, settle};
-use crate::node::{Durable, Input, LinkState, Node};
+use crate::node::{Durable, Input, LinkState, Node, Output};
 use crate::raft::{BIRTH, HardState, Membership, Snapshot};
 use crate::rng::Seed;
 use crate::state_machine::StateMachine as _;
@@ -60,4 +60,25 @@ fn members_without_a_leader_propagate_new_addresses() {
         })
         .collect();
     assert_eq!(told, [(id(2), id(3), name("new3:1")), (id(3), id(2), name("new2:1"))]);
+}
+
+#[test]
+fn follower_asks_the_others_for_the_address_of_a_leader_that_it_cannot_reach() {
+    let mut node = leaderless();
+    let state = LinkState::Down { reason: "it has moved".to_owned() };
+    node.handle(node.cx.now, Input::Link { name: name("new3:1"), state });
+    let mut asked = Vec::new();
+    for _ in 0..40 {
+        let body = raft::Body::Heartbeat { commit: LogIndex::default(), context: bytes::Bytes::new() };
+        let message = Message::Raft(raft::Message { to: id(1), term: BIRTH.term.next(), body });
+        let now = node.cx.now + node.cx.election_timeout() / 10;
+        node.handle(now, Input::Message { from: id(3), message });
+        node.handle_timeout(now);
+        asked.extend(settle(&mut node).into_iter().filter_map(|output| match output {
+            Output::Send { to, message: Message::Announce { .. } } => Some(to),
+            _ => None,
+        }));
+    }
+    assert_eq!(node.cx.leader(), Some(id(3)));
+    assert_eq!(asked.first(), Some(&Peer::Address(name("new2:1"))));
 }
