@@ -45,7 +45,7 @@ pub const ALL: &[KnownFailure] = &[
     KnownFailure {
         name: "move-stalls-at-damage",
         cause: "a move never ends while its leader has a damaged batch and may not be rebuilt, because no batch is repaired in place",
-        seed: 9988,
+        seed: 13470,
         rule: Rule::Liveness,
         words: "the leader of a move has damaged records, and ",
     },

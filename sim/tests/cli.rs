@@ -29,6 +29,30 @@ fn usage_error_exits_with_2_and_lists_the_choices() {
 }
 
 #[test]
+fn an_edited_scenario_loads_and_a_misspelt_field_is_reported() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let plan = folder.path().join("plan.json").display().to_string();
+    let (_, text, _) = sim(&["run", "--seed", "3", "--save", &plan]);
+    let saved = std::fs::read_to_string(&plan).expect("the plan");
+    let edited = saved.replace("\"shape\": {", "\"shape\": { \"link_kbit\": 1,").replace('\n', "\r\n");
+    std::fs::write(&plan, format!("\u{feff}{edited}")).expect("the plan");
+    let (code, again, warning) = sim(&["replay", &plan]);
+    assert_eq!((code, again.lines().last()), (Some(0), text.lines().last()));
+    assert!(warning.contains("unknown field shape.link_kbit "), "{warning}");
+}
+
+#[test]
+fn a_closed_pipe_does_not_change_the_exit_code() {
+    for arguments in ["run --seed 3", "stores --seed 1 --narrate", "stores --seed 2 --narrate"] {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        drop(reader);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_rivven-sim"));
+        let status = command.args(arguments.split(' ')).stdout(writer).status().expect("it runs");
+        assert_eq!(status.code(), Some(0), "{arguments}");
+    }
+}
+
+#[test]
 fn a_run_writes_its_plan_its_trace_and_its_history_and_replays_from_the_plan() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = |name: &str| folder.path().join(name).display().to_string();

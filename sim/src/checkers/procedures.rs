@@ -13,6 +13,9 @@ use rivven_cluster::raft::Membership;
 
 use super::{Rule, Verdict, broken};
 
+/// Longest time between the leader's last contact with a ready node and the end of that node.
+const LAST_CONTACT: Duration = Duration::from_secs(1);
+
 /// Remembers which nodes replace which.
 #[derive(Clone, Default)]
 pub struct Procedures {
@@ -66,8 +69,11 @@ impl Procedures {
         }
         let silence =
             Duration::from_millis(u64::try_from(Knob::ReplacementMillis.or(30_000)).unwrap_or_default());
-        // The leader counts from its last contact, which is earlier.
-        match self.stopped.extract_if(.., |node, _| !votes(node)).find(|(_, at)| now < *at + silence / 2) {
+        match self
+            .stopped
+            .extract_if(.., |node, _| !votes(node))
+            .find(|(_, at)| now + LAST_CONTACT < *at + silence)
+        {
             None => Ok(()),
             Some((node, at)) => broken(
                 Rule::Procedures,

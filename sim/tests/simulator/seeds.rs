@@ -177,6 +177,17 @@ fn store_seed_16_keeps_the_first_snapshot() {
     assert_eq!(open().recover().expect("a sound disk").snapshot, snapshot);
 }
 
+/// A follower had missed the new address of its leader. It heard the leader but could not answer, and it asked no other
+/// member for the address, so it never caught up.
+///
+/// Detected by `liveness`.
+#[test]
+fn pure_seed_1705_keeps_liveness() {
+    passes(
+        r#"{"format":1,"seed":1705,"world":"pure","shape":{"nodes":6,"newcomers":1,"replace_after":0,"gossip_period":0,"beat_interval":100,"relieve_after":3000,"upgrade_at":5000,"downgrade_at":25000,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"program":"map-upgrade","link_kbits":2000,"record_bytes_max":3000,"blunders":true,"knobs":{"history-changes":40,"scan-keys":3,"scan-bytes":150,"session-keys":6,"sessions-per-entry":1,"metadata-history":3,"disk-reads":1,"group-positions":2},"clients":3,"election_min":278,"election_max":495,"heartbeat":37,"proposals_max":1000,"append_bytes_max":1,"appends_in_flight_max":1,"snapshot_entries":100000,"retained_entries":0,"snapshot_part_bytes":262144,"think":[400,800],"patience":2746,"shared_keys":5,"value_bytes_max":1000,"message_micros":[300,1500],"write_micros":[500,20500],"slow_write_in":49,"slow_write":100,"store":"segments","faults_until":38972,"quorum_until":54700,"work_until":67682,"ends":82682,"ends_early":true},"faults":[{"id":2,"begins":2128,"ends":5164,"fault":{"forgery":{"node":1}}},{"id":3,"begins":2218,"ends":5107,"fault":{"one-way":{"from":1,"to":6}}},{"id":4,"begins":2983,"ends":4108,"fault":{"pause":{"node":2}}},{"id":5,"begins":3602,"ends":3623,"fault":{"loss":{"permille":32}}},{"id":7,"begins":4566,"ends":7966,"fault":{"power-loss":{"node":2}}},{"id":12,"begins":7402,"ends":10828,"fault":{"loss":{"permille":385}}},{"id":13,"begins":7837,"ends":10979,"fault":"ring"},{"id":16,"begins":9533,"ends":10645,"fault":{"forgery":{"node":2}}},{"id":17,"begins":10002,"ends":12540,"fault":{"reordering":{"permille":385,"most":113}}},{"id":19,"begins":11456,"ends":14141,"fault":{"misdelivery":{"permille":164}}},{"id":20,"begins":11589,"ends":12150,"fault":{"pause":{"node":6}}},{"id":21,"begins":12228,"ends":14141,"fault":{"duplication":{"permille":284}}},{"id":23,"begins":13200,"ends":14141,"fault":{"reordered-writes":{"node":1}}},{"id":24,"begins":13305,"ends":14141,"fault":{"mtu-black-hole":{"bytes":97,"node":4}}},{"id":26,"begins":18988,"ends":21337,"fault":{"corruption":{"permille":88}}},{"id":27,"begins":19400,"ends":20098,"fault":{"restart":{"node":2}}},{"id":1001,"begins":16175,"ends":17960,"fault":"relocation"}]}"#,
+    );
+}
+
 /// The controller canceled a plan while an at-risk partition was being copied and others waited for it. A copy that took
 /// longer than `plan_patience` was therefore discarded and started again, without end.
 ///
