@@ -185,20 +185,30 @@ impl SimFolder {
         flips
     }
 
-    /// Damages the newest copy of these bytes beyond what a checksum corrects, unless it is in one of the last
-    /// `spared` segments. Returns whether it has. Older copies belong to other writes, which were truncated or moved.
-    pub(crate) fn decay(&self, payload: &[u8], spared: usize) -> bool {
+    /// Returns the name of the newest segment.
+    pub(crate) fn newest_segment(&self) -> Option<String> {
+        self.attach().list().ok()?.into_iter().filter(|name| name.starts_with("log-")).max()
+    }
+
+    /// Damages the newest copy of these bytes beyond what a checksum corrects, unless it is in one of the last `spared`
+    /// segments. Returns the name of its segment. Older copies belong to other writes, which were truncated or moved.
+    pub(crate) fn decay(&self, payload: &[u8], spared: usize) -> Option<String> {
         let image = self.image();
         let segments = image.names.iter().filter(|(name, _)| name.starts_with("log-"));
-        let newest = segments.rev().enumerate().find_map(|(age, (_, file))| {
+        let newest = segments.rev().enumerate().find_map(|(age, (name, file))| {
             let bytes = image.files.get(file).map(|content| content.copy(0..content.len()))?;
-            Some((age, *file, bytes.windows(payload.len().max(1)).rposition(|window| window == payload)?))
+            Some((
+                age,
+                name,
+                *file,
+                bytes.windows(payload.len().max(1)).rposition(|window| window == payload)?,
+            ))
         });
-        let Some((_, file, start)) = newest.filter(|(age, ..)| *age >= spared) else { return false };
+        let (_, name, file, start) = newest.filter(|(age, ..)| *age >= spared)?;
         let middle = start + payload.len() / 2;
         lock(&self.disk)
             .change(|files| (middle..middle + 3).for_each(|place| files.file(file).flip(place, 0xff)));
-        true
+        Some(name.clone())
     }
 
     /// Lets the files grow by only so many bytes from now on, or lifts that limit. Deleting a file makes room.

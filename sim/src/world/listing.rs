@@ -21,6 +21,8 @@ pub(super) struct Listing {
     writes: u64,
     /// Writes that also have state of Raft, or that do not end with records.
     mixed: BTreeSet<u64>,
+    /// Last write with records in each segment.
+    segments: BTreeMap<String, u64>,
     /// Logs that were ever truncated.
     truncated: BTreeSet<PartitionId>,
     /// Whether the store was written elsewhere, so that its truncations are unknown.
@@ -37,6 +39,7 @@ impl Listing {
         check_producers(durable, |partition| self.is_foreign || self.truncated.contains(&partition));
         if has_forgotten(durable) {
             self.decayed.clear();
+            self.segments.clear();
         }
         (self.logs, self.last) = (durable.logs.map(|()| ()), Vec::new());
     }
@@ -71,7 +74,18 @@ impl Listing {
         self.written_by.get(&batch).is_none_or(|write| self.mixed.contains(write))
     }
 
-    pub(super) fn decay(&mut self, batch: (PartitionId, Offset)) {
+    /// Records the segment of the last write, if it is known.
+    pub(super) fn written_to(&mut self, segment: Option<String>) {
+        if let Some(segment) = segment {
+            self.segments.insert(segment, self.writes);
+        }
+    }
+
+    /// Records that a batch has decayed in a segment. One that was moved there is part of an unknown write.
+    pub(super) fn decay(&mut self, batch: (PartitionId, Offset), segment: &str) {
+        let last_before =
+            self.segments.iter().rfind(|(name, _)| name.as_str() < segment).map(|(_, write)| write);
+        self.mixed.extend(self.written_by.get(&batch).filter(|write| Some(*write) <= last_before));
         self.decayed.extend(self.companions(batch));
     }
 

@@ -8,7 +8,7 @@ use rivven_cluster::driver::{
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Durable, WriteBatch};
-use rivven_cluster::partition::log::{Logs, Read};
+use rivven_cluster::partition::log::{Logs, Read, What};
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
@@ -122,6 +122,9 @@ impl<M: Medium> StoredDisk<M> {
         if let Some(batch) = self.late.take() {
             self.listing.begin(&batch);
             self.in_flight = Some(self.change(|store| store.write(&batch)));
+            if batch.logs.iter().any(|change| matches!(change.what, What::Append(_))) {
+                self.listing.written_to(self.medium.folder().and_then(SimFolder::newest_segment));
+            }
         }
     }
 
@@ -252,12 +255,9 @@ impl<M: Medium> Stored for StoredDisk<M> {
         let read = self.read(&Read { partition, from, until: from.next(), bytes: 0 });
         let batch = read.ok().and_then(|batches| batches.into_iter().next());
         // The last two segments are the end of the log, where damage has other rules.
-        let has_decayed =
-            batch.zip(self.medium.folder()).is_some_and(|(batch, folder)| folder.decay(&batch.records, 2));
-        if has_decayed {
-            self.listing.decay((partition, from));
-        }
-        has_decayed
+        let segment =
+            batch.zip(self.medium.folder()).and_then(|(batch, folder)| folder.decay(&batch.records, 2));
+        segment.inspect(|segment| self.listing.decay((partition, from), segment)).is_some()
     }
 
     fn is_busy(&self) -> bool {

@@ -139,7 +139,8 @@ impl Decay {
             What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Remove | What::Committed(_) => None,
         };
         let chosen = batch.logs.get(below(&mut self.choices, batch.logs.len().max(1))).and_then(payload);
-        if chosen.is_some_and(|chosen| chosen.len() >= UNIQUE_BYTES && self.disk.decay(&chosen, 0)) {
+        if chosen.is_some_and(|chosen| chosen.len() >= UNIQUE_BYTES && self.disk.decay(&chosen, 0).is_some())
+        {
             self.narrate(format_args!("a payload of that write decays"));
             self.may_reject |= self.mixes || batch.logs.last().and_then(payload).is_none();
         }

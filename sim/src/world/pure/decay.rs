@@ -31,10 +31,10 @@ impl<A: Application> World<A> {
         let has_copies = |batch| intact.iter().filter(|batches| batches.contains(&batch)).count() > INTACT;
         let may_decay = listing.companions(batch).into_iter().all(has_copies);
         // Damage next to state of Raft is a known failure, which would end most runs early.
-        let is_mixed = listing.is_mixed(batch);
-        let may_decay = may_decay && (!is_mixed || self.scenario.seed.is_multiple_of(4));
+        let may_decay = may_decay && (!listing.is_mixed(batch) || self.scenario.seed.is_multiple_of(4));
         let host = self.host(node);
         if may_decay && host.process.is_some() && host.disk.decay(batch) {
+            let is_mixed = host.disk.listing().is_some_and(|listing| listing.is_mixed(batch));
             self.effects.count(id, FaultKind::Decay);
             self.checkers.has_decayed(self.roster.id(node), is_mixed);
             if restarts {
