@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum number of commands in an input.
 const COMMANDS_MAX: usize = 16;
+/// First byte of an encoded integer that has more than 32 bits.
+const LONG_INTEGER: u8 = 0xfd;
 
 /// Named lists, whose types use most of the serde data model.
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -51,7 +53,10 @@ fn machine() -> WithMap<Typed<Lists>> {
 /// Splits the input into parts, each after a byte with its length, and passes each as a command and as a query. The state
 /// must then survive a round trip. The whole input is also tried as a snapshot. Returns the number of parts.
 pub fn typed(bytes: &[u8]) -> usize {
-    let _ = machine().restore(bytes);
+    // Snapshots are trusted input: the decoder allocates a claimed length of up to 64 GiB, which may abort the process.
+    if !bytes.contains(&LONG_INTEGER) {
+        let _ = machine().restore(bytes);
+    }
     let (mut state, mut rest, mut count) = (machine(), bytes, 0);
     for index in (2..).take(COMMANDS_MAX).map(LogIndex::new) {
         let Some((length, tail)) = rest.split_first() else { break };
