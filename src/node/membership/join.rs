@@ -11,9 +11,9 @@
 //! in the log, so a lost message, a failover or a restart costs only a retry.
 //!
 //! A member also announces itself when the directory lists another address for it, and when it has not reached a leader
-//! for a long time, because it may have missed the notice of its removal or the new address of the leader. A member that receives such an
-//! announcement and knows no leader either passes on the new addresses that it knows, so all members can change their
-//! addresses at the same time.
+//! for a long time, because it may have missed the notice of its removal or the new address of the leader. A member
+//! that receives such an announcement and knows no leader either passes on the new addresses that it knows, so all
+//! members can change their addresses at the same time.
 //!
 //! # A damaged member
 //!
