@@ -47,7 +47,7 @@ pub const ALL: &[KnownFailure] = &[
         cause: "a move never ends while its leader has a damaged batch and may not be rebuilt, because no batch is repaired in place",
         seed: 13470,
         rule: Rule::Liveness,
-        words: "the leader of a move has damaged records, and ",
+        words: "the leader of a move has damaged records, and plan",
     },
     KnownFailure {
         name: "two-wrong-clocks",

@@ -20,7 +20,7 @@ impl Checkers {
         self.note(verdict);
         self.cluster_time.iter_mut().for_each(|time| time.output(node, output, self.now));
         if let Output::Write(batch) = output {
-            self.disruption.has(node, &batch.entries);
+            self.disruption.note_entries(node, &batch.entries);
         }
         let Output::Send { to: Peer::Node(to), message } = output else { return };
         if let Message::Dismissed { node: removed } = message

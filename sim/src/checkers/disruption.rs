@@ -54,7 +54,7 @@ impl Disruption {
     }
 
     /// Records entries that `node` writes or sends. The first node that has a membership change has proposed it.
-    pub fn has(&mut self, node: u64, entries: &[Entry]) {
+    pub fn note_entries(&mut self, node: u64, entries: &[Entry]) {
         for Entry { at, content, .. } in entries {
             if let Content::Change(change) = content
                 && self.last_change.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
@@ -77,7 +77,7 @@ impl Disruption {
                 let round = self.rounds.entry((node, message.to.value())).or_default();
                 *round = if round.0 == term { *round } else { (term, last.at.index, 0) };
             }
-            self.has(node, entries);
+            self.note_entries(node, entries);
         }
         if matches!(&message.body, Body::Vote(ballot) if !ballot.transfer)
             && !self.encouraged.contains(&(node, term))
