@@ -114,6 +114,13 @@ impl<V> History<V> {
         self.kept = index;
     }
 
+    /// Returns the index of the last command, if its changes alone have more than `bytes` bytes.
+    pub(crate) fn last_above(&self, bytes: usize) -> Option<LogIndex> {
+        let last = self.changes.back()?.0.at;
+        let own = self.changes.iter().rev().take_while(|(change, _)| change.at == last);
+        (own.map(|(_, length)| length).sum::<usize>() > bytes).then_some(last)
+    }
+
     /// Returns the size of the changes in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes

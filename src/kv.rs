@@ -35,6 +35,7 @@
 mod beside;
 mod key;
 mod last_changes;
+mod oversized;
 mod range;
 mod transaction;
 
@@ -44,10 +45,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+#[cfg(feature = "driver-core")]
+pub(crate) use self::beside::OWN_QUERY as ALL_OWN_KEYS;
 pub use self::beside::{WithMap, own_command, own_query};
 pub(crate) use self::beside::{command_of_own, query_of_own};
 use self::key::Key;
 use self::last_changes::LastChanges;
+use self::oversized::Oversized;
 pub use self::range::Range;
 use self::transaction::encode_answer;
 pub use self::transaction::{
@@ -213,6 +217,7 @@ pub struct KeyValue {
     last_changes: Option<LastChanges>,
     /// Size of all keys and values.
     bytes: usize,
+    oversized: Oversized,
 }
 
 /// A value in the store.
@@ -257,7 +262,7 @@ impl KeyValue {
         last_changes: Option<LastChanges>,
     ) -> KeyValue {
         let bytes = keys.iter().map(|(key, stored)| key.len() + stored.entry.value.len()).sum();
-        KeyValue { keys, tracked, last_changes, bytes }
+        KeyValue { keys, tracked, last_changes, bytes, oversized: Oversized::default() }
     }
 
     fn execute(&mut self, context: &Context, command: &ReceivedCommand<'_>) -> Answer {
@@ -456,7 +461,9 @@ impl KeyValue {
         match &mut self.last_changes {
             Some(last_changes) => {
                 let bytes_max = self.bytes.clamp(HISTORY_BYTES, CHANGE_BYTES_MAX);
-                tracked.history.trim_to(bytes_max, |change| last_changes.note(&change.key, change.at));
+                self.oversized.trim(&mut tracked.history, bytes_max, |history| {
+                    history.trim_to(bytes_max, |change| last_changes.note(&change.key, change.at));
+                });
             }
             None => tracked.history.trim(),
         }
@@ -558,7 +565,12 @@ impl KeyValue {
     fn changes(&self, range: &Range, after: LogIndex) -> Result<Changes, Refusal> {
         let length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
         let (mut changes, mut bytes) = (Vec::<Change<Entry>>::new(), 0);
-        for change in self.changes_after(range, after)? {
+        let found: Box<dyn Iterator<Item = &Change<Entry>>> =
+            match self.oversized.after(self.history()?, after) {
+                Some(all) => Box::new(all.filter(|change| self.has(range, &change.key))),
+                None => Box::new(self.changes_after(range, after)?),
+            };
+        for change in found {
             let mut change = change.clone();
             if bytes > Knob::ScanBytes.or(SCANNED_BYTES_MAX) {
                 // All changes of a command are in one answer, but the earlier values may not fit into it.
@@ -684,6 +696,7 @@ impl StateMachine for KeyValue {
     fn recovered(&mut self, context: &Context) {
         let Some(tracked) = &mut self.tracked else { return };
         (tracked.last, tracked.history) = (context.index, History::begin(context.index));
+        self.oversized = Oversized::default();
         self.last_changes = self.last_changes.as_ref().map(|_| LastChanges::begin(context.index));
     }
 
@@ -718,7 +731,12 @@ impl StateMachine for KeyValue {
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
-        self.history().ok()?.keys_after(after)
+        // No query waits before there is a history.
+        self.history().map_or(Some(Vec::new()), |history| history.keys_after(after))
+    }
+
+    fn runs_inline(&self) -> bool {
+        true
     }
 
     fn snapshot(&self) -> Bytes {

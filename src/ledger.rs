@@ -10,15 +10,22 @@
 //! The active [name and version](crate::state_machine::RulesInForce) of the state machine are present once the log has
 //! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any.
 
+mod effect;
+mod rehearsal;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::effect::Effect;
+pub(crate) use self::rehearsal::Rehearsal;
 use crate::directory::Directory;
 use crate::enrollment::Enrollment;
 use crate::id::{LogIndex, NodeId, PeerName};
 use crate::partition::metadata::{Command, Metadata, Refusal, Shared};
-use crate::raft::{Change, Position};
-use crate::session::{Applied, Call, ClusterTime, LEASES, Note, Sessions, commands_only};
+use crate::raft::{Change, Entry, Position};
+use crate::session::{
+    Applied, Call, ClusterTime, LEASES, Note, Sessions, commands_only, time_of_cluster_entry,
+};
 use crate::state_machine::{Context, Frozen, RestoreError, RulesInForce, StateMachine};
 use crate::wire::codec;
 
@@ -96,17 +103,23 @@ impl ClusterState {
     }
 
     /// Applies the log entry at `at` to both the cluster state and the state machine.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the state machine panics, or returns an [`ApplyError`](crate::state_machine::ApplyError).
     pub fn apply_to(&mut self, at: Position, entry: &[u8], machine: &mut impl StateMachine) -> Applied {
         let before = self.version();
         self.apply_by(at, entry, |context, call| {
-            match call {
-                Call::Execute(_, command) => return machine.apply_in(&context, command),
-                Call::Ended(session) => machine.session_ended(&context, session),
-                Call::Note(_) if context.version != before => machine.raised(&context),
-                Call::Note(_) => {}
-            }
-            Bytes::new()
+            let Some(effect) = Effect::of(&context, call, before) else { return Bytes::new() };
+            effect.perform(&context, machine).unwrap_or_else(|error| panic!("{error}"))
         })
+    }
+
+    /// Returns whether an entry certainly means nothing to the state machine.
+    pub(crate) fn is_only_own(&self, entry: &Entry) -> bool {
+        let Some(content) = entry.command().filter(|content| !content.is_empty()) else { return true };
+        let ends_none = |time: ClusterTime| self.next_end().is_none_or(|ends| ends > time.max(self.time()));
+        time_of_cluster_entry(content).is_some_and(ends_none)
     }
 
     /// Applies the entry at `at`, and passes to `call` what it means for the state machine.
@@ -123,18 +136,13 @@ impl ClusterState {
             None => metadata.replay(at.index, command),
         };
         let in_context = |time: ClusterTime, wanted: Call<'_>| {
-            match wanted {
-                // Two leaders may have appended the same step.
-                Call::Note(Note::InForce(next)) if !is_next(rules.as_ref(), next) => return Bytes::new(),
-                Call::Note(Note::InForce(next)) => *rules = Some(next.clone()),
-                Call::Note(Note::Enroll(change)) => self.enrollment.apply(time.elapsed(), change),
-                Call::Execute(..) | Call::Ended(_) | Call::Note(_) => {}
+            if !activate(rules, wanted) {
+                return Bytes::new();
             }
-            let mut context = context_at(at.index, level, version_of(rules.as_ref()), time);
-            if let Call::Execute(session, _) = wanted {
-                context.session = session;
+            if let Call::Note(Note::Enroll(change)) = wanted {
+                self.enrollment.apply(time.elapsed(), change);
             }
-            call(context, wanted)
+            call(context_of(wanted, at.index, (level, version_of(rules.as_ref())), time), wanted)
         };
         let applied = self.sessions.apply_by(level, (at, entry), in_context, order);
         if let Applied::Listed(node, listing) = &applied {
@@ -259,6 +267,24 @@ fn is_next(in_force: Option<&RulesInForce>, next: &RulesInForce) -> bool {
     in_force.is_none_or(|in_force| in_force.name != next.name || in_force.version < next.version)
 }
 
+/// Activates the version in a call. Returns `false` if it is a duplicate: two leaders may have appended the same step.
+fn activate(rules: &mut Option<RulesInForce>, call: Call<'_>) -> bool {
+    let Call::Note(Note::InForce(next)) = call else { return true };
+    let is_next = is_next(rules.as_ref(), next);
+    if is_next {
+        *rules = Some(next.clone());
+    }
+    is_next
+}
+
+fn context_of(call: Call<'_>, index: LogIndex, (level, version): (u16, u16), time: ClusterTime) -> Context {
+    let mut context = context_at(index, level, version, time);
+    if let Call::Execute(session, _) = call {
+        context.session = session;
+    }
+    context
+}
+
 /// Returns the context of an entry, without a session.
 fn context_at(index: LogIndex, level: u16, version: u16, time: ClusterTime) -> Context {
     let mut context = Context::new(index, level);
@@ -345,6 +371,10 @@ mod tests {
     struct Versions(Vec<u16>);
 
     impl StateMachine for Versions {
+        fn rules(&self) -> crate::state_machine::Rules {
+            crate::state_machine::Rules::new("store", 1..=2)
+        }
+
         fn apply(&mut self, _index: LogIndex, _command: &[u8]) -> Bytes {
             unreachable!("nodes call apply_in")
         }

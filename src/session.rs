@@ -81,6 +81,8 @@ use crate::wire::codec;
 pub const LEASES: u16 = 3;
 /// Lowest feature level at which clients can end sessions, and a full session table rejects new sessions.
 pub const SESSIONS_END: u16 = 4;
+/// Lowest feature level at which a state machine has timers, and large states are compared.
+pub const TIMERS: u16 = 5;
 /// Maximum number of open sessions below feature level [`LEASES`].
 ///
 /// Opening another one evicts the session that would expire first.
@@ -112,6 +114,11 @@ impl ClusterTime {
     pub fn after(self, elapsed: Duration) -> ClusterTime {
         let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         ClusterTime(self.0.saturating_add(millis))
+    }
+
+    /// Returns the first time at which `elapsed` has passed since bootstrap.
+    pub(crate) fn reaching(elapsed: Duration) -> ClusterTime {
+        ClusterTime(u64::try_from(elapsed.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
     }
 
     /// Returns the cluster time that has passed since bootstrap.
@@ -247,6 +254,15 @@ pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
         | Record::Note(time, _) => time,
     })
 }
+
+/// Returns the cluster time of an entry that changes only the directory or the metadata, without decoding the rest.
+pub(crate) fn time_of_cluster_entry(entry: &[u8]) -> Option<ClusterTime> {
+    let (kind, rest) = entry.split_first()?;
+    CLUSTER_KINDS.contains(kind).then(|| codec::decode_prefix(rest).ok().map(|(time, _)| time))?
+}
+
+/// First bytes of [`Record::List`] and [`Record::Metadata`].
+const CLUSTER_KINDS: [u8; 2] = [3, 4];
 
 /// Returns the ticket and the state machine command in a log entry, or `None` if it contains no command.
 #[must_use]

@@ -14,6 +14,7 @@
 //!
 //! [The guide](crate::guide::state_machine) builds a service in three processes, and then upgrades it.
 
+mod apply_error;
 mod decoder;
 mod panics;
 
@@ -22,12 +23,13 @@ use core::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::apply_error::ApplyError;
 pub use self::decoder::{Decoded, Decoder};
 pub(crate) use self::panics::catch_panic;
 use crate::id::LogIndex;
 pub use crate::rules::{OtherRules, Rules, RulesInForce};
 #[doc(inline)]
-pub use crate::typed::{Replicated, Typed};
+pub use crate::typed::{Replicated, SnapshotFormat, Typed};
 #[doc(no_inline)]
 pub use crate::{history::History, shared_map::SharedMap};
 
@@ -61,6 +63,29 @@ impl Context {
     #[must_use]
     pub fn new(index: LogIndex, feature_level: u16) -> Context {
         Context { index, feature_level, ..Context::default() }
+    }
+}
+
+/// The state and the time at which a query runs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct QueryContext {
+    /// Index up to which the node has applied the log.
+    pub index: LogIndex,
+    /// The node's estimate of the current cluster time. It is at least the time of the last applied command.
+    ///
+    /// The leader's estimate is exact, and that of a follower lags by up to a heartbeat interval. Two queries may
+    /// therefore see times in the wrong order. Decide in [`StateMachine::deadline_reached`] what all nodes must agree on.
+    pub time: Duration,
+    /// Active version of the state machine.
+    pub version: u16,
+    /// If the query has [waited](StateMachine::waits_for), the index up to which none of its keys has changed.
+    pub seen: Option<LogIndex>,
+}
+
+impl Default for QueryContext {
+    fn default() -> QueryContext {
+        QueryContext { index: LogIndex::default(), time: Duration::ZERO, version: 1, seen: None }
     }
 }
 
@@ -116,26 +141,38 @@ const SHORT_COMMAND: usize = 1024;
 ///
 /// * `apply` must be deterministic. Its effect and its result may depend only on the state, the command and the
 ///   [`Context`], never on a clock, random numbers, files or the iteration order of a `HashMap`.
-/// * `apply` must not panic. A panic stops each node that applies the command, and stops it again after every restart.
-///   Report an invalid command in its result instead.
+/// * `apply` must not panic. A panic halts each node that applies the command, again after every restart, until you
+///   [deploy a fix](crate::guide::state_machine#recover-from-a-poison-command). Report an invalid command in its result.
 /// * All nodes must start from the same initial state, and equal states must produce identical snapshots.
-/// * The methods must return quickly. They run on the node's task, which sends no heartbeats meanwhile.
+///
+/// A `RaftNode` calls the methods one at a time, on a thread of their own. They may block: a slow state machine slows
+/// its clients down, and causes no election.
 ///
 /// # Optional methods
 ///
 /// | To | Implement |
 /// |---|---|
-/// | see the session, the cluster time and the version | [`apply_in`] |
+/// | see the session, the cluster time and the version | [`apply_in`], [`query_in`] |
+/// | halt the node after an I/O error | [`try_apply`] |
+/// | act at a certain time | [`next_deadline`], [`deadline_reached`] |
+/// | run a long query while commands are applied | [`freeze_query`] |
+/// | save the thread switches of a state machine that is always fast | [`runs_inline`] |
 /// | clean up after a client, so that its session acts as a lease | [`session_ended`] |
 /// | support watches | [`waits_for`], [`changed_keys`], [`query_again`], [`recovered`] |
 /// | change the behavior in a rolling upgrade | [`rules`], [`raised`], [`restore_as`] |
-/// | keep a large state from stalling the node | [`freeze`], [`decoder`], [`exchange`], [`is_larger_than`] |
+/// | keep a large state from stalling commands | [`freeze`], [`decoder`], [`exchange`], [`is_larger_than`] |
 /// | check each snapshot before the log is compacted | [`verifier`] |
 /// | choose which commands are rejected when the disk is full | [`grows`] |
 ///
 /// [The guide](crate::guide::state_machine#the-byte-level-trait) has an example with sessions and watches.
 ///
 /// [`apply_in`]: StateMachine::apply_in
+/// [`query_in`]: StateMachine::query_in
+/// [`try_apply`]: StateMachine::try_apply
+/// [`next_deadline`]: StateMachine::next_deadline
+/// [`deadline_reached`]: StateMachine::deadline_reached
+/// [`freeze_query`]: StateMachine::freeze_query
+/// [`runs_inline`]: StateMachine::runs_inline
 /// [`session_ended`]: StateMachine::session_ended
 /// [`waits_for`]: StateMachine::waits_for
 /// [`changed_keys`]: StateMachine::changed_keys
@@ -161,7 +198,7 @@ pub trait StateMachine {
 
     /// Called when a new version becomes active. [`Context::version`] is the new version.
     ///
-    /// Every node makes this call at the same log index, so it may change the state. To avoid stalling the node,
+    /// Every node makes this call at the same log index, so it may change the state. To avoid stalling commands,
     /// migrate a large state incrementally, with later commands.
     fn raised(&mut self, _context: &Context) {}
 
@@ -172,10 +209,37 @@ pub trait StateMachine {
 
     /// Applies a committed command with its full [`Context`], and returns the result for the client.
     ///
-    /// A node always calls this method. The default calls [`apply`](StateMachine::apply).
+    /// The default calls [`apply`](StateMachine::apply).
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
         self.apply(context.index, command)
     }
+
+    /// Applies a committed command like [`apply_in`](StateMachine::apply_in), which the default calls, but may fail.
+    ///
+    /// A node always calls this method.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ApplyError`] to halt this node. The node makes no further call, so the state may be inconsistent.
+    fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
+        Ok(self.apply_in(context, command))
+    }
+
+    /// Returns the cluster time at which [`deadline_reached`](StateMachine::deadline_reached) is to be called next.
+    ///
+    /// The result may depend only on the state. A node asks again after the state has changed, so this must be cheap.
+    /// Timers need feature level 5 ([`TIMERS`](crate::session::TIMERS)). By default, there is no deadline.
+    #[must_use]
+    fn next_deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Called when [`Context::time`] has reached the [next deadline](StateMachine::next_deadline).
+    ///
+    /// The leader appends an entry at that time, so every node makes this call at the same log index. Commands with a
+    /// later time can come before it. Handle what is due, or a part of it: the call is repeated until the next deadline
+    /// is in the future.
+    fn deadline_reached(&mut self, _context: &Context) {}
 
     /// Called when a client session ends, so that the state machine can release the client's resources.
     ///
@@ -237,6 +301,37 @@ pub trait StateMachine {
     #[must_use]
     fn query(&self, query: &[u8]) -> Bytes;
 
+    /// Answers a read-only query with its [`QueryContext`], which has the cluster time.
+    ///
+    /// A node always calls this method. The default calls [`query`](StateMachine::query), or
+    /// [`query_again`](StateMachine::query_again) if the query has waited.
+    #[must_use]
+    fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
+        match context.seen {
+            Some(seen) => self.query_again(query, seen),
+            None => self.query(query),
+        }
+    }
+
+    /// Returns a function that answers a long query from a copy of the state, or `None` to answer it in place.
+    ///
+    /// The function runs on another thread, so the query delays only its caller. A query that is answered in place delays
+    /// the commands and queries behind it. A node runs up to 32 such functions at a time, and rejects further queries as
+    /// busy. The default returns `None`.
+    #[must_use]
+    fn freeze_query(&self, _context: &QueryContext, _query: &[u8]) -> Option<Frozen> {
+        None
+    }
+
+    /// Returns whether the node may call this state machine on its own task, which saves two thread switches per batch.
+    ///
+    /// Return `true` only if no call ever blocks or takes more than a few milliseconds. Otherwise the node misses
+    /// heartbeats. The default is `false`.
+    #[must_use]
+    fn runs_inline(&self) -> bool {
+        false
+    }
+
     /// Encodes the whole state. Equal states must produce identical bytes.
     ///
     /// Use the format of the active version: during a rolling upgrade, nodes that still run the old binary must be able
@@ -246,9 +341,9 @@ pub trait StateMachine {
 
     /// Returns whether a [`snapshot`](StateMachine::snapshot) would exceed roughly `bytes` bytes, or `None` if unknown.
     ///
-    /// To detect divergence, nodes compare hashes of their states as long as the state is small. They call this method
+    /// To detect divergence, nodes compare hashes of their states every second while the state is small. They call this method
     /// first, so it must not take longer than encoding `bytes` bytes would. With `None`, the default, a node encodes
-    /// the state to find out, which stalls it once after the state has become large.
+    /// the state to find out, which stalls commands once after the state has become large.
     #[must_use]
     fn is_larger_than(&self, _bytes: usize) -> Option<bool> {
         None
@@ -256,7 +351,7 @@ pub trait StateMachine {
 
     /// Captures the current state, so that another thread can encode it while the node continues to apply commands.
     ///
-    /// The default calls [`snapshot`](StateMachine::snapshot), which blocks the node until the state is encoded.
+    /// The default calls [`snapshot`](StateMachine::snapshot), which stalls commands until the state is encoded.
     /// Override it if copying the state is faster than encoding it, as it is with a [`SharedMap`].
     #[must_use]
     fn freeze(&self) -> Frozen {
@@ -284,8 +379,9 @@ pub trait StateMachine {
 
     /// Returns a function that decodes a snapshot on another thread, so that a large state does not stall the node.
     ///
-    /// If you implement this method, also implement [`exchange`](StateMachine::exchange). With `None`, the default, the
-    /// node calls [`restore_as`](StateMachine::restore_as) on its own task.
+    /// This matters only if the state machine runs on the node's task. If you implement it, also implement
+    /// [`exchange`](StateMachine::exchange). With `None`, the default, the node calls
+    /// [`restore_as`](StateMachine::restore_as).
     fn decoder(&self) -> Option<Decoder> {
         None
     }
@@ -307,6 +403,12 @@ pub trait StateMachine {
         None
     }
 
+    /// Returns the result of the next change in a flight recording. Only a replay implements this.
+    #[doc(hidden)]
+    fn recorded_change(&self) -> Option<Bytes> {
+        None
+    }
+
     /// Returns the hashes that a node computed during a flight recording. Only a replay implements this.
     #[doc(hidden)]
     fn recorded_hashes(&self) -> Option<Hashes> {
@@ -324,7 +426,9 @@ pub struct Hashes {
     pub state: Option<u64>,
 }
 
-/// A point-in-time copy of a state that any thread can encode. Returned by [`StateMachine::freeze`].
+/// A point-in-time copy of a state, with a function that any thread can run on it.
+///
+/// [`StateMachine::freeze`] returns one that encodes the state, and [`StateMachine::freeze_query`] one that answers a query.
 pub struct Frozen(Writer);
 
 enum Writer {
@@ -335,7 +439,7 @@ enum Writer {
 type AppendTo = dyn FnOnce(&mut Vec<u8>) + Send;
 
 impl Frozen {
-    /// Wraps a function that encodes the state. It must return the same bytes as [`StateMachine::snapshot`].
+    /// Wraps a function that returns the same bytes as [`StateMachine::snapshot`] or the query would.
     #[must_use]
     pub fn new(write: impl FnOnce() -> Bytes + Send + 'static) -> Frozen {
         Frozen(Writer::Whole(Box::new(write)))

@@ -1,22 +1,20 @@
-//! The adapter from [`Replicated`] to [`StateMachine`], and its encoding of commands and results.
-//!
-//! ```text
-//!   command:   fe │ fd │ required version │ command        result:   variant of `Done` │ answer
-//! ```
-//!
-//! The first byte is the prefix of [`own_command`], so the same command works with and without the key-value store.
+//! [`Replicated`]: a state machine whose commands, queries and state are Rust types.
+
+mod adapter;
+mod depth;
+pub(crate) mod encoding;
+mod format;
+
+use core::time::Duration;
 
 use bytes::Bytes;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
+pub use self::adapter::Typed;
+pub use self::format::SnapshotFormat;
 use crate::id::LogIndex;
-use crate::kv::{command_of_own, own_command, own_query, query_of_own};
-use crate::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
-use crate::wire::codec;
-
-/// First byte of a typed command. A command without it was written for a byte-level state machine.
-const TYPED: u8 = 0xfd;
+use crate::state_machine::{ApplyError, Context, QueryContext, RestoreError, Rules};
 
 /// Application state that Raft replicates, with typed commands and queries.
 ///
@@ -67,7 +65,7 @@ const TYPED: u8 = 0xfd;
 /// * Equal states must have identical encodings, because nodes compare their hashes. Use `BTreeMap`, not `HashMap`.
 /// * Every change to the behavior of `apply`, even a bug fix, needs a new version. See [`Rules`].
 /// * Commands, queries and their results are encoded with bincode, which is not self-describing. Add new enum variants
-///   at the end. [`save`](Replicated::save) lists the serde features that bincode does not support.
+///   at the end. [`SnapshotFormat::Bincode`] lists the serde features that bincode does not support.
 ///
 /// [The guide](crate::guide::state_machine) has the full list, a service in three processes and a rolling upgrade.
 pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
@@ -104,41 +102,108 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// Applies a committed command with the semantics of [`Context::version`], and returns the result for the client.
     fn apply(&mut self, context: &Context, command: Self::Command) -> Self::Answer;
 
+    /// Applies a committed command like [`apply`](Replicated::apply), which the default calls, but may fail.
+    ///
+    /// A node always calls this method.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ApplyError`] to halt this node, for a cause that other nodes may not have.
+    fn try_apply(&mut self, context: &Context, command: Self::Command) -> Result<Self::Answer, ApplyError> {
+        Ok(self.apply(context, command))
+    }
+
+    /// Returns the number of levels to which commands and queries may be nested while `version` is active.
+    ///
+    /// Each enum, struct, tuple, option, sequence and map is a level. A deeper command has no effect. The limit applies to
+    /// commands from feature level 5 on, and changing it needs a new version. The default is 1,024.
+    #[must_use]
+    fn max_depth(_version: u16) -> usize {
+        1024
+    }
+
     /// Answers a read-only query.
     fn query(&self, query: Self::Query) -> Self::Reply;
 
-    /// Returns whether the response to a query should be delayed, which turns the query into a long poll.
+    /// Answers a read-only query with its [`QueryContext`], which has the cluster time.
     ///
-    /// The node checks again after later commands, and responds after at most 5 s in any case. Send such queries with
-    /// [`TypedClient::watch`](crate::client::TypedClient::watch). By default, no query waits.
+    /// A node always calls this method. The default calls [`query`](Replicated::query).
+    fn query_in(&self, _context: &QueryContext, query: Self::Query) -> Self::Reply {
+        self.query(query)
+    }
+
+    /// Returns whether a query takes so long that it should run on a clone of the state, on another thread.
+    ///
+    /// It then delays only its caller, provided that the state is cheap to clone. By default, no query does.
+    #[must_use]
+    fn is_long_query(_query: &Self::Query) -> bool {
+        false
+    }
+
+    /// Returns whether a query has nothing to report yet.
+    ///
+    /// [`TypedClient::watch`](crate::client::TypedClient::watch) waits until this returns `false`. By default, no query
+    /// waits.
     fn waits(&self, _query: &Self::Query) -> bool {
         false
     }
 
-    /// Called when a new version becomes active. See [`StateMachine::raised`].
+    /// Returns the prefix of the keys on which a waiting query depends.
+    ///
+    /// Together with [`keys_changed_after`](Replicated::keys_changed_after), this spares the query the commands that do not
+    /// concern it. The default is the empty prefix, which matches every key.
+    #[must_use]
+    fn watched_prefix(_query: &Self::Query) -> Bytes {
+        Bytes::new()
+    }
+
+    /// Returns the keys that have changed after a log index, for example from a [`History`](crate::history::History).
+    ///
+    /// With `None`, the default, every change wakes all waiting queries.
+    fn keys_changed_after(&self, _index: LogIndex) -> Option<Vec<Bytes>> {
+        None
+    }
+
+    /// Returns the cluster time of the next timer. See [`StateMachine::next_deadline`](crate::StateMachine::next_deadline).
+    fn next_deadline(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Called when that time has come. See [`StateMachine::deadline_reached`](crate::StateMachine::deadline_reached).
+    fn deadline_reached(&mut self, _context: &Context) {}
+
+    /// Returns whether all methods are always fast. See [`StateMachine::runs_inline`](crate::StateMachine::runs_inline).
+    #[must_use]
+    fn runs_inline() -> bool {
+        false
+    }
+
+    /// Called when a new version becomes active. See [`StateMachine::raised`](crate::StateMachine::raised).
     fn raised(&mut self, _context: &Context) {}
 
-    /// Called when a client session ends. See [`StateMachine::session_ended`].
+    /// Called when a client session ends. See [`StateMachine::session_ended`](crate::StateMachine::session_ended).
     fn session_ended(&mut self, _context: &Context, _session: LogIndex) {}
 
     /// Applies a command that does not have the typed encoding. The default ignores it and returns an empty result.
     ///
-    /// Implement this to migrate from a byte-level [`StateMachine`] whose commands are still in the log.
+    /// Implement this to migrate from a byte-level [`StateMachine`](crate::StateMachine) whose commands are still in the log.
     fn apply_untyped(&mut self, _context: &Context, _command: &[u8]) -> Bytes {
         Bytes::new()
     }
 
-    /// Encodes the state for a snapshot, in the format of the active `version`.
+    /// Returns the format of the snapshots that are taken while `version` is active. The default is bincode.
+    #[must_use]
+    fn snapshot_format(_version: u16) -> SnapshotFormat {
+        SnapshotFormat::Bincode
+    }
+
+    /// Encodes the state for a snapshot, in the [format](Replicated::snapshot_format) of the active `version`.
     ///
     /// Override this method and [`load`](Replicated::load) when a new version changes the layout of the state, so that
     /// nodes with the old binary can still load snapshots during the rolling upgrade.
-    ///
-    /// The default format is bincode, which stores no field names or types. It cannot handle the serde attributes
-    /// `skip_serializing_if`, `flatten`, `tag` and `untagged`, or `serde_json::Value`. If the state needs them, use a
-    /// self-describing format such as JSON.
     #[must_use]
-    fn save(&self, _version: u16) -> Vec<u8> {
-        codec::encode(self)
+    fn save(&self, version: u16) -> Vec<u8> {
+        Self::snapshot_format(version).encode(self)
     }
 
     /// Decodes a state that was [saved](Replicated::save) while `version` was active.
@@ -146,262 +211,10 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// # Errors
     ///
     /// Returns [`RestoreError`] if the state cannot be decoded.
-    fn load(_version: u16, state: &[u8]) -> Result<Self, RestoreError> {
-        codec::decode_state(state).map_err(|error| {
-            RestoreError(format!(
-                "the state has another type, or uses a serde feature that bincode cannot decode, such as \
-                 `skip_serializing_if`, `tag`, `untagged` or `serde_json::Value` ({error})"
-            ))
-        })
-    }
-}
-
-/// Result of a typed command.
-#[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(crate) enum Done<A> {
-    /// The command was applied.
-    Answer(A),
-    /// The command needs a later version than the active one, which is given. The state is unchanged.
-    TooEarly(u16),
-    /// The command could not be decoded. The state is unchanged.
-    Malformed,
-}
-
-/// Adapts a [`Replicated`] state to [`StateMachine`], the byte-level trait that a node calls.
-///
-/// Pass `Typed::new(state)` to [`RaftNode::from_file`](crate::RaftNode::from_file), as in the example of
-/// [`Replicated`]. To use locks, elections and watches as well, wrap it in [`WithMap`](crate::kv::WithMap).
-///
-/// The adapter decodes commands and queries, and skips a command that [needs](Replicated::needs) a later version than
-/// the active one. To take a snapshot, it clones the state on the node's task and encodes the clone on another thread.
-/// Keep a large state in a [`SharedMap`](crate::shared_map::SharedMap), which is cheap to clone.
-#[derive(Clone, Debug)]
-pub struct Typed<T> {
-    state: T,
-    version: u16,
-}
-
-impl<T: Replicated + Default> Default for Typed<T> {
-    fn default() -> Typed<T> {
-        Typed::new(T::default())
-    }
-}
-
-impl<T: Replicated> Typed<T> {
-    /// Wraps the initial state, which must be the same on all nodes.
-    #[must_use]
-    pub fn new(state: T) -> Typed<T> {
-        Typed { state, version: 1 }
-    }
-
-    /// Returns a reference to the wrapped state.
-    #[must_use]
-    pub fn state(&self) -> &T {
-        &self.state
-    }
-
-    /// Encodes a command as a typed client sends it, for use with or without [`WithMap`](crate::kv::WithMap).
-    #[must_use]
-    pub fn command(command: &T::Command) -> Bytes {
-        let mut bytes = vec![TYPED];
-        codec::encode_into(&(T::needs(command), command), &mut bytes);
-        own_command(&bytes)
-    }
-
-    /// Encodes a query as a typed client sends it, for use with or without [`WithMap`](crate::kv::WithMap).
-    #[must_use]
-    pub fn query_of(query: &T::Query) -> Bytes {
-        own_query(&codec::encode(query))
-    }
-
-    fn execute(&mut self, context: &Context, command: &[u8]) -> Done<T::Answer> {
-        let Ok((needs, used)) = codec::decode_prefix::<u16>(command) else { return Done::Malformed };
-        // Check the version first, because an older binary may be unable to decode the command.
-        if needs > context.version {
-            return Done::TooEarly(context.version);
-        }
-        match codec::decode(&command[used..]) {
-            Ok(command) => Done::Answer(self.state.apply(context, command)),
-            Err(_) => Done::Malformed,
-        }
-    }
-}
-
-/// Decodes the answer to a typed command.
-#[cfg(any(test, feature = "quic-core"))]
-pub(crate) fn decode_done<A: DeserializeOwned>(answer: &[u8]) -> Result<Done<A>, codec::CodecError> {
-    codec::decode(answer)
-}
-
-impl<T: Replicated> StateMachine for Typed<T> {
-    fn rules(&self) -> Rules {
-        T::rules()
-    }
-
-    fn raised(&mut self, context: &Context) {
-        self.version = context.version;
-        self.state.raised(context);
-    }
-
-    fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
-        self.apply_in(&Context::new(index, 1), command)
-    }
-
-    fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
-        let command = command_of_own(command).unwrap_or(command);
-        match command.strip_prefix(&[TYPED]) {
-            Some(command) => codec::encode(&self.execute(context, command)).into(),
-            None => self.state.apply_untyped(context, command),
-        }
-    }
-
-    fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        self.state.session_ended(context, session);
-    }
-
-    /// Returns the encoding of `Some(reply)`, or no bytes if the query cannot be decoded.
-    fn query(&self, query: &[u8]) -> Bytes {
-        let query = codec::decode(query_of_own(query).unwrap_or(query));
-        query.map_or(Bytes::new(), |query| codec::encode(&Some(self.state.query(query))).into())
-    }
-
-    fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
-        let query = codec::decode(query_of_own(query).unwrap_or(query)).ok()?;
-        // The empty prefix matches every key, so any command wakes the query.
-        self.state.waits(&query).then(Bytes::new)
-    }
-
-    fn snapshot(&self) -> Bytes {
-        self.state.save(self.version).into()
-    }
-
-    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        codec::is_longer_than(&self.state, bytes)
-    }
-
-    fn verifier(&self) -> Option<Decoder> {
-        self.decoder()
-    }
-
-    fn freeze(&self) -> Frozen {
-        let (state, version) = (self.state.clone(), self.version);
-        Frozen::new(move || state.save(version).into())
-    }
-
-    fn decoder(&self) -> Option<Decoder> {
-        Some(Decoder::new(|version, snapshot| Ok(Typed { state: T::load(version, snapshot)?, version })))
-    }
-
-    fn exchange(&mut self, decoded: &mut Decoded) -> bool {
-        decoded.swap(self)
-    }
-
-    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.restore_as(1, snapshot)
-    }
-
-    fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.state = T::load(version, snapshot)?;
-        self.version = version;
-        Ok(())
+    fn load(version: u16, state: &[u8]) -> Result<Self, RestoreError> {
+        Self::snapshot_format(version).decode(state)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A counter whose second version can be reset.
-    #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-    struct Counter(u64);
-
-    #[derive(Deserialize, Serialize)]
-    enum Change {
-        Add(u64),
-        Reset,
-    }
-
-    impl Replicated for Counter {
-        type Command = Change;
-        type Answer = u64;
-        type Query = ();
-        type Reply = u64;
-
-        fn rules() -> Rules {
-            Rules::new("counter", 1..=2)
-        }
-
-        fn needs(command: &Change) -> u16 {
-            match command {
-                Change::Add(_) => 1,
-                Change::Reset => 2,
-            }
-        }
-
-        fn apply(&mut self, _context: &Context, command: Change) -> u64 {
-            self.0 = match command {
-                Change::Add(more) => self.0 + more,
-                Change::Reset => 0,
-            };
-            self.0
-        }
-
-        fn query(&self, (): ()) -> u64 {
-            self.0
-        }
-
-        fn waits(&self, (): &()) -> bool {
-            self.0 == 0
-        }
-    }
-
-    fn context(version: u16) -> Context {
-        let mut context = Context::new(LogIndex::new(1), 4);
-        context.version = version;
-        context
-    }
-
-    #[test]
-    fn a_command_waits_for_the_version_that_it_needs() {
-        let mut counter = Typed::new(Counter::default());
-        let mut apply = |version, command: &Change| {
-            let answer = counter.apply_in(&context(version), &Typed::<Counter>::command(command));
-            decode_done::<u64>(&answer).unwrap()
-        };
-        assert_eq!(apply(1, &Change::Add(5)), Done::Answer(5));
-        assert_eq!(apply(1, &Change::Reset), Done::TooEarly(1));
-        assert_eq!(apply(1, &Change::Add(1)), Done::Answer(6));
-        assert_eq!(apply(2, &Change::Reset), Done::Answer(0));
-    }
-
-    #[test]
-    fn undecodable_and_untyped_commands_change_nothing() {
-        let mut counter = Typed::new(Counter(7));
-        let unknown = own_command(&[TYPED, 1, 9]);
-        assert_eq!(decode_done::<u64>(&counter.apply_in(&context(1), &unknown)), Ok(Done::Malformed));
-        assert_eq!(counter.apply_in(&context(1), b"\x00"), Bytes::new());
-        assert_eq!(counter.state(), &Counter(7));
-    }
-
-    #[test]
-    fn a_query_can_wait_for_the_next_command() {
-        let query = Typed::<Counter>::query_of(&());
-        assert_eq!(Typed::new(Counter(0)).waits_for(&query), Some(Bytes::new()));
-        assert_eq!(Typed::new(Counter(7)).waits_for(&query), None);
-    }
-
-    #[test]
-    fn size_check_does_not_encode_the_whole_state() {
-        let counter = Typed::new(Counter(u64::MAX));
-        assert_eq!([8, 9].map(|bytes| counter.is_larger_than(bytes)), [Some(true), Some(false)]);
-    }
-
-    #[test]
-    fn state_round_trips_through_a_snapshot() {
-        let counter = Typed::new(Counter(7));
-        let mut copy = Typed::new(Counter::default());
-        copy.restore_as(2, &counter.snapshot()).unwrap();
-        assert_eq!(copy.state(), counter.state());
-        assert!(copy.restore_as(2, b"\x07\x07").is_err());
-    }
-}
+mod tests;

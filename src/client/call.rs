@@ -15,6 +15,7 @@ use core::time::Duration;
 use super::nodes::Nodes;
 use super::outcome::{ClientError, too_large};
 use crate::id::PeerName;
+use crate::node::extension::rejection::carried;
 use crate::node::{Rejection, Reply, Request};
 use crate::rng::Stream;
 use crate::session::Proposal;
@@ -173,7 +174,7 @@ impl Call {
         nodes: &mut Nodes,
     ) -> Next {
         let (why, may_have_happened) = match outcome {
-            Ok(Reply::Rejected(rejection)) => return self.rejected(now, rejection, address, nodes),
+            Ok(Reply::Rejected(rejection)) => return self.rejected(now, carried(rejection), address, nodes),
             Ok(Reply::Unknown) => {
                 let why = "the node lost its leadership, or had no memory for the response";
                 (why.to_owned(), true)

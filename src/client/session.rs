@@ -153,6 +153,12 @@ impl Numbers {
         self.time.end();
     }
 
+    /// Returns whether the session is known to have ended. One whose lease is lost may still be open.
+    #[cfg(feature = "quic-core")]
+    pub(crate) fn is_finished(&self) -> bool {
+        self.has_ended
+    }
+
     /// Returns whether the session has ended, and no command waits for an answer.
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended && self.under_way.is_empty()

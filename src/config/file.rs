@@ -5,6 +5,7 @@ use core::fmt::Display;
 use core::time::Duration;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::{fs, io};
 
 use tokio::task::spawn_blocking;
@@ -89,6 +90,12 @@ impl NodeFileError {
             NodeFileError::Node(RaftNodeError::Launch(error)) => error.needs_correction(),
             NodeFileError::Credentials(_) | NodeFileError::Metrics(..) | NodeFileError::Node(_) => false,
         }
+    }
+
+    /// Returns the exit code for a server that ends with this error: see [`RaftNodeError::exit_code`].
+    #[must_use]
+    pub fn exit_code(&self) -> ExitCode {
+        if self.needs_correction() { ExitCode::from(78) } else { ExitCode::FAILURE }
     }
 }
 

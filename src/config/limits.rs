@@ -47,7 +47,7 @@ macro_rules! keys {
 keys! {
     connections: connections_max client_connections_max handshakes_max requests_per_stream_max requests_max
         callers_bytes_max;
-    requests: command_bytes_max proposals_max reads_max reads_bytes_max
+    requests: command_bytes_max proposals_max reads_max reads_bytes_max snapshot_state_bytes_max
 }
 
 /// Returns the limits on connections.

@@ -17,6 +17,7 @@ use std::sync::mpsc::{self as orders, RecvTimeoutError};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
+use super::executor::{ExecutorThread, in_context};
 use super::storage::{SnapshotSaver, Storage, StorageError};
 use crate::id::{ReadId, WriteId};
 use crate::node::{BackgroundJob, Input, WriteBatch};
@@ -156,7 +157,7 @@ impl Queue {
 ///
 /// The thread alternates between writes and reads, so that a backlog of reads cannot starve writes, and calls
 /// [`Storage::tidy`] while it is idle. It ends when the disk is closed or dropped. Snapshot jobs and background jobs
-/// run on their own threads.
+/// run on their own threads, and those of the state machine share one.
 pub struct ThreadDisk {
     /// `None` once closed.
     orders: Option<orders::Sender<Order>>,
@@ -172,6 +173,8 @@ pub struct ThreadDisk {
     in_flight: Option<WriteId>,
     /// Result of the check for room that is in progress.
     room: Option<oneshot::Receiver<bool>>,
+    /// Thread of the state machine, from its first job on.
+    executor: Option<ExecutorThread>,
 }
 
 impl ThreadDisk {
@@ -203,7 +206,18 @@ impl ThreadDisk {
             is_gone: false,
             in_flight: None,
             room: None,
+            executor: None,
         })
+    }
+
+    fn start_job(&mut self, job: BackgroundJob, outbox: oneshot::Sender<Input>) -> std::io::Result<()> {
+        if !job.uses_state_machine() {
+            let work = in_context(move || drop(outbox.send(job.run())));
+            return std::thread::Builder::new().name("rivven job".to_owned()).spawn(work).map(drop);
+        }
+        let executor = self.executor.take().map_or_else(ExecutorThread::start, Ok)?;
+        self.executor.insert(executor).run(job, outbox);
+        Ok(())
     }
 
     fn order(&self, order: Order) {
@@ -326,8 +340,7 @@ impl Disk for ThreadDisk {
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
         let (outbox, result) = oneshot::channel();
         let failed = job.failed();
-        let work = move || drop(outbox.send(job.run()));
-        if let Err(error) = std::thread::Builder::new().name("rivven job".to_owned()).spawn(work) {
+        if let Err(error) = self.start_job(job, outbox) {
             tracing::warn!(%error, "cannot start a thread for a background job");
         }
         // The sender is dropped if the thread could not start or the job panicked.
@@ -377,6 +390,9 @@ impl Disk for ThreadDisk {
         }
         if let Some(gone) = self.saver_gone.take() {
             let _ = gone.await;
+        }
+        if let Some(executor) = self.executor.take() {
+            executor.stop().await;
         }
     }
 }

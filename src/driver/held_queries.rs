@@ -1,16 +1,14 @@
 //! Long polls: holds back the replies to watch queries until a key changes.
 //!
 //! ```text
-//!   query ─► node ─► answer ─► nothing to report? ─► wait ─► a key with its prefix changes ─► answer again
-//!                                    │ no                └─► some seconds pass ─────────────► answer again
-//!                                    └─► reply
+//!   query ─► node ─► nothing to report? ─► wait ─► a key with its prefix changes ─► query again
+//!                          │ no                └─► some seconds pass ─────────────► query again
+//!                          └─► reply
 //! ```
 //!
-//! The node answers each query immediately. The driver then holds the reply back if the state machine
-//! [waits](StateMachine::waits_for) for a change. Waiting clients therefore cost the node nothing, and a write touches
-//! only the queries that wait for its key.
-//!
-//! As in the node, a panic of the state machine fails only the query that caused it.
+//! The node replies to each query immediately, and signals if the state machine [waits](crate::StateMachine::waits_for)
+//! for a change. The driver then drops that reply, and passes the query to the node again later. Waiting clients therefore
+//! cost the node nothing, and a write touches only the queries that wait for its key.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,8 +17,8 @@ use bytes::Bytes;
 
 use crate::id::{LogIndex, RequestId};
 use crate::knobs::Knob;
-use crate::node::{Rejection, Reply, Request};
-use crate::state_machine::{StateMachine, catch_panic};
+use crate::kv::ALL_OWN_KEYS;
+use crate::node::{Caller, Input, Node, Reply, Signal, extension};
 use crate::time::Instant;
 
 /// A callback that receives the reply to one request. It runs on the node's task, so it must not block.
@@ -33,41 +31,37 @@ const ANSWERED_AT_ONCE: usize = 1000;
 /// Maximum time for which a query waits. Its answer then tells the client how far it has seen all changes.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Queries that wait, and those that the node is answering. `C` identifies the caller of a query.
-#[derive(Clone)]
+/// Queries that wait.
+#[derive(Clone, Default)]
 #[doc(hidden)]
-pub struct HeldQueries<C> {
-    /// Queries that will wait if nothing happens before the node answers.
-    asked: BTreeMap<RequestId, Bytes>,
+pub struct HeldQueries {
+    /// Queries whose reply is only a placeholder, and has not been output yet.
+    placeholders: BTreeSet<RequestId>,
     /// Queries that wait, in the order of their deadlines.
-    waiting: BTreeMap<u64, WaitingQuery<C>>,
+    waiting: BTreeMap<u64, WaitingQuery>,
     by_prefix: BTreeMap<Bytes, BTreeSet<u64>>,
     /// Number of prefixes of each length.
     lengths: BTreeMap<usize, usize>,
     last: u64,
     /// Queries that wait only for their turn, each with the index up to which it has missed no change.
-    due: VecDeque<(WaitingQuery<C>, LogIndex)>,
-    /// Index up to which no query that waits has missed a change.
-    seen: LogIndex,
+    due: VecDeque<(WaitingQuery, LogIndex)>,
 }
 
 #[derive(Clone)]
-struct WaitingQuery<C> {
+struct WaitingQuery {
+    id: RequestId,
     query: Bytes,
     prefix: Bytes,
     until: Instant,
-    caller: C,
 }
 
-impl<C> Default for HeldQueries<C> {
-    fn default() -> HeldQueries<C> {
-        let (asked, waiting, by_prefix, lengths, last, due, seen) = Default::default();
-        HeldQueries { asked, waiting, by_prefix, lengths, last, due, seen }
+impl HeldQueries {
+    /// Makes a node signal its waiting queries. Call this before its next input.
+    pub fn attach<S>(&self, node: &mut Node<S>) {
+        node.hold_queries(!self.waiting.is_empty());
     }
-}
 
-impl<C> HeldQueries<C> {
-    /// Returns the time at which the next query is answered, unless a key changes before.
+    /// Returns the time at which the next query is repeated, unless a key changes before.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         if !self.due.is_empty() {
@@ -76,40 +70,53 @@ impl<C> HeldQueries<C> {
         self.waiting.first_key_value().map(|(_, waiting)| waiting.until)
     }
 
-    /// Notes a request, if it is a query that has nothing to report yet.
-    pub fn note(&mut self, id: RequestId, request: &Request, machine: &impl StateMachine) {
-        if let Request::Query { query } | Request::QueryStale { query } = request
-            && catch_panic(|| machine.waits_for(query)) != Ok(None)
-        {
-            self.asked.insert(id, query.clone());
-        }
+    /// Returns whether the node's reply to a request must be dropped, because its query waits.
+    pub fn holds<S>(&mut self, id: RequestId, node: &mut Node<S>, now: Instant) -> bool {
+        self.read_signals(node, now);
+        self.placeholders.remove(&id)
     }
 
-    /// Handles the node's reply to a request: returns it for its caller, or holds it back. `applied` is the last index in
-    /// the state machine.
-    pub fn reply(
-        &mut self,
-        (id, reply): (RequestId, Reply),
-        caller: C,
-        (applied, machine): (LogIndex, &impl StateMachine),
-        now: Instant,
-    ) -> Option<(C, Reply)> {
-        let may_wait = matches!(reply, Reply::Answer { .. }) && self.waiting.len() < WAITING_MAX;
-        let Some(query) = self.asked.remove(&id).filter(|_| may_wait) else { return Some((caller, reply)) };
-        let prefix = match catch_panic(|| machine.waits_for(&query)) {
-            Ok(Some(prefix)) => prefix,
-            // Something has changed since the node answered.
-            Ok(None) => return Some((caller, answer(applied, || machine.query(&query)))),
-            Err(reason) => return Some((caller, rejected(reason))),
+    /// Finds the queries whose keys have changed, and those that have waited long enough. Call this after each drain.
+    pub fn settle<S>(&mut self, node: &mut Node<S>, now: Instant) {
+        self.read_signals(node, now);
+        let is_late = |(_, waiting): &(&u64, &WaitingQuery)| waiting.until <= now;
+        let late = self.waiting.iter().take_while(is_late).map(|(number, _)| *number).collect();
+        self.make_due(late, node.applied());
+        self.attach(node);
+    }
+
+    /// Returns the inputs that repeat the next of these queries.
+    pub fn take_due(&mut self) -> Vec<Input> {
+        let turn = self.due.len().min(Knob::WatchesPerStep.or(ANSWERED_AT_ONCE));
+        let input = |(WaitingQuery { id, query, .. }, seen)| Input::Request {
+            id,
+            from: Caller::Client,
+            request: extension::query_again(seen, &query),
         };
-        if self.waiting.is_empty() {
-            self.seen = applied;
-        }
-        self.hold(WaitingQuery { query, prefix, until: now + PATIENCE, caller });
-        None
+        self.due.drain(..turn).map(input).collect()
     }
 
-    fn hold(&mut self, waiting: WaitingQuery<C>) {
+    fn read_signals<S>(&mut self, node: &mut Node<S>, now: Instant) {
+        while let Some(signal) = node.poll_signal() {
+            match signal {
+                Signal::Waits { id, query, prefix } => {
+                    self.placeholders.insert(id);
+                    self.hold(WaitingQuery { id, query, prefix, until: now + PATIENCE });
+                }
+                Signal::Changed { after, keys: Some(keys) } => {
+                    self.make_due(keys.iter().flat_map(|key| self.waiting_for(key)).collect(), after);
+                }
+                Signal::Changed { after, keys: None } => {
+                    self.make_due(self.waiting.keys().copied().collect(), after)
+                }
+            }
+        }
+    }
+
+    fn hold(&mut self, waiting: WaitingQuery) {
+        if self.waiting.len() >= WAITING_MAX {
+            return self.due.push_back((waiting, LogIndex::default()));
+        }
         self.last += 1;
         let same = self.by_prefix.entry(waiting.prefix.clone()).or_default();
         if same.is_empty() {
@@ -119,7 +126,7 @@ impl<C> HeldQueries<C> {
         self.waiting.insert(self.last, waiting);
     }
 
-    fn release(&mut self, number: u64) -> Option<WaitingQuery<C>> {
+    fn release(&mut self, number: u64) -> Option<WaitingQuery> {
         let waiting = self.waiting.remove(&number)?;
         let same = self.by_prefix.get_mut(&waiting.prefix)?;
         same.remove(&number);
@@ -135,138 +142,22 @@ impl<C> HeldQueries<C> {
         Some(waiting)
     }
 
-    /// Answers the queries that wait for a key that has changed, and those that have waited long enough.
-    pub fn settle(
-        &mut self,
-        applied: LogIndex,
-        machine: &impl StateMachine,
-        now: Instant,
-    ) -> Vec<(C, Reply)> {
-        if self.waiting.is_empty() && self.due.is_empty() {
-            return Vec::new();
-        }
-        let seen = self.seen;
-        if applied > seen {
-            let due = match catch_panic(|| machine.changed_keys(seen)).unwrap_or_default() {
-                Some(keys) => keys.iter().flat_map(|key| self.waiting_for(key)).collect(),
-                None => self.waiting.keys().copied().collect::<BTreeSet<u64>>(),
-            };
-            self.make_due(due);
-            self.seen = applied;
-        }
-        let is_late = |(_, waiting): &(&u64, &WaitingQuery<C>)| waiting.until <= now;
-        let late = self.waiting.iter().take_while(is_late).map(|(number, _)| *number).collect();
-        self.make_due(late);
-        let turn = self.due.len().min(Knob::WatchesPerStep.or(ANSWERED_AT_ONCE));
-        let reply = |(WaitingQuery { query, caller, .. }, seen)| {
-            (caller, answer(applied, || machine.query_again(&query, seen)))
-        };
-        self.due.drain(..turn).map(reply).collect()
-    }
-
-    /// Iterates over the callers whose queries wait.
-    pub fn callers(&self) -> impl Iterator<Item = &C> {
-        self.waiting.values().chain(self.due.iter().map(|(due, _)| due)).map(|waiting| &waiting.caller)
-    }
-
-    fn waiting_for(&self, key: &[u8]) -> impl Iterator<Item = u64> {
+    /// Iterates over the queries that wait for a prefix of this key, or for one of the keys that it stands for.
+    fn waiting_for(&self, key: &Bytes) -> impl Iterator<Item = u64> {
         let prefixes = self.lengths.keys().filter_map(|length| key.get(..*length));
         let waiting = prefixes.filter_map(|prefix| self.by_prefix.get(prefix));
-        waiting.flatten().copied()
+        let longer = (key[..] == *ALL_OWN_KEYS).then(|| self.by_prefix.range::<Bytes, _>(key..));
+        let longer = longer.into_iter().flatten().take_while(|(prefix, _)| prefix.starts_with(ALL_OWN_KEYS));
+        waiting.chain(longer.map(|(_, same)| same)).flatten().copied()
     }
 
-    fn make_due(&mut self, numbers: BTreeSet<u64>) {
+    fn make_due(&mut self, numbers: BTreeSet<u64>, seen: LogIndex) {
         for number in numbers {
             let released = self.release(number);
-            self.due.extend(released.map(|waiting| (waiting, self.seen)));
+            self.due.extend(released.map(|waiting| (waiting, seen)));
         }
     }
-}
-
-fn answer(applied: LogIndex, query: impl FnOnce() -> Bytes) -> Reply {
-    catch_panic(query).map_or_else(rejected, |answer| Reply::Answer { applied, answer })
-}
-
-fn rejected(reason: String) -> Reply {
-    tracing::error!(?reason, "a waiting query was rejected, because the state machine panicked on it");
-    Reply::Rejected(Rejection::QueryPanicked(reason))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::kv::{Changes, KeyValue, Operation, Query, Range, Transaction, decode_answer};
-    use crate::state_machine::Context;
-
-    /// A map with clients that watch it.
-    #[derive(Default)]
-    struct Watched {
-        map: KeyValue,
-        held: HeldQueries<&'static str>,
-        index: u64,
-        answered: Vec<(&'static str, Reply)>,
-    }
-
-    impl Watched {
-        fn put(&mut self, key: &'static str) {
-            self.index += 1;
-            let context = Context::new(LogIndex::new(self.index), 3);
-            let put = Transaction::new().then(Operation::put(key, "value"));
-            self.map.apply_in(&context, &put.encode());
-        }
-
-        fn watch(&mut self, name: &'static str, range: Range, after: u64) {
-            let query = Query::Watch { range, after: LogIndex::new(after) }.encode();
-            let id = RequestId::new(after);
-            self.held.note(id, &Request::Query { query: query.clone() }, &self.map);
-            let reply = Reply::Answer { applied: LogIndex::new(self.index), answer: self.map.query(&query) };
-            let state = (LogIndex::new(self.index), &self.map);
-            self.answered.extend(self.held.reply((id, reply), name, state, Instant::ORIGIN));
-        }
-
-        /// Returns the names of the clients that were answered, with the number of changes that they got.
-        fn settle(&mut self, seconds: u64) -> Vec<(&'static str, usize)> {
-            let now = Instant::ORIGIN + Duration::from_secs(seconds);
-            self.answered.extend(self.held.settle(LogIndex::new(self.index), &self.map, now));
-            let count = |(name, reply)| {
-                let Reply::Answer { answer, .. } = reply else { panic!("{reply:?}") };
-                let changes: Changes = decode_answer(&answer).unwrap().unwrap();
-                (name, changes.changes.len())
-            };
-            self.answered.drain(..).map(count).collect()
-        }
-    }
-
-    #[test]
-    fn key_change_releases_only_matching_queries() {
-        let mut world = Watched::default();
-        world.put("a/1");
-        world.watch("all", Range::all(), 1);
-        world.watch("a", Range::prefix("a/"), 1);
-        world.watch("a/1", Range::key("a/1"), 1);
-        world.watch("behind", Range::key("a/1"), 0);
-        assert_eq!(world.settle(0), [("behind", 1)], "it has missed a change, so it does not wait");
-        world.put("b");
-        assert_eq!(world.settle(1), [("all", 1)]);
-        world.put("a/2");
-        world.put("a/2");
-        assert_eq!(world.settle(1), [("a", 2)]);
-        assert_eq!(world.settle(4), []);
-        assert_eq!(world.settle(5), [("a/1", 0)], "it learns that nothing has happened");
-        assert!(world.held.by_prefix.is_empty() && world.held.lengths.is_empty());
-    }
-
-    #[test]
-    fn many_watchers_are_answered_in_batches_without_missing_a_change() {
-        let mut world = Watched::default();
-        world.put("a");
-        (0..2500).for_each(|_| world.watch("a", Range::key("a"), 1));
-        world.put("a");
-        assert_eq!(world.settle(0), vec![("a", 1); 1000]);
-        assert_eq!(world.held.deadline(), Some(Instant::ORIGIN));
-        world.put("b");
-        assert_eq!(world.settle(0), vec![("a", 1); 1000]);
-        assert_eq!(world.settle(0), vec![("a", 1); 500]);
-        assert_eq!(world.held.deadline(), None);
-    }
-}
+mod tests;

@@ -5,7 +5,7 @@
 //! the node created one.
 
 use crate::id::NodeId;
-use crate::node::{Event, Node};
+use crate::node::{Event, Node, NotReady};
 use crate::partition::metadata::{Delta, Metadata};
 use crate::state_machine::StateMachine;
 use crate::swim;
@@ -26,7 +26,7 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
         }
         Event::SnapshotUnreadable { reason } => {
             tracing::error!(
-                "the leader's snapshot cannot be read: {reason}; run the same binary on all nodes"
+                "the leader's snapshot cannot be restored, so this node stays behind and tries again later: {reason}"
             );
         }
         Event::SnapshotPostponed { reason } => tracing::warn!(
@@ -42,6 +42,17 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
         Event::StateUnreadable { at, reason } => tracing::error!(
             "the state machine cannot decode its own state at index {at}, so the log is not compacted; fix `save` and \
              `load`: {reason}"
+        ),
+        Event::StateNearLimit { bytes, limit } => tracing::warn!(
+            "the state has {bytes} bytes, and above {limit} no node can catch up from a snapshot; raise \
+             `limits.snapshot_state_bytes_max` on all nodes, or delete data"
+        ),
+        Event::SnapshotTooLarge { bytes, limit } => {
+            tracing::error!("{}", NotReady::SnapshotTooLarge { bytes: *bytes, limit: *limit });
+        }
+        Event::StateMachineBusy { applied, duration } => tracing::warn!(
+            "the state machine has been in one call for {} s, after index {applied}; commands and queries wait for it",
+            duration.as_secs()
         ),
         Event::Halted { reason } => tracing::error!("the node has halted: {reason}"),
         Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced) => {

@@ -119,6 +119,9 @@ fn export<S: StateMachine>(node: &Node<S>) {
     let health = node.health();
     gauge!("rivven_ready").set(flag(health.ready.is_ok()));
     gauge!("rivven_state_unreadable").set(flag(health.unreadable_state.is_some()));
+    gauge!("rivven_apply_lag_seconds").set(health.apply_lag.as_secs_f64());
+    gauge!("rivven_state_bytes").set(large(health.state_bytes));
+    gauge!("rivven_state_near_limit").set(flag(health.is_state_near_limit));
     gauge!("rivven_disk_full").set(flag(node.accepts_only_deletions()));
     gauge!("rivven_sessions").set(float(node.sessions()));
     gauge!("rivven_topics").set(float(node.metadata().topics().count()));

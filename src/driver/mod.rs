@@ -18,6 +18,7 @@
 pub mod backup;
 mod clock;
 mod disk;
+mod executor;
 mod folder;
 mod held_queries;
 mod log;
@@ -40,9 +41,9 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant as TokioInstant, sleep_until};
 
-use crate::id::{LogIndex, NodeId, PeerName, RequestId};
+use crate::id::{NodeId, PeerName, RequestId};
 use crate::machine::Machine;
-use crate::node::{Caller, Halt, Input, Job, Lane, Message, Node, Output, Peer, Reply, Request};
+use crate::node::{Caller, Halt, Input, Job, Lane, Message, Node, Output, Peer, Rejection, Reply, Request};
 use crate::state_machine::StateMachine;
 use crate::swim;
 use crate::time::Instant;
@@ -83,6 +84,8 @@ const WALL_INTERVAL: Duration = Duration::from_secs(10);
 const ROOM_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum duration of a graceful shutdown.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time by which it is extended while callers wait for committed commands.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The outbound half of a node's network: sends messages to peers on a best-effort basis.
 ///
@@ -209,7 +212,7 @@ pub enum DriverError {
     /// The transport failed permanently. Restart the node.
     #[error("the node's transport has failed: {0}; restart the node")]
     Disconnected(String),
-    /// The node or its state machine panicked, which is a bug. The durable state is intact.
+    /// The node or an observer panicked, which is a bug. The durable state is intact.
     #[error("a panic halted the node, but nothing durable was lost: {0}")]
     Panicked(String),
 }
@@ -288,6 +291,15 @@ impl Handle {
         let _ = self.inbox.send(Inbound::Request { from, request, reply_to }).await;
     }
 
+    /// Like [`submit`](Handle::submit), but rejects a write if the node has stopped, so that its outcome is known.
+    #[cfg(feature = "quic-core")]
+    pub(crate) async fn submit_or_reject(&self, from: Caller, request: Request, reply_to: ReplyTo) {
+        let _turn = self.callers.acquire().await;
+        if let Err(unsent) = self.inbox.send(Inbound::Request { from, request, reply_to }).await {
+            reject(unsent.0);
+        }
+    }
+
     /// Sends a request and waits for the reply. Returns `None` if the node has stopped.
     pub async fn request(&self, from: Caller, request: Request) -> Option<Reply> {
         let (sender, receiver) = oneshot::channel();
@@ -300,8 +312,8 @@ impl Handle {
 
     /// Asks the node to shut down gracefully, and returns without waiting for it.
     ///
-    /// The node transfers its leaderships and leaves gossip, which takes at most two seconds. Then [`Driver::run`]
-    /// returns, and requests that are still pending are dropped.
+    /// The node transfers its leaderships and leaves gossip, which takes at most two seconds, or ten while a slow state
+    /// machine applies commands whose callers wait. Then [`Driver::run`] returns, and requests that are still pending are dropped.
     pub async fn shutdown(&self) {
         let _ = self.inbox.send(Inbound::Shutdown).await;
     }
@@ -325,7 +337,8 @@ impl Handle {
 /// # Setting up a driver
 ///
 /// 1. Open a [`Storage`], and call [`Storage::recover`].
-/// 2. Start the [`Node`] from the recovered state, at the current time of your [`Clock`].
+/// 2. Start the [`Node`] from the recovered state, at the current time of your [`Clock`]. Call [`Node::offload`], unless
+///    the state machine is to run on the driver's task.
 /// 3. Call [`inbox`], and give the [`Handle`] to your [`Transport`].
 /// 4. Move the storage into a [`Disk`], usually with [`ThreadDisk::start`].
 /// 5. Pass the parts to [`Driver::new`], and await or spawn [`Driver::run`].
@@ -340,7 +353,7 @@ pub struct Driver<S, C, T, D, O> {
     clock: C,
     callers: BTreeMap<RequestId, ReplyTo>,
     last_request: RequestId,
-    held_queries: HeldQueries<ReplyTo>,
+    held_queries: HeldQueries,
     /// Background jobs of the node that are running.
     jobs: Vec<PendingInput>,
 }
@@ -355,13 +368,15 @@ where
 {
     /// Creates a driver. `node` must have been started with a time from `clock`.
     pub fn new(
-        node: Node<S>,
+        mut node: Node<S>,
         clock: C,
         transport: T,
         disk: D,
         observer: O,
         inbox: mpsc::Receiver<Inbound>,
     ) -> Driver<S, C, T, D, O> {
+        let held_queries = HeldQueries::default();
+        held_queries.attach(&mut node);
         Driver {
             node,
             transport,
@@ -372,7 +387,7 @@ where
             clock,
             callers: BTreeMap::new(),
             last_request: RequestId::default(),
-            held_queries: HeldQueries::default(),
+            held_queries,
             jobs: Vec::new(),
         }
     }
@@ -416,6 +431,11 @@ where
         if let Err(DriverError::Halted(Halt::ReadFailed { .. })) = &result {
             self.disk.verify_at_next_start();
         }
+        self.inbox.close();
+        while let Ok(inbound) = self.inbox.try_recv() {
+            reject(inbound);
+        }
+        self.callers.clear();
         self.transport.close().await;
         self.disk.close().await;
         result
@@ -439,13 +459,16 @@ where
             }
             self.fire_due(self.clock.now())?;
             self.drain()?;
-            if leaves_by.is_some_and(|until| self.node.has_left() || TokioInstant::now() >= until) {
+            self.repeat_queries()?;
+            let grace = if self.node.owes_answers() { APPLY_TIMEOUT } else { Duration::ZERO };
+            let leaves_at = leaves_by.map(|until| until + grace);
+            if leaves_at.is_some_and(|until| self.node.has_left() || TokioInstant::now() >= until) {
                 return Ok(());
             }
             let deadlines = [self.node.deadline(), self.held_queries.deadline()];
             let deadline = deadlines.into_iter().flatten().min().map(|deadline| self.clock.wake_at(deadline));
             let wake_at =
-                [deadline, leaves_by, room_at].into_iter().flatten().fold(wall_at, TokioInstant::min);
+                [deadline, leaves_at, room_at].into_iter().flatten().fold(wall_at, TokioInstant::min);
             tokio::select! {
                 biased;
                 done = self.disk.completed() => self.handle(into_input(done))?,
@@ -478,8 +501,6 @@ where
                 Inbound::Request { from, request, reply_to } => {
                     self.last_request = self.last_request.next();
                     self.callers.insert(self.last_request, reply_to);
-                    let (held_queries, machine) = (&mut self.held_queries, self.node.state_machine());
-                    catch_panic(|| held_queries.note(self.last_request, &request, machine))?;
                     self.handle(Input::Request { id: self.last_request, from, request })?;
                 }
                 Inbound::Shutdown => {
@@ -509,30 +530,44 @@ where
 
     /// Performs all outputs of the node.
     fn drain(&mut self) -> Result<(), DriverError> {
-        let mut undelivered = Vec::new();
-        loop {
-            self.act(&mut undelivered)?;
-            let Some(node) = undelivered.pop() else { break };
-            undelivered.retain(|other| *other != node);
-            self.handle(Input::Unreachable(node))?;
-        }
+        self.act_on_all()?;
+        self.held_queries.settle(&mut self.node, self.clock.now());
+        // The observer may look at the state machine, so its job begins only afterwards.
         let node = &mut self.node;
-        while let Some(job) = catch_panic(|| node.poll_job())? {
+        while let Some(job) = catch_panic(|| node.poll_job_on_copy())? {
             match job {
                 Job::Snapshot(job) => self.disk.build(job),
                 Job::Background(job) => self.jobs.push(self.disk.run(job)),
             }
         }
-        let (now, observer, node) = (self.clock.now(), &mut self.observer, &self.node);
+        let (now, observer) = (self.clock.now(), &mut self.observer);
         catch_panic(|| observer.settled(now, node))?;
-        let applied = applied(node);
-        let held_queries = &mut self.held_queries;
-        catch_panic(|| {
-            held_queries.settle(applied, node.state_machine(), now).into_iter().for_each(send_reply)
-        })?;
+        if let Some(job) = catch_panic(|| node.take_order())? {
+            self.jobs.push(self.disk.run(job));
+        }
         match self.node.halted() {
             Some(halt) => Err(DriverError::Halted(halt.clone())),
             None => Ok(()),
+        }
+    }
+
+    /// Passes the queries that wait no longer to the node again.
+    fn repeat_queries(&mut self) -> Result<(), DriverError> {
+        let due = self.held_queries.take_due();
+        if due.is_empty() {
+            return Ok(());
+        }
+        due.into_iter().try_for_each(|input| self.handle(input))?;
+        self.drain()
+    }
+
+    fn act_on_all(&mut self) -> Result<(), DriverError> {
+        let mut undelivered = Vec::new();
+        loop {
+            self.act(&mut undelivered)?;
+            let Some(node) = undelivered.pop() else { return Ok(()) };
+            undelivered.retain(|other| *other != node);
+            self.handle(Input::Unreachable(node))?;
         }
     }
 
@@ -559,10 +594,11 @@ where
                 Output::HangUp(name) => self.transport.hang_up(&name),
                 Output::Gossip(output) => self.transport.gossip(output),
                 Output::Reply { id, reply } => {
-                    let Some(reply_to) = self.callers.remove(&id) else { continue };
-                    let (held_queries, state) =
-                        (&mut self.held_queries, (applied(node), node.state_machine()));
-                    catch_panic(|| held_queries.reply((id, reply), reply_to, state, now).map(send_reply))?;
+                    if !self.held_queries.holds(id, node, now)
+                        && let Some(reply_to) = self.callers.remove(&id)
+                    {
+                        catch_panic(|| reply_to(reply))?;
+                    }
                 }
                 Output::Event(event) => log::event(&event, node),
             }
@@ -580,13 +616,11 @@ async fn next(inputs: &mut mpsc::Receiver<Inbound>, inbox: &mut mpsc::Receiver<I
     }
 }
 
-fn send_reply((reply_to, reply): (ReplyTo, Reply)) {
-    reply_to(reply);
-}
-
-/// Returns the last index that the node has applied.
-fn applied<S: StateMachine>(node: &Node<S>) -> LogIndex {
-    node.indexes().map_or(LogIndex::default(), |indexes| indexes.applied)
+/// Rejects a write that the node will never see. Dropping it would leave its outcome unknown.
+fn reject(inbound: Inbound) {
+    if let Inbound::Request { request: Request::Propose(_) | Request::Ask { .. }, reply_to, .. } = inbound {
+        reply_to(Reply::Rejected(Rejection::Halted));
+    }
 }
 
 /// Waits for the first running job to finish; forever if there is none.

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use super::{Handle, Observer};
 use crate::flight::{Key, Payloads, Reason, Ring, Tape};
-use crate::node::{Caller, Event, Input, Node, Output, Request};
+use crate::node::{Caller, Event, Halt, Input, Node, Output, Request};
 use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
@@ -222,6 +222,11 @@ impl<S: StateMachine> Observer<S> for Recorder {
             let _ = std::thread::Builder::new().name("rivven free".to_owned()).spawn(|| drop(discarded));
         }
         if let Some(halt) = node.halted() {
+            let mut halt = halt.clone();
+            if let (Halt::StateMachineFailed(failure), Payloads::Hashed) = (&mut halt, self.settings.payloads)
+            {
+                "its message is omitted".clone_into(&mut failure.message);
+            }
             self.write_last(Reason::Halted(halt.to_string()));
         } else if let Some((reason, by)) = self.take_wanted() {
             self.write_in_background(reason, by, node);

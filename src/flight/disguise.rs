@@ -89,9 +89,9 @@ impl Hashes {
 
 impl Disguise for Hashes {
     fn plain(&self, bytes: &[u8]) -> Cover {
-        // The replay has to answer it again.
-        let is_for_node = extension::is_extension(bytes);
-        Cover::Long(if is_for_node { Bytes::copy_from_slice(bytes) } else { self.fill(bytes) })
+        // The replay has to answer an extension again.
+        let (for_node, of_user) = extension::split(bytes);
+        Cover::Long([for_node, &self.fill(of_user)].concat().into())
     }
 
     fn entry(&self, bytes: &[u8]) -> Cover {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::Step;
 use crate::id::LogIndex;
 use crate::node::{Said, extension};
-use crate::state_machine::{Frozen, Hashes, RestoreError, StateMachine};
+use crate::state_machine::{Frozen, Hashes, QueryContext, RestoreError, StateMachine};
 
 /// A stub state machine that returns the recorded answers in order, and empty answers after the last one.
 #[derive(Debug, Default)]
@@ -46,7 +46,12 @@ impl StandIn {
         picked
     }
 
+    /// Unwinds if the recorded call failed.
     fn answer(&self) -> Bytes {
+        let failed = self.said.borrow_mut().pop_front_if(|said| matches!(said, Said::Restored(Err(_))));
+        if let Some(Said::Restored(Err(text))) = failed {
+            std::panic::resume_unwind(Box::new(text));
+        }
         let answer = |said: &Said| match said {
             Said::Answer(answer) => Some(answer.clone()),
             Said::State(_) | Said::Restored(_) => None,
@@ -64,13 +69,21 @@ impl StateMachine for StandIn {
         !self.answer().is_empty()
     }
 
-    /// Unwinds if the recorded query panicked.
     fn query(&self, _query: &[u8]) -> Bytes {
-        let failed = self.said.borrow_mut().pop_front_if(|said| matches!(said, Said::Restored(Err(_))));
-        if let Some(Said::Restored(Err(text))) = failed {
-            std::panic::resume_unwind(Box::new(text));
-        }
         self.answer()
+    }
+
+    /// Returns an empty answer for a query that was frozen, because the replay receives the recorded one as an input.
+    fn freeze_query(&self, _context: &QueryContext, _query: &[u8]) -> Option<Frozen> {
+        self.said.borrow_mut().pop_front_if(|said| *said == Said::Restored(Ok(()))).map(|_| self.freeze())
+    }
+
+    fn next_deadline(&self) -> Option<core::time::Duration> {
+        extension::decode(&self.answer()).unwrap_or_default()
+    }
+
+    fn recorded_change(&self) -> Option<Bytes> {
+        Some(self.answer())
     }
 
     fn snapshot(&self) -> Bytes {
@@ -87,6 +100,10 @@ impl StateMachine for StandIn {
     }
 
     fn restore(&mut self, _snapshot: &[u8]) -> Result<(), RestoreError> {
+        let panicked = self.said.borrow_mut().pop_front_if(|said| matches!(said, Said::State(_)));
+        if let Some(Said::State(text)) = panicked {
+            std::panic::resume_unwind(Box::new(String::from_utf8_lossy(&text).into_owned()));
+        }
         let restored = |said: &Said| match said {
             Said::Restored(result) => Some(result.clone()),
             Said::Answer(_) | Said::State(_) => None,

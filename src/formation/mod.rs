@@ -316,6 +316,11 @@ impl Formation {
         &self.standing
     }
 
+    /// Returns whether the node may still become a founder of a new cluster.
+    pub(crate) fn is_founding(&self) -> bool {
+        self.standing.is_founding()
+    }
+
     /// Returns why the node cannot bootstrap or join a cluster, if anything prevents it.
     #[must_use]
     pub fn refusal(&self) -> Option<&Refusal> {

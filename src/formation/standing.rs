@@ -89,6 +89,11 @@ pub enum FormationState {
 }
 
 impl FormationState {
+    /// Returns whether a node in this state may still become a founder of a new cluster.
+    pub(crate) fn is_founding(&self) -> bool {
+        matches!(self, FormationState::Fresh | FormationState::Pledged(_))
+    }
+
     /// Returns the founding nodes of the node's cluster, or `None` if it belongs to no cluster.
     #[must_use]
     pub fn cluster(&self) -> Option<&VoterSet> {

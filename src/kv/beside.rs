@@ -1,19 +1,27 @@
 //! Runs the key-value store next to a user's state machine, so that locks, elections and watches work with it.
 
+use core::time::Duration;
+
 use bytes::{BufMut, Bytes};
 
 use super::KeyValue;
 use crate::id::LogIndex;
-use crate::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
+use crate::state_machine::{
+    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine,
+};
 
 /// First byte of a command for the user's state machine. No command of the store begins with it.
 const OWN_COMMAND: u8 = 0xfe;
 /// Prefix of a query for the user's state machine. Any other query is for the store.
-const OWN_QUERY: &[u8; 16] = b"\x00\xf1own query\x8d\x1b\x66\xa4\xf0";
+///
+/// The keys of that state machine have the same prefix. As a changed key, the prefix alone stands for all of them.
+pub(crate) const OWN_QUERY: &[u8; 16] = b"\x00\xf1own query\x8d\x1b\x66\xa4\xf0";
 /// Prefix of a combined snapshot. No snapshot of the store alone begins with it.
 const BOTH: [u8; 2] = [0xff, OWN_COMMAND];
 /// Size of the field after that prefix, which holds the length of the store's part.
 const LENGTH_BYTES: usize = 8;
+/// Index of the last change of a state machine that was restored. It counts as recent.
+const UNKNOWN: LogIndex = LogIndex::new(u64::MAX);
 
 /// Adds the prefix that makes [`WithMap`] route a command to your state machine.
 #[must_use]
@@ -62,8 +70,8 @@ pub struct WithMap<S> {
     machine_since: u16,
     /// The active version.
     version: u16,
-    /// Index of the last command for the user's state machine, or `None` if it is unknown.
-    last_own: Option<LogIndex>,
+    /// Index of the last call that may have changed the user's state machine.
+    last_own: LogIndex,
 }
 
 /// Part that a command or a query is for.
@@ -82,7 +90,7 @@ impl<S: StateMachine> WithMap<S> {
             map_since: 1,
             machine_since: 1,
             version: 1,
-            last_own: None,
+            last_own: LogIndex::default(),
         }
     }
 
@@ -159,7 +167,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn raised(&mut self, context: &Context) {
-        self.version = context.version;
+        (self.version, self.last_own) = (context.version, context.index);
         self.each(context, |part| part.raised(context), |part| part.raised(context));
     }
 
@@ -171,14 +179,37 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         match self.part(context.version, command, command_of_own(command)) {
             For::Map(command) => self.map.apply_in(context, command),
             For::Machine(command) => {
-                self.last_own = Some(context.index);
+                self.last_own = context.index;
                 self.machine.apply_in(context, command)
             }
         }
     }
 
+    fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
+        match self.part(context.version, command, command_of_own(command)) {
+            For::Map(command) => self.map.try_apply(context, command),
+            For::Machine(command) => {
+                self.last_own = context.index;
+                self.machine.try_apply(context, command)
+            }
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.has_machine(self.version).then(|| self.machine.next_deadline())?
+    }
+
+    fn deadline_reached(&mut self, context: &Context) {
+        self.last_own = context.index;
+        self.each(context, |_| {}, |part| part.deadline_reached(context));
+    }
+
+    fn runs_inline(&self) -> bool {
+        self.machine.runs_inline()
+    }
+
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
-        self.last_own = Some(context.index);
+        self.last_own = context.index;
         self.each(
             context,
             |part| part.session_ended(context, session),
@@ -200,16 +231,33 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         match self.query_part(query) {
             For::Map(query) => self.map.waits_for(query),
-            // All such queries share one prefix, so any command for this state machine wakes them.
-            For::Machine(query) => self.machine.waits_for(query).map(|_| Bytes::from_static(OWN_QUERY)),
+            For::Machine(query) => self.machine.waits_for(query).map(|prefix| own_query(&prefix)),
         }
     }
 
     fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
-        let last_own = self.last_own?;
         let mut keys = self.map.changed_keys(after)?;
-        keys.extend((last_own > after).then(|| Bytes::from_static(OWN_QUERY)));
+        if self.last_own > after {
+            match self.machine.changed_keys(after) {
+                Some(own) => keys.extend(own.iter().map(|key| own_query(key))),
+                None => keys.push(Bytes::from_static(OWN_QUERY)),
+            }
+        }
         Some(keys)
+    }
+
+    fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
+        match self.query_part(query) {
+            For::Map(query) => self.map.query_in(context, query),
+            For::Machine(query) => self.machine.query_in(context, query),
+        }
+    }
+
+    fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
+        match self.query_part(query) {
+            For::Map(_) => None,
+            For::Machine(query) => self.machine.freeze_query(context, query),
+        }
     }
 
     fn query(&self, query: &[u8]) -> Bytes {
@@ -222,8 +270,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
         match self.query_part(query) {
             For::Map(query) => self.map.query_again(query, seen),
-            // It may wait for only some of the changes, and does not know which ones it has missed.
-            For::Machine(query) => self.machine.query(query),
+            For::Machine(query) => self.machine.query_again(query, seen),
         }
     }
 
@@ -266,7 +313,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         if let Some(map) = map {
             self.map = map;
         }
-        (self.version, self.last_own) = (version, None);
+        (self.version, self.last_own) = (version, UNKNOWN);
         Ok(())
     }
 
@@ -296,7 +343,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         if let Some(map) = map {
             core::mem::swap(&mut self.map, map);
         }
-        (self.version, self.last_own) = (*version, None);
+        (self.version, self.last_own) = (*version, UNKNOWN);
         true
     }
 }

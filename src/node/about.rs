@@ -22,8 +22,14 @@ impl<S: StateMachine> Node<S> {
             Some(NodeRequest::Snapshot | NodeRequest::Enroll(_)) if from == Caller::Client => {
                 self.cx.reject(Rejection::Forbidden)
             }
-            Some(NodeRequest::RoomIsBack) => self.cx.reject(Rejection::Forbidden),
+            Some(
+                NodeRequest::RoomIsBack
+                | NodeRequest::Executed { .. }
+                | NodeRequest::Audited(_)
+                | NodeRequest::NotRun,
+            ) => self.cx.reject(Rejection::Forbidden),
             Some(_) if self.cx.raft.is_none() => self.cx.reject(Rejection::NotFormed),
+            Some(NodeRequest::Applied(index)) => return self.await_index(id, index),
             Some(NodeRequest::Enroll(order)) => {
                 let active = self.state.tracker.active_members(&self.cx);
                 answer_enrollment(&mut self.cx, &active, from, order)
@@ -49,7 +55,14 @@ impl<S: StateMachine> Node<S> {
             Some(halt) => Err(NotReady::Halted(halt.clone())),
             None => self.state.readiness.check(&self.cx, &self.state.repair, self.accepts_only_deletions()),
         };
-        Health { ready, unreadable_state: self.state.snapshots.unreadable }
+        let refusal = self.state.snapshots.refusal().filter(|_| self.halted.is_none());
+        Health {
+            ready: refusal.map_or(ready, Err),
+            unreadable_state: self.state.snapshots.unreadable,
+            apply_lag: self.state.executor.lag(&self.cx),
+            state_bytes: self.state.audits.state_bytes(),
+            is_state_near_limit: self.state.audits.is_near_limit(&self.cx),
+        }
     }
 
     /// Returns the name and active version of the cluster's state machine, or `None` if the log has recorded none.
@@ -81,7 +94,9 @@ impl Health {
     #[cfg(any(test, feature = "quic-core"))]
     pub(crate) fn of_reply(reply: &Reply) -> Option<Health> {
         if *reply == Reply::Rejected(Rejection::NotFormed) {
-            return Some(Health { ready: Err(NotReady::NoCluster), unreadable_state: None });
+            let (unreadable_state, apply_lag, state_bytes, is_state_near_limit) = Default::default();
+            let ready = Err(NotReady::NoCluster);
+            return Some(Health { ready, unreadable_state, apply_lag, state_bytes, is_state_near_limit });
         }
         let Reply::Answer { answer, .. } = reply else { return None };
         let (_, fields): (MachineStatus, _) = extension::decode(answer)?;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Node;
 use super::context::Context;
-use super::observed::StateMachineTap;
+use super::executor::host::Host;
 use super::state::State;
 use crate::id::NodeId;
 use crate::raft;
@@ -34,7 +34,7 @@ impl<S> Node<S> {
     #[must_use]
     #[doc(hidden)]
     pub fn image(&self) -> Option<Image> {
-        if !self.cx.outputs.is_empty() || self.cx.jobs.waiting.is_some() || self.halted.is_some() {
+        if !self.cx.outputs.is_empty() || self.cx.jobs.has_waiting() || self.halted.is_some() {
             return None;
         }
         let raft = match &self.cx.raft {
@@ -57,7 +57,7 @@ impl Image {
     pub fn restore<S>(self, state_machine: S) -> Node<S> {
         let Image { mut cx, state } = self;
         let raft = cx.raft.take().map(|raft| raft.restore(&cx.config.timing, cx.config.flow));
-        Node { cx: cx.copy_with(raft), state, state_machine, tap: StateMachineTap::default(), halted: None }
+        Node { cx: cx.copy_with(raft), state, host: Host::new(state_machine), halted: None }
     }
 
     /// Returns the ID of the node.

@@ -20,7 +20,7 @@ use super::context::Context;
 use super::part::Part;
 use crate::id::NodeId;
 use crate::raft::{Content, Persist, Raft, Role, SoftState};
-use crate::session::time_in;
+use crate::session::{ClusterTime, time_in};
 use crate::time::Instant;
 
 /// What this node knows of cluster time.
@@ -40,6 +40,12 @@ impl TimeKeeper {
     /// Returns the time since the last entry in which there was a leader.
     fn passed(&self) -> Duration {
         self.led.saturating_since(self.logged)
+    }
+
+    /// Returns the current cluster time as far as this node knows it, for queries.
+    pub(super) fn estimate(&self, cx: &Context) -> ClusterTime {
+        let has_applied_all = cx.leads_since.is_none() && cx.applied == cx.last_index();
+        cx.cluster_time().after(if has_applied_all { self.passed() } else { Duration::ZERO })
     }
 
     /// Notes that entries or a snapshot came into the log.
@@ -90,7 +96,7 @@ mod tests {
     use crate::node::Node;
     use crate::node::tests::{formed, hear, propose, settle, start};
     use crate::raft::{BIRTH, Body, Entry, Position, Verdict};
-    use crate::session::{ClusterTime, Proposal, command_in};
+    use crate::session::{Proposal, command_in};
 
     fn at(seconds: u64) -> Instant {
         Instant::ORIGIN + Duration::from_secs(seconds)

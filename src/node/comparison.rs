@@ -14,8 +14,9 @@
 //!
 //! # Which states are compared
 //!
-//! The state is encoded on the node's task, so only a small state is hashed. The size of the commands does not predict
-//! the size of the state, so each node asks its [state machine](StateMachine::is_larger_than). If the state machine
+//! Commands wait while the state is encoded, so only a small state is hashed at each mark, and a large one at
+//! [audits](super::audits). The size of the commands does not predict
+//! the size of the state, so each node asks its [state machine](crate::StateMachine::is_larger_than). If the state machine
 //! does not know, the node uses the size that it last measured, at a mark or in a snapshot. It measures a slightly
 //! oversized state again after a few marks, and a much larger one only at the next snapshot.
 
@@ -23,25 +24,24 @@ use core::time::Duration;
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::context::Context;
+use super::executor::calls::Examination;
 use super::part::Part;
 use super::rules::Programs;
-use super::snapshots::read_back;
 use super::{Difference, Event};
-use crate::effort;
 use crate::id::{LogIndex, NodeId};
 use crate::knobs::Knob;
 use crate::ledger::ClusterState;
 use crate::raft::{self, SoftState};
 use crate::session::{Note, SESSIONS_END};
-use crate::state_machine::{self, Hashes, RestoreError, StateMachine};
+use crate::state_machine::Hashes;
 use crate::time::Instant;
 
 /// Time between a command and the next mark.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Size up to which the state is compared, in bytes. A longer one would keep the node's task busy.
+/// Size up to which the state is compared, in bytes. A longer one would delay commands.
 const STATE_BYTES_MAX: usize = 256 * 1024;
 /// Multiple of that size up to which a larger state is encoded at a later mark, to find out whether it has shrunk.
 const MEASURED_STATES_MAX: usize = 16;
@@ -95,44 +95,45 @@ impl Comparison {
         }
     }
 
-    /// Computes the hashes at a mark. Also returns whether the state can be read back, if it is small enough to try.
-    pub(super) fn examine(
-        &mut self,
-        cx: &Context,
-        mark: &state_machine::Context,
-        machine: &impl StateMachine,
-    ) -> (Hashes, Result<(), RestoreError>) {
-        let mut hashes = Hashes { answers: self.answers, state: None };
-        self.skipped += 1;
-        if !self.may_encode(cx, machine.is_larger_than(state_bytes_max())) {
-            return (hashes, Ok(()));
-        }
-        let readable = read_back::encode(|| machine.snapshot()).and_then(|state| {
-            effort::spend(u64::try_from(state.len() / 1024).unwrap_or(u64::MAX));
-            (self.measured, self.skipped) = ((mark.index, state.len()), 0);
-            if state.len() > state_bytes_max() {
-                return Ok(());
-            }
-            read_back::verify(machine.verifier(), mark.version, &state)?;
-            // A binary that fixes an unreadable format encodes this state differently, so only a readable state is hashed.
-            hashes.state = Some(xxh3_64(&state));
-            Ok(())
-        });
-        (hashes, readable)
+    /// Notes that a timer may have changed the state.
+    pub(super) fn note_timer(&mut self, cx: &Context) {
+        self.is_due = true;
+        self.plan(cx);
     }
 
-    /// Decides whether the state may be small. `is_large` is what the state machine says.
-    fn may_encode(&self, cx: &Context, is_large: Option<bool>) -> bool {
+    /// Returns the conditions under which the state is encoded at the next mark.
+    pub(super) fn examination(&self, cx: &Context) -> Examination {
+        let (if_small, if_unknown) = (self.may_encode(cx, true), self.may_encode(cx, false));
+        Examination {
+            version: cx.cluster_state.version(),
+            bytes_max: state_bytes_max(),
+            if_small,
+            if_unknown,
+        }
+    }
+
+    /// Notes the length of the state at a mark, if it was encoded there.
+    pub(super) fn note_length(&mut self, mark: LogIndex, length: Option<usize>) {
+        self.skipped += 1;
+        if let Some(length) = length {
+            (self.measured, self.skipped) = ((mark, length), 0);
+        }
+    }
+
+    /// Decides whether the state may be small. The state machine says so, or does not know.
+    fn may_encode(&self, cx: &Context, is_said_small: bool) -> bool {
         let (measured_at, measured) = self.measured;
-        let length = match (is_large, cx.snapshot.as_ref().filter(|latest| latest.at.index > measured_at)) {
-            (Some(true), _) => return false,
-            (Some(false), Some(_)) => return true,
-            (None, Some(latest)) => ClusterState::state_in(&latest.state).map_or(0, <[u8]>::len),
-            (Some(false) | None, None) => measured,
-        };
+        let length =
+            match (is_said_small, cx.snapshot.as_ref().filter(|latest| latest.at.index > measured_at)) {
+                (true, Some(_)) => return true,
+                (false, Some(latest)) => ClusterState::state_in(&latest.state).map_or(0, <[u8]>::len),
+                (_, None) => measured,
+            };
         let most = state_bytes_max();
         length
-            <= (most / MARKS_PER_STATE).saturating_mul(self.skipped).clamp(most, most * MEASURED_STATES_MAX)
+            <= (most / MARKS_PER_STATE)
+                .saturating_mul(self.skipped + 1)
+                .clamp(most, most * MEASURED_STATES_MAX)
     }
 
     /// Notes the hashes at a mark. The leader puts its own into the log.
@@ -148,16 +149,7 @@ impl Comparison {
         if self.marks.len() > MARKS_MAX {
             self.marks.pop_front();
         }
-        if cx.leads() {
-            let versions = programs.own.versions();
-            let note = Note::Compare {
-                node: cx.config.id,
-                versions: (*versions.start(), *versions.end()),
-                mark,
-                hashes,
-            };
-            cx.handle_raft(raft::Input::Note(note.seal(cx.cluster_time())));
-        }
+        publish(cx, programs, mark, hashes);
     }
 
     /// Compares the hashes of a leader with those of this node.
@@ -176,7 +168,20 @@ impl Comparison {
             ours.zip(theirs).is_some_and(|(ours, theirs)| ours != theirs)
         };
         let answers = differ(ours.answers, theirs.answers);
-        if self.difference.is_some() || !(answers || differ(ours.state, theirs.state)) {
+        if answers || differ(ours.state, theirs.state) {
+            self.report(cx, programs, (leader, supported), (answers.then_some(before), mark));
+        }
+    }
+
+    /// Reports that this node differs from a leader in a range of the log, unless it has reported a difference before.
+    pub(super) fn report(
+        &mut self,
+        cx: &mut Context,
+        programs: &Programs,
+        (leader, supported): (NodeId, (u16, u16)),
+        (after, until): (Option<LogIndex>, LogIndex),
+    ) {
+        if self.difference.is_some() {
             return;
         }
         let difference = Difference {
@@ -185,11 +190,21 @@ impl Comparison {
             leader,
             leader_supports: supported,
             version: cx.cluster_state.version(),
-            after: answers.then_some(before),
-            until: mark,
+            after,
+            until,
         };
         self.difference = Some(difference.clone());
         cx.event(Event::Diverged(difference));
+    }
+}
+
+/// Puts the hashes of this node at a mark or an audit into the log, if it leads.
+pub(super) fn publish(cx: &mut Context, programs: &Programs, mark: LogIndex, hashes: Hashes) {
+    if cx.leads() {
+        let versions = programs.own.versions();
+        let versions = (*versions.start(), *versions.end());
+        let note = Note::Compare { node: cx.config.id, versions, mark, hashes };
+        cx.handle_raft(raft::Input::Note(note.seal(cx.cluster_time())));
     }
 }
 

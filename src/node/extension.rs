@@ -39,6 +39,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CallId, Message, Rejection, Reply, Request};
 use crate::enrollment::Order;
+use crate::id::LogIndex;
 use crate::raft::{Content, Entry, Position};
 use crate::session::{ClusterTime, Note};
 use crate::wire::codec;
@@ -57,6 +58,14 @@ pub(crate) enum NodeRequest {
     Enroll(Order),
     /// An input of the driver: the disk, which was full, has room again.
     RoomIsBack,
+    /// The result of a job: the executor has carried out this many entries or inquiries of its order.
+    Executed { count: usize },
+    /// The result of a job: the hash and the length of a state, if it can be read back.
+    Audited(Option<(u64, usize)>),
+    /// The result of a job: the driver could not run this query.
+    NotRun,
+    /// Answer as soon as this index is applied.
+    Applied(LogIndex),
 }
 
 impl NodeRequest {
@@ -95,6 +104,33 @@ pub(crate) fn unwrap(wrapped: &Bytes) -> Bytes {
     wrapped.slice(wrapped.len().min(MARK.len() + 1)..)
 }
 
+/// Byte after the mark of a query that has waited. No request begins with it.
+const AGAIN: u8 = u8::MAX - 1;
+/// Length of the mark, that byte and an index.
+const AGAIN_BYTES: usize = MARK.len() + 1 + size_of::<u64>();
+
+/// Returns the request with which a driver repeats a query that has missed no change up to `seen`.
+#[cfg(feature = "driver-core")]
+pub(crate) fn query_again(seen: LogIndex, query: &[u8]) -> Request {
+    Request::QueryStale { query: [&MARK[..], &[AGAIN], &seen.value().to_le_bytes(), query].concat().into() }
+}
+
+/// Returns the index and the query in such a request.
+pub(super) fn query_again_in(request: &Request) -> Option<(LogIndex, Bytes)> {
+    let Request::QueryStale { query } = request else { return None };
+    let seen = query.strip_prefix(MARK)?.strip_prefix(&[AGAIN])?.first_chunk()?;
+    Some((LogIndex::new(u64::from_le_bytes(*seen)), query.slice(AGAIN_BYTES..)))
+}
+
+/// Splits a query or an answer into the part that belongs to an extension, and the user data after it.
+pub(crate) fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
+    bytes.split_at(match bytes.strip_prefix(MARK) {
+        None => 0,
+        Some([AGAIN, ..]) => AGAIN_BYTES.min(bytes.len()),
+        Some(_) => bytes.len(),
+    })
+}
+
 /// Checks whether a query or an answer is an extension.
 pub(crate) fn is_extension(bytes: &[u8]) -> bool {
     bytes.starts_with(MARK)
@@ -118,27 +154,44 @@ impl Fields {
     }
 }
 
-/// Wraps a note in a message. `call` is an ID of the sender, so the recipient cannot be waiting for this answer.
-pub(crate) fn message(call: CallId, note: Note) -> Message {
-    let content = Content::Command(note.seal(ClusterTime::default()));
-    let reply = Box::new(Reply::Entries(vec![Entry { at: Position::default(), content }]));
-    Message::Forwarded { call, reply }
+/// Wraps notes in a message. `call` is an ID of the sender, so the recipient cannot be waiting for this answer.
+///
+/// Earlier releases read only the first note.
+pub(crate) fn message(call: CallId, notes: impl IntoIterator<Item = Note>) -> Message {
+    let content = |note: Note| Content::Command(note.seal(ClusterTime::default()));
+    let entries = notes.into_iter().map(|note| Entry { at: Position::default(), content: content(note) });
+    Message::Forwarded { call, reply: Box::new(Reply::Entries(entries.collect())) }
 }
 
-/// Returns the note in the reply of a [`message`].
-pub(crate) fn note_in(reply: &Reply) -> Option<Note> {
-    let Reply::Entries(entries) = reply else { return None };
-    Note::read(entries.first()?.command()?)
+/// Returns the first two notes in the reply of a [`message`].
+pub(crate) fn notes_in(reply: &Reply) -> [Option<Note>; 2] {
+    let Reply::Entries(entries) = reply else { return [None, None] };
+    [0, 1].map(|place| Note::read(entries.get(place)?.command()?))
 }
 
 /// Encodes a [`Rejection`] so that every released client can decode it. For serde's `with`.
-pub(super) mod rejection {
+pub(crate) mod rejection {
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
 
     use super::Rejection;
     use crate::payload;
 
     const QUERY_PANICKED: &str = "the state machine panicked on this query: ";
+
+    /// Returns [`Rejection::DiskFull`] in the form that releases before 0.1.2 can decode.
+    pub(in crate::node) fn disk_full() -> Rejection {
+        Rejection::NotRecorded(Rejection::DiskFull.to_string())
+    }
+
+    /// Returns the rejection that a released variant carries, or else that variant.
+    pub(crate) fn carried(rejection: Rejection) -> Rejection {
+        let Rejection::NotRecorded(text) = &rejection else { return rejection };
+        match text.strip_prefix(QUERY_PANICKED) {
+            Some(text) => Rejection::QueryPanicked(text.to_owned()),
+            None if rejection == disk_full() => Rejection::DiskFull,
+            None => rejection,
+        }
+    }
 
     pub(in crate::node) fn serialize<S: Serializer>(
         rejection: &Rejection,
@@ -151,10 +204,9 @@ pub(super) mod rejection {
     pub(in crate::node) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Rejection, D::Error> {
+        // A follower passes the carrier of a full disk on as it is, because its client may be of an earlier release.
         let rejection = Rejection::deserialize(deserializer)?;
-        let Rejection::NotRecorded(text) = &rejection else { return Ok(rejection) };
-        let carried = text.strip_prefix(QUERY_PANICKED).map(|text| Rejection::QueryPanicked(text.to_owned()));
-        Ok(carried.unwrap_or(rejection))
+        Ok(if rejection == disk_full() { rejection } else { carried(rejection) })
     }
 }
 

@@ -168,6 +168,11 @@ fn founding_level(cx: &Context) -> Option<u16> {
     Some(registered.fold(cx.understood(), u16::min)).filter(|level| cx.metadata().feature_level() < *level)
 }
 
+/// Returns whether the leader of a new cluster is about to raise its feature level.
+pub(super) fn is_raising_first_level(cx: &Context) -> bool {
+    founding_level(cx).is_some()
+}
+
 /// Returns the time until which the leader of a new cluster holds proposals back, because it has not raised the level yet.
 pub(super) fn holds_proposals_until(cx: &Context) -> Option<Instant> {
     let (since, _) = founding_level(cx).and(cx.leads_since)?;

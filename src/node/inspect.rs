@@ -14,9 +14,12 @@ use crate::time::Instant;
 
 impl<S: StateMachine> Node<S> {
     /// Returns the local state machine, which reflects the entries that this node has applied and may be stale.
+    ///
+    /// While a job [has the state machine](Node::offload), this blocks until the job has ended. The state can then be ahead
+    /// of the applied index.
     #[must_use]
     pub fn state_machine(&self) -> &S {
-        &self.state_machine
+        self.host.get()
     }
 
     /// Returns the replicated state of the cluster itself, for the simulator.
@@ -151,6 +154,13 @@ impl<S: StateMachine> Node<S> {
             && !is_needed()
     }
 
+    /// Returns whether callers wait for commands that are committed, but that the state machine has not applied yet.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn owes_answers(&self) -> bool {
+        self.cx.indexes().is_some_and(|indexes| self.state.proposals.has_appended_until(indexes.commit))
+    }
+
     /// Returns the node's SWIM protocol, or `None` until gossip has started.
     #[must_use]
     pub fn gossip(&self) -> Option<&Swim> {
@@ -177,11 +187,29 @@ impl<S: StateMachine> Node<S> {
     }
 }
 
+#[cfg(feature = "driver-core")]
+impl<S> Node<S> {
+    /// Tells the node that its driver holds back waiting queries, and whether it holds any now.
+    pub(crate) fn hold_queries(&mut self, holds_any: bool) {
+        self.host.holds = (true, holds_any);
+    }
+
+    /// Takes the next signal for such a driver.
+    pub(crate) fn poll_signal(&mut self) -> Option<super::Signal> {
+        self.host.signals.pop_front()
+    }
+
+    /// Returns the last index that the state machine has applied.
+    pub(crate) fn applied(&self) -> LogIndex {
+        self.cx.applied
+    }
+}
+
 impl<S> Node<S> {
     /// Starts capturing the state machine's return values for the flight recorder: see `take_said`.
     #[doc(hidden)]
     pub fn overhear(&self) {
-        self.tap.said.borrow_mut().get_or_insert_default();
+        self.host.tap.said.borrow_mut().get_or_insert_default();
     }
 
     /// Takes the state machine's return values since the last call, in order.
@@ -190,7 +218,7 @@ impl<S> Node<S> {
     pub fn take_said(&self) -> Vec<Said> {
         // The next batch of commands has about as many answers.
         let take = |said: &mut Vec<Said>| core::mem::replace(said, Vec::with_capacity(said.len()));
-        self.tap.said.borrow_mut().as_mut().map(take).unwrap_or_default()
+        self.host.tap.said.borrow_mut().as_mut().map(take).unwrap_or_default()
     }
 
     /// Returns whether a call into the state machine is in progress.
@@ -199,7 +227,7 @@ impl<S> Node<S> {
     #[must_use]
     #[doc(hidden)]
     pub fn is_in_state_machine(&self) -> bool {
-        self.tap.is_asked.get()
+        self.host.tap.is_asked.get()
     }
 }
 

@@ -46,24 +46,28 @@
 //! | `gossip` | Running SWIM, once the first write is durable |
 //! | `partitions` | Controller heartbeats, the controller, the local replicas, and rebuilding a damaged node |
 //! | `background` | Jobs that the driver runs on another thread |
+//! | `executor` | Running the state machine on another thread |
 //! | `features` | Feature levels for rolling upgrades |
-//! | `lease_timer` | Expiring sessions in an idle cluster |
+//! | `lease_timer` | Expiring sessions and firing timers in an idle cluster |
 //! | `leaving` | Graceful shutdown |
 //! | `other_cluster` | Detecting split brain between two clusters of the same name |
 //! | `readiness` | Deciding whether the cluster can rely on this node while another one is stopped |
 //! | `recovery` | Forced recovery from one node after the permanent loss of a quorum |
 //! | `rules` | Negotiating the version of the state machine |
 //! | `comparison` | Detecting state machines that have diverged |
+//! | `audits` | Comparing and measuring large states |
 //! | `about` | Reporting health and the status of the state machine |
 
 mod about;
 mod api;
+mod audits;
 mod background;
 mod checkpoint;
 mod cluster_time;
 mod comparison;
 mod config;
 mod context;
+mod executor;
 pub(crate) mod extension;
 mod features;
 mod gate;
@@ -89,7 +93,7 @@ mod stats;
 use core::fmt;
 
 use self::context::Context;
-use self::observed::StateMachineTap;
+use self::executor::host::Host;
 use self::state::State;
 use crate::formation::{self, Formation};
 use crate::id::BootId;
@@ -102,11 +106,13 @@ use crate::time::Instant;
 pub use self::api::{
     CallId, Caller, Event, GossipMember, GossipStatus, Halt, Health, Input, Lane, Life, LinkState,
     MemberStatus, Members, Message, NotReady, Notice, Outdated, Output, Part, Peer, PeerStatus, RaftStatus,
-    Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, Status, WriteBatch,
+    Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, StateMachineFailure, Status, WriteBatch,
 };
 pub use self::background::{BackgroundJob, Job};
 pub use self::checkpoint::Image;
 pub use self::config::{Config, Gossip, Limits, Partitioning};
+#[cfg(feature = "driver-core")]
+pub(crate) use self::executor::host::Signal;
 pub use self::observed::Said;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 pub use self::start_error::{LimitError, StartError};
@@ -142,6 +148,8 @@ pub type Survivor = ForcedRecovery;
 /// 4. Call [`poll_job`](Node::poll_job) until it returns `None`. Run each job on another thread, and pass its result
 ///    back as an input.
 /// 5. Read the deadline again, and wait for it or for the next input.
+///
+/// The node calls its state machine inside these methods, unless you [`offload`](Node::offload) it.
 ///
 /// The driver must also guarantee the following:
 ///
@@ -196,8 +204,7 @@ pub type Survivor = ForcedRecovery;
 pub struct Node<S> {
     cx: Context,
     state: State,
-    state_machine: S,
-    tap: StateMachineTap,
+    host: Host<S>,
     halted: Option<Halt>,
 }
 
@@ -235,10 +242,13 @@ impl<S: StateMachine> Node<S> {
             return Err(StartError::Removed);
         }
         let formation = start_formation(&config, durable.standing, seed, now);
-        let state = State::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
+        let mut state = State::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
+        if formation.is_founding() && !config.peers.is_empty() {
+            state.programs.note_initial_state(&state_machine)?;
+        }
         let mut cx = Context::start(config, seed, boot, formation, now);
         cx.applied_bytes = durable.logs.room().awaiting_snapshot;
-        let mut node = Node { cx, state, state_machine, tap: StateMachineTap::default(), halted: None };
+        let mut node = Node { cx, state, host: Host::new(state_machine), halted: None };
         if is_damaged {
             node.cx.gate.begin_with(formation::FormationState::Damaged);
         }
@@ -247,7 +257,7 @@ impl<S: StateMachine> Node<S> {
             let (hard_state, entries) = (durable.hard_state, durable.entries);
             let found = Recovered { snapshot, hard_state, entries };
             let found =
-                recovery::complete(&mut node.cx, &mut node.state_machine, &node.state.programs.own, found)?;
+                recovery::complete(&mut node.cx, node.host.get_mut(), &node.state.programs.own, found)?;
             node.resume(found.snapshot.clone())?;
             if let Some(outdated) = features::outdated(&node.cx) {
                 return Err(outdated.into());
@@ -255,6 +265,7 @@ impl<S: StateMachine> Node<S> {
             node.start_raft(found)?;
             node.cx.raft.iter_mut().for_each(Raft::keep_earlier_promises);
         }
+        node.read_first_deadline()?;
         node.state.join.update_links_and_announcements(&mut node.cx);
         Ok(node)
     }
@@ -286,6 +297,9 @@ impl<S: StateMachine> Node<S> {
     fn start_raft(&mut self, recovered: Recovered) -> Result<(), RecoveryError> {
         let Context { config, boot, seed, now, raft, .. } = &mut self.cx;
         *raft = Some(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
+        if self.cx.is_offloaded {
+            self.cx.raft.iter_mut().for_each(Raft::let_caller_read);
+        }
         self.state.each(|part| part.handle_raft_started(&mut self.cx));
         Ok(())
     }
@@ -295,6 +309,7 @@ impl<S: StateMachine> Node<S> {
         self.state.each(|part| part.handle_not_leading(&mut self.cx));
         self.state.each(|part| part.handle_leader_lost(&mut self.cx));
         self.state.each(|part| part.handle_halt(&mut self.cx));
+        self.abandon_inquiries(true);
         self.abandon_answers();
         self.cx.event(Event::Halted { reason: reason.clone() });
         self.halted = Some(reason);
@@ -377,6 +392,8 @@ impl<S: StateMachine> Machine for Node<S> {
         self.cx.raft.iter_mut().for_each(|raft| raft.handle_timeout(now));
         self.route_standing(standing);
         self.state.each(|part| part.handle_timeout(&mut self.cx));
+        self.abandon_inquiries(false);
+        self.hand_over_if_stuck();
         self.consider_snapshot();
         if let Err(halt) = self.state.repair.review(&mut self.cx, &self.state.tracker) {
             return self.halt(halt);
@@ -390,6 +407,9 @@ impl<S: StateMachine> Machine for Node<S> {
         }
         if self.cx.outputs.is_empty() && self.halted.is_none() {
             self.answer_some();
+        }
+        if self.cx.outputs.is_empty() && self.halted.is_none() && self.cx.is_offloaded {
+            self.give_order();
         }
         self.cx.outputs.pop_front()
     }

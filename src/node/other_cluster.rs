@@ -39,7 +39,7 @@ use super::part::Part;
 use super::{Event, Message, Notice, Rejection, Reply};
 use crate::formation::{FormationState, Refusal, VoterSet};
 use crate::id::NodeId;
-use crate::raft::{Body, Content, Entry, Position, SoftState};
+use crate::raft::{self, Body, Content, Entry, Position, SoftState};
 use crate::session::{ClusterTime, seal_listing, time_in};
 use crate::time::Instant;
 
@@ -138,7 +138,7 @@ impl OtherClusters {
         }
         let knows_all = raft.has_committed_in_its_term() || membership.members().eq([own]);
         let is_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. });
-        if knows_all && is_leader && message.to == own {
+        if knows_all && is_leader && message.to == own && raft::is_well_formed(message) {
             self.try_unknown_leader(cx, from);
         }
         knows_all
@@ -225,6 +225,16 @@ impl Part for OtherClusters {
     }
 
     fn handle_timeout(&mut self, _: &mut Context) {}
+
+    /// Forgets the nodes that have become members. One with other founders counts until its greeting says otherwise.
+    fn handle_membership(&mut self, cx: &mut Context) {
+        let Some(members) = cx.membership() else { return };
+        self.unknown_leaders.retain(|node, _| !members.contains(*node));
+        let has_joined = |node: &NodeId, stranger: &Stranger| {
+            members.contains(*node) && matches!(stranger, Stranger::SameFounders { is_older: true, .. })
+        };
+        self.met.retain(|node, stranger| !has_joined(node, stranger));
+    }
 
     /// Repeats the exchange with other clusters after a change of leader.
     ///

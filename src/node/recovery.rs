@@ -33,17 +33,18 @@ use std::iter;
 use bytes::Bytes;
 
 use super::context::Context;
+use super::executor::calls::{self, Unrestored};
 use super::rules::check_folder;
 use super::snapshots::read_back::verified_snapshot;
-use super::{StartError, WriteBatch};
+use super::{StartError, StateMachineFailure, WriteBatch};
 use crate::formation;
 use crate::id::{BootId, LogIndex, NodeId, Term, WriteId};
 use crate::ledger::ClusterState;
 use crate::partition::log::Logs;
 use crate::partition::metadata::{Holding, Metadata};
-use crate::raft::{Content, Entry, HardState, Membership, Position, Recovered, Snapshot};
+use crate::raft::{BIRTH, Content, Entry, HardState, Membership, Position, Recovered, Snapshot};
 use crate::session::NO_RECORD;
-use crate::state_machine::{RestoreError, Rules, StateMachine};
+use crate::state_machine::{RestoreError, Rules, StateMachine, catch_panic};
 use crate::time::WallSeconds;
 
 /// Upper limit on the entries per second that a log grows by, on average over its life.
@@ -292,12 +293,20 @@ pub(super) fn complete(
     found.clone().check(own)?;
     let Recovered { snapshot, hard_state, entries } = found;
     let (mut ledger, state) = ClusterState::restore(&snapshot.state)?;
-    state_machine.restore_as(ledger.version(), state)?;
+    let failure =
+        |index, version, is_restoring, message| StateMachineFailure { index, version, is_restoring, message };
+    let restored = calls::restore(state_machine, (ledger.version(), state), snapshot.at == BIRTH);
+    restored.map_err(|unrestored| match unrestored {
+        Unrestored::Error(error) => StartError::Snapshot(error),
+        Unrestored::Panic(message) => failure(snapshot.at.index, ledger.version(), true, message).into(),
+    })?;
     for (at, command) in commands(&entries) {
-        ledger.apply_to(at, command, state_machine);
+        let applied = catch_panic(|| ledger.apply_to(at, command, state_machine));
+        applied.map_err(|message| failure(at.index, ledger.version(), false, message))?;
     }
-    ledger.keep_only(index, own, &cx.config.address, state_machine);
-    let state = verified_snapshot(&ledger, state_machine)()?;
+    let recovered = catch_panic(|| ledger.keep_only(index, own, &cx.config.address, state_machine));
+    recovered.map_err(|message| failure(index, ledger.version(), false, message))?;
+    let state = verified_snapshot(&ledger, calls::freeze(state_machine))()?;
     let at = Position { index, term: hard_state.term };
     let snapshot = Snapshot { at, membership: snapshot.membership, state };
     let hard_state = HardState { commit: index, ..hard_state };

@@ -5,6 +5,7 @@
 
 mod answers;
 mod apply;
+mod executor;
 mod jobs;
 mod membership;
 mod requests;
@@ -15,20 +16,24 @@ use super::membership::join::is_to_us;
 use super::part::Part;
 use super::partitions::repair;
 use super::readiness::{answer_probe, is_probe};
-use super::rules::introduction_in;
 use super::state::State;
-use super::{Event, LinkState, Message, Node, Notice, Output, Peer};
+use super::{CallId, Event, LinkState, Message, Node, Notice, Output, Peer, Reply, extension};
 use crate::formation;
 use crate::id::{LogIndex, NodeId, PeerName, WriteId};
 use crate::machine::Machine;
 use crate::partition::replicas::Marks;
 use crate::raft::{self, Refusal, Role};
+use crate::session::Note;
 use crate::state_machine::StateMachine;
 use crate::swim;
 
 impl<S: StateMachine> Node<S> {
     /// Processes everything that needs no further input.
     pub(super) fn route(&mut self) {
+        self.install_restored();
+        let (is_behind, is_leaving) =
+            (self.state.executor.is_behind(&self.cx), self.state.leaving.is_closed());
+        self.state.proposals.release_held(&mut self.cx, is_behind, is_leaving);
         self.state.proposals.propose_queued(&mut self.cx);
         self.state.forwards.send(&mut self.cx);
         self.begin_reads();
@@ -56,10 +61,12 @@ impl<S: StateMachine> Node<S> {
 
     fn route_log(&mut self) {
         // A node that has halted applies no more entries: it may not understand them.
-        while self.halted.is_none()
-            && let Some(output) = self.cx.raft.as_mut().and_then(Machine::poll)
-        {
-            self.route_raft(output);
+        while self.halted.is_none() {
+            match self.cx.raft.as_mut().and_then(Machine::poll) {
+                Some(output) => self.route_raft(output),
+                None if self.bypass_executor() => {}
+                None => break,
+            }
         }
     }
 
@@ -225,6 +232,7 @@ impl<S: StateMachine> Node<S> {
                     self.state.transfers.handle_unreachable(&mut self.cx, node);
                     self.state.programs.introduce_to(&mut self.cx, node);
                     self.state.gossiping.introduce_to(&mut self.cx, node);
+                    self.state.lease_timer.share_time(&self.cx);
                     self.state.join.note_connected(&self.cx);
                 }
                 self.cx.formation.handle(self.cx.now, formation::Input::Identified { name, node });
@@ -275,15 +283,9 @@ impl<S: StateMachine> Node<S> {
                     self.forwarded_to_us(from, call, term, proposal);
                 }
             }
-            Message::Forwarded { call, reply } if call.node == from => match introduction_in(&reply) {
-                Some(introduction) => state.programs.meet(cx, from, call.boot, introduction),
-                None => state.other_clusters.hear_time(cx, from, &reply),
-            },
+            Message::Forwarded { call, reply } if call.node == from => self.handle_notes(call, &reply),
             Message::Forwarded { call, reply } => state.forwards.handle_answer(cx, from, call, *reply),
-            Message::Transfer(message) => {
-                state.transfers.handle_message(cx, &state.join, &state.snapshots, from, message);
-                self.finish_incoming_snapshot();
-            }
+            Message::Transfer(message) => self.handle_transfer(from, message),
             Message::ReadIndex(call) if is_probe(call) => answer_probe(cx, from, call),
             Message::ReadIndex(call) => state.reads.queue_for(cx, from, call),
             Message::ReadIndexAt { call, .. }
@@ -292,6 +294,19 @@ impl<S: StateMachine> Node<S> {
                 state.readiness.handle_answer(cx, call, index)
             }
             Message::ReadIndexAt { call, index } => self.end_reads(call.number, index),
+        }
+    }
+
+    /// Handles a message that is an [`extension`].
+    fn handle_notes(&mut self, call: CallId, reply: &Reply) {
+        let Node { cx, state, .. } = self;
+        match extension::notes_in(reply) {
+            [Some(Note::Introduction { rules, asks }), second] => {
+                let initial = if let Some(Note::InitialState(hash)) = second { Some(hash) } else { None };
+                state.programs.meet(cx, call, (rules, initial), asks);
+            }
+            [Some(Note::Behind), _] => state.proposals.throttle.note_behind(cx, call.node),
+            _ => state.other_clusters.hear_time(cx, call.node, reply),
         }
     }
 
@@ -306,7 +321,9 @@ impl<S: StateMachine> Node<S> {
         } else {
             self.state.tracker.hear(&self.cx, from);
             self.state.time_keeper.hear_leader(&self.cx, from);
-            self.cx.handle_raft(raft::Input::Message { from, message });
+            if !(self.is_replacing_state() && matches!(message.body, raft::Body::Append { .. })) {
+                self.cx.handle_raft(raft::Input::Message { from, message });
+            }
         }
     }
 

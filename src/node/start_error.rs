@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use super::Outdated;
+use super::{Outdated, StateMachineFailure};
 use crate::partition::controller::SettingsError;
 use crate::raft::{FlowError, RecoveryError, TimingError};
 use crate::state_machine::{OtherRules, RestoreError};
@@ -62,6 +62,12 @@ pub enum StartError {
     /// The state machine cannot restore the durable snapshot.
     #[error("the durable snapshot cannot be restored: {0}")]
     Snapshot(#[from] RestoreError),
+    /// The state machine has panicked or returned an error.
+    #[error(transparent)]
+    StateMachineFailed(#[from] StateMachineFailure),
+    /// The state machine cannot encode its initial state. The value is the reason.
+    #[error("the initial state cannot be saved: {0}")]
+    InitialState(String),
 }
 
 impl StartError {
@@ -78,6 +84,8 @@ impl StartError {
             | StartError::Outdated(_)
             | StartError::NoMember
             | StartError::OtherRules(_)
+            | StartError::StateMachineFailed(_)
+            | StartError::InitialState(_)
             | StartError::Snapshot(_) => true,
             StartError::Recovery(_) | StartError::SnapshotMissing => false,
         }

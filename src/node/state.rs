@@ -3,9 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::Config;
+use super::audits::Audits;
 use super::cluster_time::TimeKeeper;
 use super::comparison::Comparison;
 use super::context::Context;
+use super::executor::Executor;
 use super::features::Registrations;
 use super::gossip::GossipState;
 use super::lease_timer::LeaseTimer;
@@ -51,6 +53,8 @@ pub(super) struct State {
     pub(super) registrations: Registrations,
     pub(super) programs: Programs,
     pub(super) comparison: Comparison,
+    pub(super) audits: Audits,
+    pub(super) executor: Executor,
     pub(super) snapshots: Snapshots,
     pub(super) replica_host: ReplicaHost,
     pub(super) repair: Repair,
@@ -64,8 +68,8 @@ macro_rules! for_each_part {
     ($part:ident in $state:expr => $body:expr) => {
         for_each_part!($part in $state => $body;
             time_keeper proposals reads forwards transfers join other_clusters tracker gossiping heartbeat
-            control watchers lease_timer registrations programs comparison snapshots replica_host
-            repair metadata_cache readiness leaving)
+            control watchers lease_timer registrations programs comparison audits executor snapshots
+            replica_host repair metadata_cache readiness leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{
         let State { $($field),* } = $state;

@@ -142,6 +142,31 @@ pub(super) fn admit(node: &View<'_>, from: NodeId, message: &Message) -> Result<
     }
 }
 
+/// Checks that an append or a heartbeat could come from a correct leader of any cluster.
+pub(crate) fn is_well_formed(message: &Message) -> bool {
+    let has_shape = if let Body::Append { previous, entries, .. } = &message.body {
+        admit_sequence(message.term, *previous, entries).is_ok()
+    } else if let Body::Heartbeat { context, .. } = &message.body {
+        matches!(context.len(), 0 | CONTEXT_BYTES)
+    } else {
+        false
+    };
+    has_shape && message.term > Term::new(0)
+}
+
+/// Checks that entries follow `previous` without a gap, and that terms never decrease (Raft §5.3).
+fn admit_sequence(term: Term, previous: Position, entries: &[Entry]) -> Result<(), Refusal> {
+    require(is_whole(previous) && previous.term <= term, Refusal::MalformedAppend)?;
+    let mut last = previous;
+    for entry in entries {
+        let follows = last.index.value().checked_add(1) == Some(entry.at.index.value());
+        let ordered = last.term <= entry.at.term && entry.at.term <= term && entry.at.term > Term::new(0);
+        require(follows && ordered, Refusal::MalformedAppend)?;
+        last = entry.at;
+    }
+    require(last.index.value() <= INDEX_MAX, Refusal::MalformedAppend)
+}
+
 /// State of the receiving node that messages are compared with.
 pub(super) struct View<'a> {
     pub(super) raw: &'a RawNode<Log>,
@@ -192,18 +217,9 @@ impl View<'_> {
         }
     }
 
-    /// Checks that entries follow `previous` without a gap, and that terms never decrease (Raft §5.3).
     fn admit_append(&self, term: Term, previous: Position, entries: &[Entry]) -> Result<(), Refusal> {
         self.admit_leadership(term)?;
-        require(is_whole(previous) && previous.term <= term, Refusal::MalformedAppend)?;
-        let mut last = previous;
-        for entry in entries {
-            let follows = last.index.value().checked_add(1) == Some(entry.at.index.value());
-            let ordered = last.term <= entry.at.term && entry.at.term <= term && entry.at.term > Term::new(0);
-            require(follows && ordered, Refusal::MalformedAppend)?;
-            last = entry.at;
-        }
-        require(last.index.value() <= INDEX_MAX, Refusal::MalformedAppend)?;
+        admit_sequence(term, previous, entries)?;
         entries.iter().try_for_each(|entry| self.admit_position(entry.at))
     }
 

@@ -89,6 +89,7 @@ pub use self::change::Progress;
 pub use self::election::TICK;
 pub use self::flow::{Flow, FlowError};
 pub use self::guard::Refusal;
+pub(crate) use self::guard::is_well_formed;
 pub use self::image::Image;
 pub use self::io::{Decline, Indexes, Input, Output, Persist, Proposal, ReadyNumber, Role, SoftState};
 pub use self::log::BIRTH;
@@ -140,6 +141,8 @@ pub struct Raft {
     committed: VecDeque<Entry>,
     /// Index of the last committed entry that raft-rs has returned.
     handed_out: u64,
+    /// Whether the caller reads committed entries from the log at its own pace, instead of getting them as outputs.
+    is_read_by_caller: bool,
     refusals: BTreeMap<Refusal, u64>,
     /// Last periodic heartbeat after which each follower has responded to this leader.
     heard_after: BTreeMap<NodeId, Instant>,
@@ -198,6 +201,7 @@ impl Raft {
             work: 0,
             committed: VecDeque::new(),
             handed_out: config.applied,
+            is_read_by_caller: false,
             refusals: BTreeMap::new(),
             heard_after: BTreeMap::new(),
             announcement: Announcement::default(),
@@ -444,7 +448,7 @@ impl Machine for Raft {
         self.note_time(now);
         self.raw.mut_store().begin_step();
         let has_more = core::mem::take(&mut self.has_more);
-        let may_campaign = !has_more && !self.promise.holds(now);
+        let may_campaign = !has_more && !self.is_far_behind() && !self.promise.holds(now);
         self.work = 0;
         self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
         self.note_standing();

@@ -86,7 +86,11 @@ impl Raft {
             self.handed_out = end.or(installed.map(LogIndex::value)).unwrap_or(self.handed_out);
             let committed: Vec<Entry> = committed.into_iter().map(Entry::from_raft).collect();
             self.note_changes(&committed);
-            self.committed.extend(committed);
+            if self.is_read_by_caller {
+                self.note_work(committed.len());
+            } else {
+                self.committed.extend(committed);
+            }
             self.raw.advance_append_async(ready);
             if let Some(index) = installed {
                 // The state of the snapshot is already durable and restored; only the record that names it is
@@ -114,6 +118,28 @@ impl Raft {
     /// Takes back the last entries of an [`Output::Commit`], which were not applied. The next step outputs them again.
     pub(crate) fn postpone(&mut self, entries: impl DoubleEndedIterator<Item = Entry>) {
         entries.rev().for_each(|entry| self.committed.push_front(entry));
+    }
+
+    /// Stops [`Output::Commit`]. The caller reads the entries with [`Raft::applicable_after`] when it is ready for them.
+    pub(crate) fn let_caller_read(&mut self) {
+        self.is_read_by_caller = true;
+        self.committed.clear();
+    }
+
+    /// Returns the index up to which entries are committed and durable, so that they may be applied.
+    pub(crate) fn applicable(&self) -> LogIndex {
+        LogIndex::new(self.handed_out)
+    }
+
+    /// Returns up to `limit` such entries after an index, with at most `bytes` bytes unless the first one is larger.
+    pub(crate) fn applicable_after(&self, index: LogIndex, limit: usize, bytes: usize) -> Vec<Entry> {
+        self.raw.store().read(index.next(), self.applicable(), limit, bytes)
+    }
+
+    /// Returns whether more entries wait for the caller than a step may read. raft-rs reads them before it campaigns.
+    pub(super) fn is_far_behind(&self) -> bool {
+        let backlog = self.handed_out.saturating_sub(self.raw.raft.raft_log.applied);
+        self.is_read_by_caller && usize::try_from(backlog).is_ok_and(|backlog| backlog > 4 * WORK_PER_STEP)
     }
 
     /// Begins a step: resets its count of work.

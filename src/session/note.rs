@@ -1,4 +1,4 @@
-//! Control entries in the log: version activation, divergence checks and join tokens.
+//! Control entries in the log: version activation, divergence checks, timers and join tokens.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -40,6 +40,14 @@ pub(crate) enum Note {
     },
     /// A change of the join tokens or their admissions.
     Enroll(Box<enrollment::Change>),
+    /// The deadline of the leader's state machine has passed. Needs feature level [`TIMERS`](super::TIMERS).
+    Timer,
+    /// All nodes hash their states here, however large they are. Needs feature level [`TIMERS`](super::TIMERS).
+    Audit,
+    /// Tells the leader that this node's state machine is behind. Never stored in the log.
+    Behind,
+    /// Follows the introduction of a founder, with the hash of its initial state. Never stored in the log.
+    InitialState(u64),
 }
 
 impl Note {

@@ -11,7 +11,7 @@ use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use bincode::enc::write::SizeWriter;
 use bincode::error::EncodeError;
 use bytes::{BufMut, Bytes, BytesMut};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, DeserializeSeed};
 use serde::{Deserialize, Serialize};
 
 /// Maximum size in bytes of a value that [`decode`] and [`decode_borrowed`] accept.
@@ -57,6 +57,26 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// Panics like [`encode`].
 pub fn encode_into<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
     write(value, bytes);
+}
+
+/// Encodes a value of a user's type, which bincode may be unable to encode.
+pub(crate) fn try_encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
+    bincode::serde::encode_to_vec(value, FORMAT).map_err(|error| CodecError::Malformed(error.to_string()))
+}
+
+/// Returns whether a value is encoded as these bytes.
+pub(crate) fn is_encoding_of<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
+    is_longer_than(value, bytes.len()) == Some(false)
+        && try_encode(value).is_ok_and(|encoded| encoded == bytes)
+}
+
+/// Decodes a value from the start of `bytes` with a seed, and returns it with its encoded length.
+pub(crate) fn decode_seed<'a, S: DeserializeSeed<'a>>(
+    seed: S,
+    bytes: &'a [u8],
+) -> Result<(S::Value, usize), CodecError> {
+    bincode::serde::seed_decode_from_slice(seed, bytes, FORMAT)
+        .map_err(|error| CodecError::Malformed(error.to_string()))
 }
 
 /// Encodes a short value into memory of exactly its length.

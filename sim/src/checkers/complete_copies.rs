@@ -109,6 +109,11 @@ impl CompleteCopies {
         self.ledger.metadata().feature_level()
     }
 
+    /// Returns the active version of the state machine.
+    pub fn version(&self) -> u16 {
+        self.ledger.rules().map_or(1, |rules| rules.version)
+    }
+
     /// Applies and checks the committed entry at `at`. The entries before it must have been passed already.
     pub fn committed(&mut self, at: Position) -> Verdict {
         if self.is_behind || at.index <= self.applied {

@@ -12,6 +12,7 @@ impl Checkers {
     /// Checks an output of `node`, unless it runs an earlier release.
     pub(super) fn judge_conduct(&mut self, node: u64, output: &Output) {
         self.steps.output(node, output);
+        self.machines.output(node, output);
         self.compaction.output(node, output);
         if !self.features.is_current(node) {
             return;
@@ -69,6 +70,7 @@ impl Checkers {
             led.map_or(Ok(()), |(standing, members)| self.disruption.leads(node, standing.term, members)),
             self.read_leases.holds(node, lease, self.now.saturating_sub(self.promise)),
             self.steps.ended(node, machine, local),
+            self.machines.ended(node, machine, local),
             self.compaction.ended(node, machine.first_entry(), self.now),
             match machine.halted() {
                 None => self.features.runs_at(node, machine.metadata().feature_level()),

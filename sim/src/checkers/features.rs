@@ -10,9 +10,11 @@ use rivven_cluster::node::Message;
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use rivven_cluster::raft::Content;
 use rivven_cluster::session::{command_in, time_in};
+use rivven_cluster::state_machine::StateMachine as _;
 
 use super::{Rule, Verdict, broken};
 use crate::scenario::Scenario;
+use crate::workload::app::Application;
 
 /// Time in which no founder restarts. One that has does not know that its cluster is new.
 const UNDISTURBED: Duration = Duration::from_millis(1500);
@@ -26,6 +28,8 @@ pub struct Features {
     members: BTreeSet<u64>,
     /// Cluster time before which no command may run at a lower level than all founders support.
     holds_until: Duration,
+    /// Latest version of the state machine that all founders support.
+    version: u16,
 }
 
 /// Returns the lowest feature level at which a message may be sent.
@@ -51,7 +55,7 @@ pub fn level_of(message: &Message) -> u16 {
 
 impl Features {
     /// Creates the checker for a scenario.
-    pub fn of(Scenario { shape, faults, .. }: &Scenario) -> Features {
+    pub fn of(Scenario { shape, faults, .. }: &Scenario, app: &impl Application) -> Features {
         // Upgrades of the application begin after a third of the time with faults.
         let disturbed_at = faults
             .iter()
@@ -60,18 +64,27 @@ impl Features {
             .fold(shape.faults_until / 3, u64::min);
         let is_judged = shape.upgrade_at == 0 && Duration::from_millis(disturbed_at) >= UNDISTURBED;
         let holds_until = Duration::from_millis(if is_judged { shape.election_min } else { 0 });
-        Features { holds_until, ..Features::default() }
+        let version = *app.machine_of(1).rules().versions().end();
+        Features { holds_until, version, ..Features::default() }
     }
 
-    /// Checks that a new cluster executes its first commands at its own level. `level` is that before the entry.
-    pub fn committed(&self, content: Option<&Content>, level: u16, now: Duration) -> Verdict {
-        let Some(Content::Command(entry)) = content.filter(|_| level < FEATURE_LEVEL && now < UNDISTURBED)
-        else {
+    /// Checks that a new cluster executes its first commands at its own level and version, which are those before the entry.
+    pub fn committed(
+        &self,
+        content: Option<&Content>,
+        (level, version): (u16, u16),
+        now: Duration,
+    ) -> Verdict {
+        let is_low = level < FEATURE_LEVEL || version < self.version;
+        let Some(Content::Command(entry)) = content.filter(|_| is_low && now < UNDISTURBED) else {
             return Ok(());
         };
         if command_in(entry).is_some() && time_in(entry).is_some_and(|time| time.elapsed() < self.holds_until)
         {
-            return broken(Rule::Features, format!("a new cluster executes a command at level {level}"));
+            return broken(
+                Rule::Features,
+                format!("a new cluster executes a command at level {level} and version {version}"),
+            );
         }
         Ok(())
     }

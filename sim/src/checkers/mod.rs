@@ -38,6 +38,7 @@ mod linearizability;
 mod links;
 mod liveness;
 mod log_matching;
+mod machines;
 mod metadata;
 mod monotone;
 mod mutual_exclusion;
@@ -71,7 +72,8 @@ use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Output, Peer, Reply, WriteBatch};
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::partition::replicas::Replicas;
-use rivven_cluster::raft::{Indexes, Membership, Role, Snapshot, SoftState};
+use rivven_cluster::raft::{Entry, Indexes, Membership, Role, Snapshot, SoftState};
+use rivven_cluster::session::command_in;
 use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::swim::Swim;
 
@@ -126,6 +128,7 @@ use self::disruption::Disruption;
 use self::forwards::Forwards;
 use self::groups::Groups;
 use self::links::Links;
+use self::machines::Machines;
 use self::procedures::Procedures;
 use self::promises::Promises;
 use self::read_indexes::{ReadIndexes, is_probe};
@@ -175,6 +178,9 @@ pub struct Checkers {
     votes: Option<Promises>,
     disruption: Disruption,
     steps: Steps,
+    machines: Machines,
+    /// Indexes at which a leader has appended the command that makes state machines fail.
+    poisoned: BTreeSet<LogIndex>,
     compaction: Compaction,
     forwards: Forwards,
     links: Links,
@@ -236,9 +242,10 @@ impl Checkers {
             Duration::from_nanos(shape.election_min * (1_000_000 - LEASE_DRIFT_MAX.unsigned_abs()));
         checkers.votes = (shape.lease_reads || scenario.has_even_clocks()).then(Promises::default);
         checkers.disruption = Disruption::new(shape);
-        checkers.features = Features::of(scenario);
+        checkers.features = Features::of(scenario, app);
         let limits = shape.limits();
-        checkers.steps = Steps::new(limits.answer_bytes_per_turn);
+        checkers.steps = Steps::new(limits.answer_bytes_per_turn, shape.offloads);
+        checkers.machines = Machines::new(Duration::from_millis(shape.election_max));
         checkers.compaction = Compaction::new(limits.retained_bytes);
         checkers.cluster_time = scenario.has_even_clocks().then(ClusterTime::default);
         if app.coordinates() && shape.uses_transactions() {
@@ -345,6 +352,11 @@ impl Checkers {
         self.promises.emptied(node);
         self.stored.emptied(node);
         self.records.emptied(node);
+    }
+
+    /// Checks whether the command that makes state machines fail has stood at an index.
+    pub fn is_poison(&self, index: LogIndex) -> bool {
+        self.poisoned.contains(&index)
     }
 
     /// Checks whether the cluster has ever formed.
@@ -465,6 +477,7 @@ impl Checkers {
         }
         self.tokens.started(node);
         self.steps.started(node);
+        self.machines.started(node);
         self.compaction.started(node);
         self.links.started(node);
         self.cluster_time.iter_mut().for_each(|time| time.started(node));
@@ -604,6 +617,14 @@ impl Checkers {
         let verdict = self.resources.write(node, batch);
         self.note(verdict);
         self.stored.write(node, batch);
+        let is_poison = |entry: &&Entry| {
+            entry
+                .command()
+                .filter(|content| content.ends_with(b"poison"))
+                .and_then(|content| command_in(content))
+                .is_some()
+        };
+        self.poisoned.extend(batch.entries.iter().filter(is_poison).map(|entry| entry.at.index));
         let verdict = self.formation.write(node, batch);
         self.note(verdict);
         let verdict = self.promises.write(node, batch);
@@ -769,7 +790,7 @@ impl Checkers {
             self.note(verdict.unwrap_or(Ok(())));
             self.note(self.features.committed(
                 self.copies.content(at),
-                self.copies.feature_level(),
+                (self.copies.feature_level(), self.copies.version()),
                 self.now,
             ));
             self.compaction.committed(at.index, self.copies.content(at));

@@ -32,6 +32,8 @@ const BATCHING_DELAY: Duration = Duration::from_millis(2);
 pub struct Steps {
     /// Budget for the bytes of query results; `None` if it is not known.
     answer_bytes: Option<usize>,
+    /// Whether the result of an executor's order comes on top of each budget.
+    has_executor: bool,
     nodes: BTreeMap<u64, Step>,
 }
 
@@ -66,8 +68,8 @@ impl Tally {
 
 impl Steps {
     /// Creates the checker for nodes with this budget for the bytes of query results.
-    pub fn new(answer_bytes: usize) -> Steps {
-        Steps { answer_bytes: Some(answer_bytes), nodes: BTreeMap::new() }
+    pub fn new(answer_bytes: usize, has_executor: bool) -> Steps {
+        Steps { answer_bytes: Some(answer_bytes), has_executor, nodes: BTreeMap::new() }
     }
 
     /// Records that a process of `node` started.
@@ -105,7 +107,8 @@ impl Steps {
         let after = machine.indexes().map(|indexes| (indexes, machine.first_entry()));
         let step = self.nodes.insert(node, Step { before: after, ..Step::default() }).unwrap_or_default();
         let violation = |what: String| broken(Rule::Resources, format!("in one step, node {node} {what}"));
-        if self.answer_bytes.is_some_and(|most| step.answers.counted() > most) {
+        let allowed = |budget: usize| if self.has_executor { 2 * budget + 1 } else { budget };
+        if self.answer_bytes.is_some_and(|most| step.answers.counted() > allowed(most)) {
             return violation(format!("returns {} bytes of query results", step.answers.sum));
         }
         // A new cluster holds its first commands until it has its feature level.
@@ -127,7 +130,9 @@ impl Steps {
             [(at, deltas)] if *at < after.applied => examined(machine.metadata(), deltas),
             _ => 0,
         };
-        if usize::try_from(applied).unwrap_or(usize::MAX) + examined > Knob::AppliedPerStep.or(APPLIED_MAX) {
+        if usize::try_from(applied).unwrap_or(usize::MAX) + examined
+            > allowed(Knob::AppliedPerStep.or(APPLIED_MAX))
+        {
             return violation(format!("applies {applied} entries, and examines {examined} partitions"));
         }
         // Each input and each proposal has a budget of its own.

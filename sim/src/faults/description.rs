@@ -73,6 +73,21 @@ impl fmt::Display for Fault {
             Fault::DiskFills { node } => write!(f, "the files of node {node} cannot grow"),
             Fault::Decay => f.write_str("old records decay on several nodes"),
             Fault::UnreadableState => f.write_str("the application cannot decode its own state"),
+            Fault::SlowMachine { node, command, query } => {
+                write!(
+                    f,
+                    "the state machine of node {node} takes {command} ms for a command, up to {query} ms for a query"
+                )
+            }
+            Fault::Poison => f.write_str("a command makes the state machine fail"),
+            Fault::FailingRestore { node } => write!(f, "node {node} cannot restore snapshots"),
+            Fault::WrongFounder { node, has_other_program } => {
+                write!(
+                    f,
+                    "node {node} begins with another {}",
+                    if *has_other_program { "program" } else { "state" }
+                )
+            }
             Fault::Divergence { node } => write!(f, "node {node} returns wrong results"),
             Fault::RollingRestart => f.write_str("an operator restarts the nodes one by one"),
             Fault::RollingUpgrade => f.write_str("an operator upgrades the nodes one by one"),

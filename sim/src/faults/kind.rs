@@ -87,6 +87,10 @@ kinds! {
     Decay "decay",
     UnreadableState "unreadable-state",
     Divergence "divergence",
+    SlowMachine "slow-machine",
+    Poison "poison",
+    FailingRestore "failing-restore",
+    WrongFounder "wrong-founder",
     RollingRestart "rolling-restart",
     RollingUpgrade "rolling-upgrade",
     VolumeReplacement "volume-replacement",
@@ -112,7 +116,8 @@ impl FaultKind {
     /// reach into a running process.
     pub fn is_of(self, world: WorldKind) -> bool {
         use FaultKind::{Clone, Decay, DiskFills, Divergence, Forgery, Misdelivery, WallClock, WrongProgram};
-        let is_pure = matches!(self, Misdelivery | Forgery | Clone | WallClock | WrongProgram | Divergence);
+        let is_pure = matches!(self, Misdelivery | Forgery | Clone | WallClock | WrongProgram)
+            || (Divergence..=FaultKind::WrongFounder).contains(&self);
         world == WorldKind::Pure || !(is_pure || matches!(self, Decay | DiskFills | FaultKind::SplitBrain))
     }
 

@@ -8,6 +8,7 @@ mod description;
 mod draw;
 mod effects;
 mod kind;
+mod machine;
 mod network;
 mod operations;
 mod procedures;
@@ -21,6 +22,7 @@ pub(crate) use self::draw::of_tape;
 pub use self::draw::{budget, bursts, damaged_nodes, lost_nodes, plan, voters_taken};
 pub use self::effects::Effects;
 pub use self::kind::FaultKind;
+pub use self::machine::add_machine;
 pub use self::network::{Damage, Fate, Host, NetworkFaults};
 pub use self::operations::add_operation;
 pub use self::procedures::{add_everything, add_maintenance};
@@ -292,6 +294,29 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
+    /// The state machine of a node is slow, if it runs on its own thread.
+    SlowMachine {
+        /// The node.
+        node: u64,
+        /// Time for each command, in milliseconds.
+        command: u64,
+        /// Longest time for a query or a snapshot, in milliseconds.
+        query: u64,
+    },
+    /// A client sends a command on which the state machine panics or fails, until a corrected binary is deployed.
+    Poison,
+    /// The state machine of a node cannot restore the snapshots of its leader.
+    FailingRestore {
+        /// The node.
+        node: u64,
+    },
+    /// A founder begins with another state or another program. It is corrected, and starts again on an empty disk.
+    WrongFounder {
+        /// The node.
+        node: u64,
+        /// Whether it is the program that differs.
+        has_other_program: bool,
+    },
     /// An operator shuts each node down gracefully and starts it again.
     RollingRestart,
     /// An operator upgrades each node, and then raises the feature level.
@@ -355,6 +380,9 @@ impl Fault {
             | Fault::WrongProgram { node }
             | Fault::DiskFills { node }
             | Fault::Divergence { node }
+            | Fault::SlowMachine { node, .. }
+            | Fault::FailingRestore { node }
+            | Fault::WrongFounder { node, .. }
             | Fault::ScaleDown { node }
             | Fault::Clone { node } => Some(*node),
             Fault::Loss { .. }
@@ -379,6 +407,7 @@ impl Fault {
             | Fault::JointRemoval { .. }
             | Fault::Decay
             | Fault::UnreadableState
+            | Fault::Poison
             | Fault::RollingRestart
             | Fault::RollingUpgrade
             | Fault::VolumeReplacement { .. }
@@ -400,6 +429,7 @@ impl Fault {
             | Fault::Misdelivery { permille } => *permille <= 1000,
             Fault::Reordering { permille, most } => *permille <= 1000 && *most <= HOUR,
             Fault::Delay { most } => *most <= HOUR,
+            Fault::SlowMachine { command, query, .. } => *command <= HOUR && (1..=HOUR).contains(query),
             Fault::Flapping { period, .. } => (1..=HOUR).contains(period),
             Fault::OldDisk { age, .. } => (1..=HOUR).contains(age),
             Fault::ClockJump { ahead, .. } => *ahead <= HOUR,

@@ -60,13 +60,17 @@ pub fn add_operation(
 pub(super) struct Plan<'a> {
     pub(super) stream: &'a mut Stream,
     pub(super) shape: &'a mut Shape,
-    faults: &'a mut Vec<Window>,
+    pub(super) faults: &'a mut Vec<Window>,
     next_id: u64,
 }
 
 impl<'a> Plan<'a> {
     pub(super) fn new(stream: &'a mut Stream, shape: &'a mut Shape, faults: &'a mut Vec<Window>) -> Plan<'a> {
         Plan { stream, shape, faults, next_id: FIRST_ID }
+    }
+
+    pub(super) fn numbered_from(self, next_id: u64) -> Plan<'a> {
+        Plan { next_id, ..self }
     }
 
     pub(super) fn add(&mut self, begins: u64, ends: u64, fault: Fault) {

@@ -6,6 +6,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use rivven_cluster::driver::HeldQueries;
 use rivven_cluster::machine::Machine;
 use rivven_cluster::node::{Config, Durable, Input, Node, Output};
 use rivven_cluster::rng::Seed;
@@ -26,6 +27,8 @@ pub struct Recording {
     pub durable: Durable,
     /// Time of the start, by the clock of the process.
     pub started: Instant,
+    /// Whether the state machine ran off the node's task.
+    pub is_offloaded: bool,
     /// Inputs and outputs since then.
     pub steps: Vec<Step>,
 }
@@ -64,6 +67,10 @@ impl Recording {
         let (config, durable) = (self.config.clone(), self.durable.clone());
         let mut node =
             Node::start(config, self.seed, durable, machine, self.started).expect("it started before");
+        HeldQueries::default().attach(&mut node);
+        if self.is_offloaded {
+            node.defer_calls();
+        }
         let mut is_draining = false;
         for (number, step) in self.steps.iter().enumerate() {
             let differs = |found: Option<Output>| {

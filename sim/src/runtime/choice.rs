@@ -27,6 +27,8 @@ pub enum Draw {
     Stall,
     /// Pause of a node, a link or a client before its next step, such as a retry.
     Pause,
+    /// Duration of a call of a state machine that runs on its own thread.
+    Execution,
 }
 
 impl Draw {
@@ -41,6 +43,7 @@ impl Draw {
             Draw::PowerLoss => "power loss",
             Draw::Stall => "stall",
             Draw::Pause => "pause",
+            Draw::Execution => "execution",
         }
     }
 }

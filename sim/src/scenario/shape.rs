@@ -102,6 +102,15 @@ pub struct Shape {
     /// The state machine of the built-in application.
     #[serde(default, skip_serializing_if = "is_default")]
     pub program: Program,
+    /// Whether the state machine runs off the node's task, so that the node goes on while a call is in progress.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub offloads: bool,
+    /// Whether clients set timers in the built-in application.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sets_alarms: bool,
+    /// Whether the fault `divergence` changes the state instead of results.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub diverges_silently: bool,
     /// Feature level of the nodes before their upgrade; 0 for the first level.
     #[serde(default, skip_serializing_if = "is_default")]
     pub old_level: u16,
@@ -311,6 +320,7 @@ impl Shape {
             append_bytes_max: *pick(stream, &[512 * 1024, 1]),
             appends_in_flight_max: *pick(stream, &[128, 1]),
             stall_micros: *pick(stream, &[0, 30_000]),
+            offloads: *pick(stream, &[false, true]),
             clients: stream.between(2, 4),
             think: (20, 200),
             election_min: 100,
@@ -478,6 +488,9 @@ impl Shape {
             coordinators: 0,
             lease_reads: false,
             program: Program::Map,
+            offloads: false,
+            sets_alarms: false,
+            diverges_silently: false,
             old_level: 0,
             group_members: 0,
             stall_micros: 0,

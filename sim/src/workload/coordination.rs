@@ -25,7 +25,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::wire::codec;
 
 use self::recipes::Recipe;
-pub(super) use self::teller::{garble_state, probe_results};
+pub(super) use self::teller::{garble_state, probe_results, send_poison, write_through_restarts};
 use super::app::Ticket;
 use super::stage::Actor;
 use crate::scenario::conditions::{Program, Traffic};

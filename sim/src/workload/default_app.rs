@@ -24,6 +24,7 @@ pub struct DefaultApp {
     program: Program,
     shared_keys: u64,
     value_bytes_max: u64,
+    sets_alarms: bool,
 }
 
 impl DefaultApp {
@@ -33,6 +34,7 @@ impl DefaultApp {
             program: shape.program,
             shared_keys: shape.shared_keys,
             value_bytes_max: shape.value_bytes_max,
+            sets_alarms: shape.sets_alarms,
         }
     }
 
@@ -72,6 +74,10 @@ impl Application for DefaultApp {
         Some(Binary::Other(Typed::default()))
     }
 
+    fn silent_command(&self, value: u64) -> Option<Bytes> {
+        Some(Typed::<Ledger<2>>::command(&ledger::Command::Scribble(value)))
+    }
+
     fn check(&self, machine: &Binary) -> Result<(), String> {
         match machine {
             Binary::First(both) => both.machine().state().audit(),
@@ -87,6 +93,9 @@ impl Application for DefaultApp {
         if ticket.client.is_multiple_of(3) && choices.chance(9, 10) {
             // This client mostly reads: it detects a deposed leader that still answers queries.
             return Call::Query(shared);
+        }
+        if self.sets_alarms && choices.chance(1, 16) {
+            return Call::Command(Typed::<Ledger<2>>::command(&ledger::Command::Alarm(choices.below(1000))));
         }
         if self.program != Program::Map && choices.chance(1, 4) {
             // While the ledger is being introduced, the meaning of a query would change between two commands.

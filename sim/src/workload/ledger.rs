@@ -1,16 +1,20 @@
 //! The typed state machine of the built-in application: a ledger of accounts, in two releases.
 //!
-//! The second release adds version 2. In it, a transfer costs a fee, accounts can be closed, and snapshots have another
+//! The second release adds version 2. In it, a transfer costs a fee, accounts can be closed, alarms can be set, and snapshots have another
 //! layout. The ledger also has two defects that programs trigger on purpose: a query that panics, and a state that it
 //! cannot decode from its own snapshot.
+
+use core::time::Duration;
 
 use rivven_cluster::Replicated;
 use rivven_cluster::kv::KeyValue;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::shared_map::SharedMap;
-use rivven_cluster::state_machine::{Context, RestoreError, Rules};
+use rivven_cluster::state_machine::{Context, QueryContext, RestoreError, Rules};
 use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
+
+use super::alarms::Alarms;
 
 /// Message of the query that panics.
 pub const DEFECT: &str = "the ledger has a defect";
@@ -26,6 +30,9 @@ pub struct Ledger<const RELEASE: u16> {
     encoding: Encoding,
     /// Sum of all fees, and of the balances of closed accounts.
     fees: u64,
+    alarms: Alarms,
+    /// A value that no result depends on.
+    scribble: u64,
 }
 
 /// Whether the state can be decoded from its snapshot. It only ever moves to a later variant.
@@ -51,6 +58,10 @@ pub enum Command {
     Encode(Encoding),
     /// Closes an account. It needs version 2.
     Close(String),
+    /// Sets an alarm that rings after this many milliseconds. It needs version 2.
+    Alarm(u64),
+    /// Sets a value that no result depends on. It needs version 2.
+    Scribble(u64),
 }
 
 /// A query.
@@ -87,12 +98,13 @@ impl Query {
 }
 
 impl<const RELEASE: u16> Ledger<RELEASE> {
-    /// Checks that no money has appeared or vanished.
+    /// Checks that no money has appeared or vanished, and that alarms ring in time.
     ///
     /// # Errors
     ///
-    /// Returns the sums if they differ.
+    /// Describes what is wrong.
     pub fn audit(&self) -> Result<(), String> {
+        self.alarms.check()?;
         let (held, deposited) =
             (self.balances.iter().map(|(_, balance)| balance).sum::<u64>() + self.fees, self.deposited);
         (held == deposited).then_some(()).ok_or_else(|| format!("the ledger holds {held} of {deposited}"))
@@ -120,7 +132,7 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn needs(command: &Command) -> u16 {
-        if matches!(command, Command::Close(_)) { 2 } else { 1 }
+        if matches!(command, Command::Close(_) | Command::Alarm(_) | Command::Scribble(_)) { 2 } else { 1 }
     }
 
     fn apply(&mut self, context: &Context, command: Command) -> u64 {
@@ -129,7 +141,16 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             "release {RELEASE} applies a command of version {}",
             context.version
         );
+        self.alarms.note_command(context);
         match command {
+            Command::Alarm(millis) => {
+                self.alarms.set(context, Duration::from_millis(millis));
+                0
+            }
+            Command::Scribble(value) => {
+                self.scribble = value;
+                0
+            }
             Command::Deposit(account, amount) => {
                 self.deposited += amount;
                 self.credit(account, amount)
@@ -164,6 +185,23 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
         }
     }
 
+    /// Returns a wrong result if the time of the query is before that of the state.
+    fn query_in(&self, context: &QueryContext, query: Query) -> u64 {
+        if context.time < self.alarms.latest { u64::MAX } else { self.query(query) }
+    }
+
+    fn is_long_query(query: &Query) -> bool {
+        matches!(query, Query::Balance(account) if account.ends_with(['0', '1']))
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.alarms.next()
+    }
+
+    fn deadline_reached(&mut self, context: &Context) {
+        self.alarms.ring(context);
+    }
+
     fn waits(&self, query: &Query) -> bool {
         matches!(query, Query::Deposited(seen) if *seen == self.deposited)
     }
@@ -176,7 +214,8 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
     }
 
     fn load(version: u16, state: &[u8]) -> Result<Self, RestoreError> {
-        let first = |(deposited, encoding, balances)| Ledger { balances, deposited, encoding, fees: 0 };
+        let first =
+            |(deposited, encoding, balances)| Ledger { balances, deposited, encoding, ..Ledger::default() };
         let decoded = match version {
             1 => codec::decode_state(state).map(first),
             _ if version <= RELEASE => codec::decode_state(state),

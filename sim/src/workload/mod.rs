@@ -13,6 +13,7 @@
 //! | `operator`, `procedures` | membership changes, and the procedures of the operations manual |
 
 pub mod admin;
+mod alarms;
 pub mod app;
 mod blunders;
 pub mod coordination;
@@ -24,6 +25,8 @@ mod marks;
 mod operator;
 mod procedures;
 pub(crate) mod programs;
+pub(crate) mod recorded;
 pub mod records;
 pub(crate) mod stage;
+mod ticket;
 pub mod upgrades;

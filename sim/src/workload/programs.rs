@@ -9,7 +9,7 @@ use super::app::Application;
 use super::stage::{Site, Stage};
 use super::{admin, blunders, coordination, group, operator, procedures, records};
 use crate::faults::{Fault, Window};
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, WorldKind};
 
 /// The programs of a run, which have not started yet.
 pub(crate) struct Programs(Vec<BoxFuture<()>>);
@@ -48,6 +48,13 @@ impl Programs {
                 all.push(Box::pin(coordination::garble_state(actor(), window)));
             } else if matches!(window.fault, Fault::Divergence { .. }) && app.coordinates() {
                 all.push(Box::pin(coordination::probe_results(actor(), window)));
+            } else if window.fault == Fault::Poison && app.coordinates() {
+                all.push(Box::pin(coordination::send_poison(actor(), window)));
+            } else if window.fault == Fault::RollingRestart
+                && scenario.world == WorldKind::Turmoil
+                && app.coordinates()
+            {
+                all.push(Box::pin(coordination::write_through_restarts(actor())));
             }
         }
         if shape.blunders {

@@ -128,6 +128,18 @@ const ALERTS: &[Alert] = &[
         "The state machine cannot decode its own state, so the Raft log grows without limit.",
         "Fix the encoding of the state. The node's log has the reason.",
     ),
+    critical(
+        "RivvenStateNearLimit",
+        ("rivven_state_near_limit == 1", "0s"),
+        "The state has reached three quarters of the size above which no node can catch up from a snapshot.",
+        "Raise `limits.snapshot_state_bytes_max` on all nodes, or delete data.",
+    ),
+    warning(
+        "RivvenStateMachineBehind",
+        ("rivven_apply_lag_seconds > 5", "1m"),
+        "Committed commands wait for the node's state machine.",
+        "Look for a slow or hanging `apply` or `query`, and run long queries on a frozen copy.",
+    ),
     warning(
         "RivvenNodeDown",
         ("up{job=\"JOB\"} == 0", "1m"),

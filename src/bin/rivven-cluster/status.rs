@@ -72,7 +72,10 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let health = health.map_err(|_| "no answer in time".to_owned());
     let health = health.and_then(|health| health.map_err(|error| error.to_string()));
     let ready = readiness(&status, &health);
-    let unreadable_state = health.ok().flatten().and_then(|health| health.unreadable_state);
+    let health = health.ok().flatten();
+    let unreadable_state = health.as_ref().and_then(|health| health.unreadable_state);
+    let state_near_limit =
+        health.filter(|health| health.is_state_near_limit).map(|health| health.state_bytes);
     if options.json {
         let (machine, not_ready) = (machine.as_ref(), ready.as_ref().err().map(ToString::to_string));
         print_json(&Everything {
@@ -81,11 +84,12 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             ready: ready.is_ok(),
             not_ready,
             unreadable_state,
+            state_near_limit,
         })?;
     } else {
         print(&status);
         machine.iter().for_each(print_machine);
-        print_health(&ready, unreadable_state);
+        print_health(&ready, unreadable_state, state_near_limit);
     }
     if options.ready {
         ready?;
@@ -103,7 +107,17 @@ fn readiness(status: &Status, health: &Result<Option<Health>, String>) -> Result
     }
 }
 
-fn print_health(ready: &Result<(), NotReady>, unreadable_state: Option<LogIndex>) {
+fn print_health(
+    ready: &Result<(), NotReady>,
+    unreadable_state: Option<LogIndex>,
+    state_near_limit: Option<u64>,
+) {
+    if let Some(bytes) = state_near_limit {
+        println!(
+            "           ATTENTION: the state has {bytes} bytes; raise `limits.snapshot_state_bytes_max` on all nodes, or \
+             delete data"
+        );
+    }
     if let Some(index) = unreadable_state {
         println!(
             "           ATTENTION: the state machine cannot decode its own state at index {index}, so the log is not \
@@ -130,6 +144,9 @@ struct Everything<'a> {
     not_ready: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     unreadable_state: Option<LogIndex>,
+    /// Size of the state in bytes, if it is near the limit for snapshots.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state_near_limit: Option<u64>,
 }
 
 fn print_machine(machine: &MachineStatus) {

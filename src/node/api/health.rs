@@ -1,5 +1,7 @@
 //! The health of a node: its readiness, and the problems that [`Status`](super::Status) has no field for.
 
+use core::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::status::NotReady;
@@ -21,18 +23,32 @@ pub struct Health {
     /// The node does not compact its log with such a state.
     /// [`Event::StateUnreadable`](super::Event::StateUnreadable) reports the error.
     pub unreadable_state: Option<LogIndex>,
+    /// The time for which a committed entry has been waiting for the state machine's thread.
+    pub apply_lag: Duration,
+    /// The size of the state when the node last encoded it for a snapshot or for the comparison of a large state.
+    pub state_bytes: u64,
+    /// Whether that size is at least three quarters of
+    /// [`Limits::snapshot_state_bytes_max`](crate::node::Limits::snapshot_state_bytes_max).
+    pub is_state_near_limit: bool,
 }
 
 impl Health {
     pub(crate) fn to_fields(&self) -> Fields {
         let as_text = self.ready.as_ref().map_err(ToString::to_string);
-        Fields::default().with(&self.ready).with(&as_text).with(&self.unreadable_state)
+        let fields = Fields::default().with(&self.ready).with(&as_text).with(&self.unreadable_state);
+        fields.with(&self.apply_lag).with(&self.state_bytes).with(&self.is_state_near_limit)
     }
 
     #[cfg(any(test, feature = "quic-core"))]
     pub(crate) fn from_fields(fields: &Fields) -> Option<Health> {
         let from_text = || Some(fields.field::<Result<(), String>>(1)?.map_err(NotReady::Other));
-        Some(Health { ready: fields.field(0).or_else(from_text)?, unreadable_state: fields.field(2)? })
+        Some(Health {
+            ready: fields.field(0).or_else(from_text)?,
+            unreadable_state: fields.field(2)?,
+            apply_lag: fields.field(3).unwrap_or_default(),
+            state_bytes: fields.field(4).unwrap_or_default(),
+            is_state_near_limit: fields.field(5).unwrap_or_default(),
+        })
     }
 }
 
@@ -42,10 +58,16 @@ mod tests {
 
     #[test]
     fn unknown_not_ready_reason_is_decoded_as_text() {
-        let health = Health { ready: Err(NotReady::Behind(3)), unreadable_state: Some(LogIndex::new(7)) };
+        let health = Health {
+            ready: Err(NotReady::Behind(3)),
+            unreadable_state: Some(LogIndex::new(7)),
+            apply_lag: Duration::from_secs(2),
+            state_bytes: 9,
+            is_state_near_limit: true,
+        };
         assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
         let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));
-        let later = Fields::default().with(&reason).with(&text).with(&None::<LogIndex>).with(&"more");
+        let later = Fields::default().with(&reason).with(&text).with(&None::<LogIndex>);
         assert_eq!(Health::from_fields(&later).unwrap().ready, Err(NotReady::Other("it is busy".into())));
     }
 }

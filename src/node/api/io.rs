@@ -3,6 +3,8 @@
 //! [`Output`] is exhaustive on purpose: a driver that ignores an output is incorrect. Events are informational, and a
 //! driver may ignore them.
 
+use core::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -215,7 +217,7 @@ pub enum Event {
         /// Reason why the message was rejected.
         refusal: Refusal,
     },
-    /// The state machine cannot restore the leader's snapshot. Check that all nodes run compatible binaries.
+    /// The state machine cannot restore the leader's snapshot. The node keeps its state, and tries again at growing intervals.
     SnapshotUnreadable {
         /// Error of the state machine.
         #[serde(serialize_with = "payload::text")]
@@ -274,5 +276,28 @@ pub enum Event {
         /// Error of the state machine.
         #[serde(serialize_with = "payload::text")]
         reason: String,
+    },
+    /// The state has reached three quarters of [`Limits::snapshot_state_bytes_max`](crate::node::Limits::snapshot_state_bytes_max).
+    ///
+    /// Above the limit, no node can join or catch up from a snapshot. Raise it on all nodes, or delete data.
+    StateNearLimit {
+        /// Size of the encoded state.
+        bytes: u64,
+        /// The limit of this node.
+        limit: u64,
+    },
+    /// This node needs the leader's snapshot, which is larger than its limit. Raise the limit, and restart the node.
+    SnapshotTooLarge {
+        /// Size of the snapshot.
+        bytes: u64,
+        /// The limit of this node.
+        limit: u64,
+    },
+    /// A call of the state machine has not returned yet. This is reported every 10 s.
+    StateMachineBusy {
+        /// Index up to which the node has applied the log.
+        applied: LogIndex,
+        /// Time since the call began.
+        duration: Duration,
     },
 }

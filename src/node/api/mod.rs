@@ -12,5 +12,5 @@ pub use self::message::{CallId, Lane, Life, Message, Notice, SnapshotMessage, Sn
 pub use self::request::{Caller, Rejection, Reply, Request};
 pub use self::status::{
     GossipMember, GossipStatus, Halt, LinkState, MemberStatus, Members, NotReady, Outdated, Part, PeerStatus,
-    RaftStatus, Status,
+    RaftStatus, StateMachineFailure, Status,
 };

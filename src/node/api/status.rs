@@ -89,6 +89,19 @@ pub enum NotReady {
     /// A node of a later release reported a reason that this release does not know. The value is its message.
     #[error("{0}")]
     Other(String),
+    /// The state machine could not restore the leader's snapshot. The node tries again, at growing intervals.
+    #[error("the state machine cannot restore the leader's snapshot; the node has logged the reason")]
+    SnapshotUnreadable,
+    /// The leader's snapshot is larger than this node accepts.
+    #[error(
+        "the leader's snapshot has {bytes} bytes, but this node accepts {limit}; raise `limits.snapshot_state_bytes_max`"
+    )]
+    SnapshotTooLarge {
+        /// Size of the snapshot.
+        bytes: u64,
+        /// This node's [`Limits::snapshot_state_bytes_max`](crate::node::Limits::snapshot_state_bytes_max).
+        limit: u64,
+    },
 }
 
 /// Number of unapplied committed entries that [`Status::check_ready`] tolerates. A busy node always has some.
@@ -266,6 +279,31 @@ pub enum Halt {
     #[error(transparent)]
     #[doc(alias = "IncompatibleStateMachine")]
     OtherRules(#[from] OtherRules),
+    /// The state machine has panicked, or has returned an [`ApplyError`](crate::state_machine::ApplyError).
+    #[error(transparent)]
+    StateMachineFailed(#[from] StateMachineFailure),
+}
+
+/// The state machine has panicked or returned an error while it changed its state.
+///
+/// The node's data directory is intact, and a restart makes the same call again. See
+/// [the guide](crate::guide::state_machine#recover-from-a-poison-command).
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[error(
+    "the state machine failed to {} at index {index}, under version {version}: {message}; a restart repeats this, so fix the cause first",
+    if *.is_restoring { "restore the snapshot" } else { "apply the log entry" }
+)]
+#[non_exhaustive]
+pub struct StateMachineFailure {
+    /// Index of the log entry, or of the snapshot.
+    pub index: LogIndex,
+    /// The version of the state machine that was active there.
+    pub version: u16,
+    /// Whether the state machine was restoring a snapshot.
+    pub is_restoring: bool,
+    /// Message of the panic or the error.
+    #[serde(serialize_with = "crate::payload::text")]
+    pub message: String,
 }
 
 impl Halt {
@@ -273,7 +311,7 @@ impl Halt {
     #[must_use]
     pub fn needs_correction(&self) -> bool {
         match self {
-            Halt::Removed | Halt::Outdated(_) | Halt::OtherRules(_) => true,
+            Halt::Removed | Halt::Outdated(_) | Halt::OtherRules(_) | Halt::StateMachineFailed(_) => true,
             Halt::SnapshotFailed { .. } | Halt::ReadFailed { .. } | Halt::WriteFailed { .. } => false,
         }
     }

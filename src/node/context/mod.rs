@@ -58,6 +58,10 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) leads_since: Option<(Instant, ClusterTime)>,
     /// Last term in which this node was asked to transfer its leadership.
     pub(super) transferred_in: Option<Term>,
+    /// Whether the executor calls the state machine.
+    pub(super) is_offloaded: bool,
+    /// Next deadline of the state machine.
+    pub(super) timer: Option<ClusterTime>,
     pub(super) gate: Gate,
     pub(super) links: Links,
     pub(super) replies: Replies,
@@ -88,6 +92,8 @@ impl<R, J> Context<R, J> {
             founded: self.founded,
             leads_since: self.leads_since,
             transferred_in: self.transferred_in,
+            is_offloaded: self.is_offloaded,
+            timer: self.timer,
             gate: self.gate.clone(),
             links: self.links.clone(),
             replies: self.replies.clone(),
@@ -123,6 +129,8 @@ impl Context {
             founded: None,
             leads_since: None,
             transferred_in: None,
+            is_offloaded: false,
+            timer: None,
             gate: Gate::start(boot),
             links,
             replies: Replies::default(),

@@ -8,6 +8,7 @@ pub(super) mod proposals;
 mod queue;
 pub(super) mod reads;
 pub(super) mod replies;
+pub(super) mod throttle;
 
 use super::Caller;
 use crate::partition::metadata::{Command, FenceReason};

@@ -21,6 +21,11 @@ impl Origin {
         RequestId::new((tag << 62) | (number & (u64::MAX >> 2)))
     }
 
+    /// Returns the number in an ID.
+    pub(in crate::node) fn number(id: RequestId) -> u64 {
+        id.value() & (u64::MAX >> 2)
+    }
+
     pub(in crate::node) fn has_assigned(self, id: RequestId) -> bool {
         self.id(id.value()) == id
     }

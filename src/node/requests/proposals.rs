@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::origin::Origin;
 use super::queue::Queue;
+use super::throttle::Throttle;
 use crate::id::{LogIndex, NodeId, RequestId, Term};
 use crate::knobs::Knob;
 use crate::node::context::Context;
@@ -23,6 +24,7 @@ const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
 /// Proposals in progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Proposals {
+    pub(in crate::node) throttle: Throttle,
     pub(in crate::node) queued: Queue,
     /// Appended proposals by index, with the term in which they were appended.
     appended: BTreeMap<LogIndex, (Term, RequestId)>,
@@ -41,7 +43,45 @@ impl Proposals {
     }
 
     pub(in crate::node) fn under_way(&self) -> usize {
-        self.queued.len() + self.appended.len()
+        self.throttle.len() + self.queued.len() + self.appended.len()
+    }
+
+    /// Returns whether a caller waits for an entry up to this index.
+    pub(in crate::node) fn has_appended_until(&self, index: LogIndex) -> bool {
+        self.appended.first_key_value().is_some_and(|(first, _)| *first <= index)
+    }
+
+    /// Queues an admitted proposal. Only commands for an executor are throttled: a lease must be renewed in time.
+    pub(in crate::node) fn push(&mut self, cx: &Context, id: RequestId, proposal: Proposal) {
+        if cx.is_offloaded && has_command(&proposal) {
+            self.throttle.hold(cx.now, id, proposal);
+        } else {
+            self.queued.push(cx.now, id, proposal);
+        }
+    }
+
+    /// Throttle -> queue: passes on the commands that the state machines have time for, and rejects those that are late.
+    pub(in crate::node) fn release_held(&mut self, cx: &mut Context, is_behind: bool, is_leaving: bool) {
+        let rejection = if is_leaving { Rejection::HandingOver } else { Rejection::Busy };
+        self.reject_held(cx, &rejection, is_leaving);
+        while !is_behind && let Some((id, proposal)) = self.throttle.release(cx) {
+            self.queued.push(cx.now, id, proposal);
+        }
+    }
+
+    fn reject_held(&mut self, cx: &mut Context, rejection: &Rejection, is_final: bool) {
+        while let Some(id) = self.throttle.take_abandoned(cx.now, is_final) {
+            let reply = cx.reject(rejection.clone());
+            self.answer(cx, id, reply);
+        }
+    }
+
+    /// Answers the callers of the entries after an index: their outcome is unknown.
+    fn give_up_after(&mut self, cx: &mut Context, index: LogIndex) {
+        for (_, id) in self.appended.split_off(&index.next()).into_values() {
+            let reply = cx.unknown();
+            self.answer(cx, id, reply);
+        }
     }
 
     /// Requests -> raft: proposes all commands that wait, if it is time to append them, in as few proposals as possible.
@@ -119,6 +159,7 @@ impl Proposals {
 
     /// Answers a request of a caller of this node, or of another node that has forwarded it.
     pub(in crate::node) fn answer(&mut self, cx: &mut Context, id: RequestId, reply: Reply) {
+        self.throttle.note_answered(id);
         match self.foreign.remove(&id) {
             Some((node, call)) => {
                 cx.send_to(node, Message::Forwarded { call, reply: Box::new(reply) });
@@ -130,24 +171,40 @@ impl Proposals {
 
 impl Part for Proposals {
     fn deadline(&self, cx: &Context) -> Option<Instant> {
-        self.queued.deadline().map(|due| holds_proposals_until(cx).unwrap_or(due))
+        let queued = self.queued.deadline().map(|due| holds_proposals_until(cx).unwrap_or(due));
+        queued.into_iter().chain(self.throttle.deadline()).min()
     }
 
     /// The drain after the timeout proposes the commands that are due.
-    fn handle_timeout(&mut self, _: &mut Context) {}
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        self.throttle.forget_reports(cx.now);
+    }
 
-    /// A former leader does not know whether its entries will be committed.
+    /// A snapshot has replaced the entries that callers still waited for.
+    fn handle_restored(&mut self, cx: &mut Context) {
+        self.give_up_after(cx, LogIndex::default());
+    }
+
+    fn handle_halt(&mut self, cx: &mut Context) {
+        self.give_up_after(cx, LogIndex::default());
+    }
+
+    /// A former leader does not know whether its entries will be committed. Those that only wait for the executor will be.
     fn handle_not_leading(&mut self, cx: &mut Context) {
-        let appended = core::mem::take(&mut self.appended);
-        for (_, id) in appended.into_values() {
-            let reply = cx.unknown();
-            self.answer(cx, id, reply);
-        }
+        let certain =
+            cx.indexes().filter(|_| cx.is_offloaded).map(|indexes| indexes.commit.min(indexes.persisted));
+        self.give_up_after(cx, certain.unwrap_or_default());
+        self.reject_held(cx, &Rejection::NotLeader { leader: None, address: None }, true);
         for (id, _) in self.queued.take() {
             let reply = cx.reject(Rejection::NotLeader { leader: None, address: None });
             self.answer(cx, id, reply);
         }
     }
+}
+
+/// Returns whether a proposal has work for the state machine. An empty command only renews its session.
+pub(in crate::node) fn has_command(proposal: &Proposal) -> bool {
+    proposal.command().is_some_and(|command| !command.is_empty())
 }
 
 /// Returns the answer to a metadata command that must not enter the log, or `None` if it may.

@@ -100,6 +100,12 @@ impl Reads {
         self.queued.push(Reader::Caller(id, query));
     }
 
+    /// Queues a caller's request until this node has applied an index.
+    pub(in crate::node) fn await_index(&mut self, cx: &mut Context, id: RequestId, index: LogIndex) {
+        self.waiting += 1;
+        self.confirm(cx, vec![Reader::Caller(id, Question::Applied)], index);
+    }
+
     /// Queues another node's request for a read index, or drops it if too many wait.
     ///
     /// The other node rejects its reads when it gets no answer in time.

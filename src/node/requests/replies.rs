@@ -35,8 +35,10 @@ const STATUS_MAX: usize = 256;
 /// Request whose answer may be long.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(in crate::node) enum Question {
-    /// Query of the state machine.
-    State(#[serde(serialize_with = "payload::plain")] Bytes),
+    /// Query of the state machine. If it has waited, with the index up to which it has missed no change.
+    State(#[serde(serialize_with = "payload::plain")] Bytes, Option<LogIndex>),
+    /// The applied index.
+    Applied,
     /// The complete metadata.
     Metadata,
     /// Changes of the metadata after an index.
@@ -61,8 +63,9 @@ impl Question {
     /// Returns the number of bytes that are kept until the request is answered.
     pub(in crate::node) fn length(&self) -> usize {
         match self {
-            Question::State(query) => query.len(),
-            Question::Metadata
+            Question::State(query, _) => query.len(),
+            Question::Applied
+            | Question::Metadata
             | Question::News { .. }
             | Question::Status
             | Question::Answered(_)

@@ -1,10 +1,18 @@
 //! Admits read-only requests, and produces their replies from the state machine and the parts in turn.
 
+use bytes::Bytes;
+
 use crate::id::{LogIndex, RequestId};
+use crate::node::background::Work;
+use crate::node::executor::Inquiry;
+use crate::node::executor::calls::Found;
+use crate::node::extension::NodeRequest;
+use crate::node::requests::origin::Origin;
 use crate::node::requests::replies::Question;
 use crate::node::state::State;
-use crate::node::{Event, Node, Rejection, Reply};
-use crate::state_machine::{StateMachine, catch_panic};
+use crate::node::{BackgroundJob, Event, Node, Rejection, Reply, Request};
+use crate::session::Proposal;
+use crate::state_machine::{Frozen, QueryContext, StateMachine, catch_panic};
 
 /// Maximum number of answers that are made at a time.
 const ANSWERS_AT_ONCE: usize = 64;
@@ -27,13 +35,23 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
+    /// Answers a caller as soon as this node has applied an index.
+    pub(in crate::node) fn await_index(&mut self, id: RequestId, index: LogIndex) {
+        match self.admit_question(&Question::Applied) {
+            Ok(()) => self.state.reads.await_index(&mut self.cx, id, index),
+            Err(rejection) => self.cx.refuse_request(id, rejection),
+        }
+    }
+
     /// Checks that this node can answer a request, and that not too many wait.
     fn admit_question(&self, question: &Question) -> Result<(), Rejection> {
         if self.cx.raft.is_none() && !matches!(question, Question::Status) {
             return Err(Rejection::NotFormed);
         }
-        let State { reads, metadata_cache, .. } = &self.state;
-        let elsewhere = (reads.waiting() + metadata_cache.readers.len(), reads.waiting_bytes());
+        let State { reads, metadata_cache, executor, .. } = &self.state;
+        let (inquiries, bytes) = executor.waiting();
+        let elsewhere =
+            (reads.waiting() + metadata_cache.readers.len() + inquiries, reads.waiting_bytes() + bytes);
         self.cx
             .replies
             .has_room(question, elsewhere, &self.cx.config.limits)
@@ -61,7 +79,11 @@ impl<S: StateMachine> Node<S> {
         }
         let Some((id, question)) = self.cx.replies.take() else { return false };
         let reply = match question {
-            Question::State(query) => self.query(&query),
+            Question::State(query, seen) => {
+                self.inquire(id, Inquiry::Query(query, seen));
+                return true;
+            }
+            Question::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
             Question::Metadata => {
                 let State { metadata_cache, control, watchers, .. } = &mut self.state;
                 let Some(state) = metadata_cache.encoded(&self.cx, control, watchers, id) else {
@@ -74,25 +96,68 @@ impl<S: StateMachine> Node<S> {
             Question::Entries { from, limit } => self.entries(from, limit),
             Question::Answered(reply) => *reply,
         };
-        self.cx.replies.made_bytes = self.cx.replies.made_bytes.saturating_add(reply.bulk().max(1));
-        self.cx.reply(id, reply);
+        self.send_answer(id, reply);
         true
     }
 
-    /// Executes a query. It cannot change the state, so its panic fails only the query.
-    fn query(&mut self, query: &[u8]) -> Reply {
-        self.tap.asks();
-        match catch_panic(|| self.state_machine.query(query)) {
-            Ok(answer) => {
-                self.tap.answer(&answer);
-                Reply::Answer { applied: self.cx.applied, answer }
-            }
-            Err(reason) => {
-                self.tap.panicked(&reason);
-                self.cx.event(Event::QueryPanicked { reason: reason.clone() });
-                self.cx.reject(Rejection::QueryPanicked(reason))
-            }
-        }
+    fn send_answer(&mut self, id: RequestId, reply: Reply) {
+        self.cx.replies.made_bytes = self.cx.replies.made_bytes.saturating_add(reply.bulk().max(1));
+        self.cx.reply(id, reply);
+    }
+
+    pub(super) fn query_context(&self) -> QueryContext {
+        let (index, version) = (self.cx.applied, self.cx.cluster_state.version());
+        QueryContext { index, time: self.state.time_keeper.estimate(&self.cx).elapsed(), version, seen: None }
+    }
+
+    /// Answers an inquiry with the state machine, or with what the executor has found.
+    pub(super) fn answer_inquiry(&mut self, id: RequestId, inquiry: Inquiry) {
+        let (query, seen) = match inquiry {
+            Inquiry::Query(query, seen) => (query, seen),
+            Inquiry::Grows(proposal) => return self.admit_unless_growing(id, proposal),
+        };
+        let context = QueryContext { seen, ..self.query_context() };
+        let reply = match self.host.query((id, &query), &context, self.state.control.has_helper) {
+            Found::Answer(answer) => Reply::Answer { applied: context.index, answer },
+            Found::Waits(_) => Reply::Answer { applied: context.index, answer: Bytes::new() },
+            Found::Later(frozen) => return self.begin_frozen_query(id, frozen),
+            Found::Panicked(reason) => self.reject_panicked(reason),
+        };
+        self.send_answer(id, reply);
+    }
+
+    /// A query cannot change the state, so its panic fails only the query.
+    fn reject_panicked(&mut self, reason: String) -> Reply {
+        self.cx.event(Event::QueryPanicked { reason: reason.clone() });
+        self.cx.reject(Rejection::QueryPanicked(reason))
+    }
+
+    /// Hands a query on a frozen copy to the driver. The answer returns as a query, and a panic as a command, because a
+    /// flight recording hides the payloads of these.
+    fn begin_frozen_query(&mut self, id: RequestId, frozen: Frozen) {
+        let Some(number) = self.state.executor.begin_frozen(id, self.cx.applied) else {
+            return self.cx.refuse_request(id, Rejection::Busy);
+        };
+        let work = Work::once(NodeRequest::NotRun.into(), |_| match catch_panic(|| frozen.write()) {
+            Ok(answer) => Request::Query { query: answer },
+            Err(message) => Request::Propose(Proposal::Command(message.into())),
+        });
+        self.cx.jobs.background.push_back(BackgroundJob::new(
+            Origin::Job.id(number),
+            self.cx.config.id,
+            work,
+        ));
+    }
+
+    /// Replies to a query on a frozen copy. There is no result if its job could not run.
+    pub(super) fn end_frozen_query(&mut self, job: RequestId, result: Option<Result<Bytes, Bytes>>) {
+        let Some((id, applied)) = self.state.executor.end_frozen(Origin::number(job)) else { return };
+        let reply = match result {
+            Some(Ok(answer)) => Reply::Answer { applied, answer },
+            Some(Err(message)) => self.reject_panicked(String::from_utf8_lossy(&message).into_owned()),
+            None => self.cx.reject(Rejection::Busy),
+        };
+        self.send_answer(id, reply);
     }
 
     fn entries(&mut self, from: LogIndex, limit: u32) -> Reply {
@@ -108,7 +173,8 @@ impl<S: StateMachine> Node<S> {
         while let Some((id, question)) = self.cx.replies.take() {
             let reply = match question {
                 Question::Answered(reply) => *reply,
-                Question::State(_)
+                Question::State(..)
+                | Question::Applied
                 | Question::Metadata
                 | Question::News { .. }
                 | Question::Status

@@ -3,11 +3,14 @@
 use bytes::Bytes;
 
 use crate::effort;
+use crate::id::LogIndex;
+use crate::ledger::Effect;
+use crate::node::executor::{Order, calls};
 use crate::node::features::outdated;
-use crate::node::{Event, Halt, Node};
+use crate::node::{Event, Halt, Node, StateMachineFailure};
 use crate::raft::{self, Content, Entry, Position, Raft};
-use crate::session::{Applied, Call, Note, Ordered};
-use crate::state_machine::{Context, RulesInForce, StateMachine};
+use crate::session::{Applied, Call, ClusterTime, Note, Ordered};
+use crate::state_machine::{Hashes, StateMachine};
 
 /// Work for a mark, in entries. It limits the number of states that a node encodes in one step while it replays its log.
 const MARK_WORK: usize = 256;
@@ -17,21 +20,22 @@ impl<S: StateMachine> Node<S> {
     /// (Raft §8).
     ///
     /// A few short entries can change thousands of partitions each. So the rest waits for the next step as soon as this
-    /// one has done enough.
+    /// one has done enough. What the executor has applied cannot wait, so a task has at most one such entry.
     pub(super) fn apply_committed(&mut self, entries: Vec<Entry>) {
-        let mut entries = entries.into_iter();
+        let (before, mut entries) = (self.cx.applied, entries.into_iter());
         for entry in entries.by_ref() {
             self.cx.applied_bytes += u64::try_from(entry.length()).unwrap_or(u64::MAX);
             let applied = self.apply_entry(&entry);
-            self.cx.applied = entry.at.index;
             if self.halted.is_some() {
                 return;
             }
             self.state.proposals.answer_proposal(&mut self.cx, entry.at, applied);
-            if self.cx.raft.as_ref().is_some_and(Raft::is_step_full) {
+            if !self.cx.is_offloaded && self.cx.raft.as_ref().is_some_and(Raft::is_step_full) {
                 break;
             }
         }
+        self.note_progress(before);
+        self.state.snapshots.forget_refusal();
         if let Some(raft) = &mut self.cx.raft {
             raft.postpone(entries);
         }
@@ -42,6 +46,7 @@ impl<S: StateMachine> Node<S> {
 
     fn apply_entry(&mut self, entry: &Entry) -> Option<Applied> {
         effort::spend(10);
+        self.cx.applied = entry.at.index;
         match &entry.content {
             Content::Change(change) => {
                 self.cx.cluster_state.apply_change(change);
@@ -52,39 +57,37 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn apply(&mut self, at: Position, entry: &[u8]) -> Applied {
-        let (state_machine, overheard, comparison) =
-            (&mut self.state_machine, &self.tap, &mut self.state.comparison);
+        let (host, comparison) = (&mut self.host, &mut self.state.comparison);
         let (partitions_before, mut ended) = (self.cx.metadata().partitions(), 0);
-        let (version_before, mut noted) = (self.cx.cluster_state.version(), None);
-        let applied = self.cx.cluster_state.apply_by(at, entry, |context, call| match call {
-            Call::Execute(_, command) => {
-                overheard.asks();
-                let answer = state_machine.apply_in(&context, command);
-                overheard.answer(&answer);
-                comparison.add(at.index, &answer);
-                answer
+        let (version, mut noted, mut failure) = (self.cx.cluster_state.version(), None, None);
+        let applied = self.cx.cluster_state.apply_by(at, entry, |context, call| {
+            if let Call::Note(note) = call {
+                noted = Some(note.clone());
             }
-            Call::Note(note) => {
-                noted = Some((context, note.clone()));
-                Bytes::new()
+            let effect = Effect::of(&context, call, version).filter(|_| failure.is_none());
+            let Some(effect) = effect else { return Bytes::new() };
+            let answer = host.change(&context, effect).map_err(|message| failure = Some(message));
+            match effect {
+                Effect::Command(_) => comparison.add(at.index, answer.as_deref().unwrap_or_default()),
+                Effect::SessionEnd(_) => ended += 1,
+                Effect::Raise(_) | Effect::Timer => {}
             }
-            Call::Ended(session) => {
-                overheard.asks();
-                effort::spend(10);
-                ended += 1;
-                state_machine.session_ended(&context, session);
-                overheard.returns();
-                Bytes::new()
-            }
+            answer.unwrap_or_default()
         });
+        effort::spend(10 * u64::try_from(ended).unwrap_or_default());
         self.cx.note_work(ended);
-        if let Some((context, note)) = noted {
-            self.handle_note(&context, version_before, note);
+        if let Some(message) = failure {
+            self.halt(Halt::StateMachineFailed(self.failure(message)));
+            return applied;
+        }
+        if let Some(note) = noted {
+            self.handle_note(note);
             return applied;
         }
         match &applied {
             Applied::Answered { is_new: true, .. } => {
                 self.cx.stats.applied += 1;
+                self.state.audits.note_command(entry.len());
                 self.state.comparison.plan(&self.cx);
                 self.state.snapshots.note_smaller(self.cx.now);
             }
@@ -127,47 +130,96 @@ impl<S: StateMachine> Node<S> {
         true
     }
 
+    /// Describes a failure of the state machine at the entry that is being applied.
+    fn failure(&self, message: String) -> StateMachineFailure {
+        let (index, version) = (self.cx.applied, self.cx.cluster_state.version());
+        StateMachineFailure { index, version, is_restoring: false, message }
+    }
+
+    /// State machine -> timer and waiting queries: passes on what has changed after an index.
+    pub(super) fn note_progress(&mut self, after: LogIndex) {
+        match self.host.progress(after) {
+            Some(Ok(deadline)) => self.cx.timer = deadline.map(ClusterTime::reaching),
+            Some(Err(message)) => self.halt(Halt::StateMachineFailed(self.failure(message))),
+            None => {}
+        }
+    }
+
+    /// Reads the deadline of the state with which the node starts.
+    pub(in crate::node) fn read_first_deadline(&mut self) -> Result<(), StateMachineFailure> {
+        let deadline = self.host.progress(self.cx.applied);
+        let deadline = deadline.unwrap_or_else(|| calls::progress(self.host.get(), None).deadline);
+        self.cx.timer = deadline.map_err(|message| self.failure(message))?.map(ClusterTime::reaching);
+        Ok(())
+    }
+
     /// Handles an entry about the state machine.
-    fn handle_note(&mut self, context: &Context, version_before: u16, note: Note) {
+    fn handle_note(&mut self, note: Note) {
         let Node { cx, state, .. } = self;
         match note {
-            Note::InForce(rules) => self.enact_rules(context, version_before, &rules),
-            Note::Mark { .. } => self.hash_state(context),
-            Note::Compare { node, versions, mark, hashes } => {
-                state.comparison.compare_hashes(cx, &state.programs, node, versions, mark, hashes)
+            Note::InForce(rules) => {
+                if let Err(other) = state.programs.own.check(&rules) {
+                    self.halt(Halt::OtherRules(other));
+                }
             }
-            Note::Introduction { .. } => {}
+            Note::Timer => state.comparison.note_timer(cx),
+            Note::Mark { .. } => self.order_next(Order::Examine),
+            Note::Audit => {
+                if state.audits.note_audit(cx) && state.control.has_helper {
+                    self.order_next(Order::Audit);
+                }
+            }
+            Note::Compare { node, versions, mark, hashes } => {
+                state.comparison.compare_hashes(cx, &state.programs, node, versions, mark, hashes);
+                hashes
+                    .state
+                    .into_iter()
+                    .for_each(|hash| state.audits.note_claim(mark, (node, versions, hash)));
+                self.report_audit();
+            }
             Note::Enroll(_) => state.tracker.plan_review(cx),
+            Note::Introduction { .. } | Note::Behind | Note::InitialState(_) => {}
         }
     }
 
-    /// Handles the activation of another state machine version at this entry.
-    fn enact_rules(&mut self, context: &Context, version_before: u16, rules: &RulesInForce) {
-        if let Err(other) = self.state.programs.own.check(rules) {
-            self.halt(Halt::OtherRules(other));
-        } else if context.version != version_before {
-            self.tap.asks();
-            self.state_machine.raised(context);
-            self.tap.returns();
+    /// Computes the hashes at the mark that was just applied. A small state is also read back, long before a snapshot would
+    /// replace the log with it.
+    pub(super) fn examine_state(&mut self) {
+        let Node { cx, state, host, .. } = self;
+        let (mark, mut answers) = (cx.applied, state.comparison.answers);
+        let examined = host.examine(state.comparison.examination(cx), &mut answers);
+        state.comparison.note_length(mark, examined.length);
+        cx.note_work(MARK_WORK);
+        let hashes = Hashes { answers, state: examined.hash.clone().unwrap_or_default() };
+        state.audits.note_mark(examined.hash != Ok(None));
+        match examined.hash {
+            Err(error) => state.snapshots.note_unreadable(cx, mark, error.0),
+            Ok(Some(_)) => state.snapshots.note_readable(mark),
+            Ok(None) => {}
+        }
+        state.comparison.note_hashes(cx, &state.programs, mark, hashes);
+    }
+
+    /// Continues with the hash and the length of a large state. If it could not be read back, a snapshot finds out why.
+    pub(super) fn handle_audited(&mut self, found: Option<(u64, usize)>) {
+        let Node { cx, state, .. } = self;
+        let Some(at) = state.audits.end(cx, found) else { return };
+        match found {
+            Some((hash, _)) => {
+                let hashes = Hashes { answers: None, state: Some(hash) };
+                crate::node::comparison::publish(cx, &state.programs, at, hashes);
+                self.report_audit();
+            }
+            None if state.snapshots.unreadable.is_none() => self.want_snapshot(),
+            None => {}
         }
     }
 
-    /// Computes the hashes at a mark. A small state is also read back, long before a snapshot would replace the log with it.
-    fn hash_state(&mut self, context: &Context) {
-        self.tap.asks();
-        let (hashes, readable) = match self.state_machine.recorded_hashes() {
-            // A replay has no state. It returns the recorded result, whatever it is asked to restore.
-            Some(hashes) => (hashes, self.state_machine.restore(&[])),
-            None => self.state.comparison.examine(&self.cx, context, &self.state_machine),
-        };
-        self.tap.hashes(hashes);
-        self.tap.restored(&readable);
-        self.cx.note_work(MARK_WORK);
-        match readable {
-            Err(error) => self.state.snapshots.note_unreadable(&mut self.cx, context.index, error.0),
-            Ok(()) if hashes.state.is_some() => self.state.snapshots.note_readable(context.index),
-            Ok(()) => {}
+    /// Audits -> comparison: reports a large state that differs from the leader's.
+    fn report_audit(&mut self) {
+        let Node { cx, state, .. } = self;
+        if let Some((at, (leader, versions, _))) = state.audits.mismatch() {
+            state.comparison.report(cx, &state.programs, (leader, versions), (None, at));
         }
-        self.state.comparison.note_hashes(&mut self.cx, &self.state.programs, context.index, hashes);
     }
 }

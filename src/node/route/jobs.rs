@@ -4,6 +4,7 @@ use crate::id::RequestId;
 use crate::node::extension::{self, NodeRequest};
 use crate::node::requests::origin::Origin;
 use crate::node::{BackgroundJob, Caller, Input, Job, Node, Request};
+use crate::session::Proposal;
 use crate::state_machine::{Frozen, StateMachine};
 
 impl<S: StateMachine> Node<S> {
@@ -13,6 +14,11 @@ impl<S: StateMachine> Node<S> {
     /// input that [`Job::run`] returns to the node. A job can take seconds, and a leader that is blocked for that long
     /// loses its leadership.
     pub fn poll_job(&mut self) -> Option<Job> {
+        self.poll_job_on_copy().or_else(|| self.take_order().map(Job::Background))
+    }
+
+    /// Like [`poll_job`](Node::poll_job), but leaves out the job that takes the state machine.
+    pub(crate) fn poll_job_on_copy(&mut self) -> Option<Job> {
         self.take_job().map(Job::Snapshot).or_else(|| self.take_background_job().map(Job::Background))
     }
 
@@ -29,7 +35,8 @@ impl<S: StateMachine> Node<S> {
     #[doc(hidden)]
     pub fn take_background_job(&mut self) -> Option<BackgroundJob> {
         self.state.control.has_helper = true;
-        let job = self.state.metadata_cache.take_job(&self.cx, &self.state.watchers);
+        let job = self.cx.jobs.background.pop_front();
+        let job = job.or_else(|| self.state.metadata_cache.take_job(&self.cx, &self.state.watchers));
         job.or_else(|| self.state.control.take_search(&self.cx))
     }
 
@@ -50,12 +57,20 @@ impl<S: StateMachine> Node<S> {
     /// Passes the result of work on another thread to the part that waits for it.
     pub(super) fn handle_result(&mut self, id: RequestId, result: Request) {
         let Node { cx, state, .. } = self;
-        if NodeRequest::of(&result) == Some(Some(NodeRequest::RoomIsBack)) {
-            state.each(|part| part.handle_room(cx));
-        } else if let Request::Propose(proposal) = result {
-            state.control.plan_found(id, proposal);
-        } else if let Request::QueryStale { query } = result {
-            state.metadata_cache.handle_encoded(cx, &state.watchers, id, extension::unwrap(&query));
+        match (NodeRequest::of(&result).flatten(), result) {
+            (Some(NodeRequest::RoomIsBack), _) => state.each(|part| part.handle_room(cx)),
+            (Some(NodeRequest::Executed { count }), _) => self.handle_executed(count),
+            (Some(NodeRequest::Audited(found)), _) => self.handle_audited(found),
+            (Some(NodeRequest::NotRun), _) => self.end_frozen_query(id, None),
+            (_, Request::Query { query: answer }) => self.end_frozen_query(id, Some(Ok(answer))),
+            (_, Request::Propose(Proposal::Command(message))) => {
+                self.end_frozen_query(id, Some(Err(message)))
+            }
+            (_, Request::Propose(proposal)) => state.control.plan_found(id, proposal),
+            (_, Request::QueryStale { query }) => {
+                state.metadata_cache.handle_encoded(cx, &state.watchers, id, extension::unwrap(&query));
+            }
+            (_, _) => {}
         }
     }
 }

@@ -3,15 +3,17 @@
 use bytes::Bytes;
 
 use crate::id::{NodeId, RequestId, Term};
-use crate::node::extension::NodeRequest;
+use crate::node::executor::Inquiry;
+use crate::node::extension::{self, NodeRequest};
 use crate::node::features::may_raise;
 use crate::node::requests::may_propose;
 use crate::node::requests::origin::Origin;
+use crate::node::requests::proposals::has_command;
 use crate::node::requests::replies::Question;
 use crate::node::{CallId, Caller, Message, Node, Rejection, Reply, Request};
 use crate::raft::{Role, SoftState};
-use crate::session::{LEASES, Proposal};
-use crate::state_machine::{StateMachine, catch_panic};
+use crate::session::{LEASES, Proposal, SESSIONS_END};
+use crate::state_machine::StateMachine;
 
 impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn handle_request(&mut self, id: RequestId, from: Caller, request: Request) {
@@ -24,6 +26,9 @@ impl<S: StateMachine> Node<S> {
         } else {
             from
         };
+        if let Some((seen, query)) = extension::query_again_in(&request) {
+            return self.queue_question(id, Question::State(query, Some(seen)));
+        }
         if let Some(request) = NodeRequest::of(&request) {
             return self.handle_node_request(id, from, request);
         }
@@ -33,7 +38,7 @@ impl<S: StateMachine> Node<S> {
                 cx.refuse_request(id, Rejection::Forbidden)
             }
             Request::Propose(proposal) => self.handle_proposal(id, proposal),
-            Request::Query { query } => self.handle_query(id, Question::State(query)),
+            Request::Query { query } => self.handle_query(id, Question::State(query, None)),
             Request::Metadata => self.handle_query(id, Question::Metadata),
             Request::FollowMetadata { after } if cx.raft.is_none() || after < state.watchers.last_news() => {
                 self.queue_question(id, Question::News { after })
@@ -43,7 +48,7 @@ impl<S: StateMachine> Node<S> {
             Request::Ask { partition, epoch, ask } => {
                 state.replica_host.handle_ask(cx, id, (partition, epoch), ask)
             }
-            Request::QueryStale { query } => self.queue_question(id, Question::State(query)),
+            Request::QueryStale { query } => self.queue_question(id, Question::State(query, None)),
             Request::Members => match state.tracker.members(cx) {
                 Some(members) => cx.reply(id, Reply::Members(Box::new(members))),
                 None => cx.refuse_request(id, Rejection::NotFormed),
@@ -71,7 +76,7 @@ impl<S: StateMachine> Node<S> {
 
     fn handle_proposal(&mut self, id: RequestId, proposal: Proposal) {
         let rejection = match self.admit(&proposal) {
-            Ok(()) => return self.state.proposals.queued.push(self.cx.now, id, proposal),
+            Ok(()) => return self.accept(id, proposal),
             Err(rejection) => rejection,
         };
         let is_repeatable = !matches!(proposal, Proposal::Command(_));
@@ -100,7 +105,7 @@ impl<S: StateMachine> Node<S> {
         let caller = if self.cx.was_removed(from) { Caller::Client } else { Caller::Operator };
         let allowed = may_propose(caller, &proposal).then_some(()).ok_or(Rejection::Forbidden);
         match allowed.and_then(|()| self.admit(&proposal)) {
-            Ok(()) => self.state.proposals.queued.push(self.cx.now, id, proposal),
+            Ok(()) => self.accept(id, proposal),
             Err(rejection) => {
                 let rejection = self.state.registrations.collect_registrations(&mut self.cx, rejection);
                 let reply = self.cx.reject(rejection);
@@ -130,27 +135,48 @@ impl<S: StateMachine> Node<S> {
         if self.state.leaving.is_closed() {
             return Err(Rejection::HandingOver);
         }
-        if self.state.proposals.under_way() >= limits.proposals_max {
+        if self.state.proposals.under_way() + self.inquiries_on_full_disk() >= limits.proposals_max {
             return Err(Rejection::Busy);
         }
         if proposal.command().is_some() && !self.state.programs.knows_version(&self.cx) {
             return Err(Rejection::Busy);
         }
-        if self.state.snapshots.lacks_room() && proposal.command().is_some_and(|command| self.grows(command))
-        {
-            return Err(Rejection::DiskFull);
+        if has_command(proposal) && !self.state.proposals.throttle.has_room() {
+            return Err(Rejection::Busy);
         }
         self.state.other_clusters.check_gives_way(&self.cx)?;
         may_raise(&self.cx, proposal)
     }
 
-    /// Asks the state machine whether a command makes it larger. One that makes it panic is not admitted.
-    fn grows(&self, command: &[u8]) -> bool {
-        self.tap.asks();
-        let grows = catch_panic(|| self.state_machine.grows(command)).unwrap_or(true);
-        // A recording keeps answers as bytes, and of a disguised one only the length.
-        self.tap.answer(&Bytes::from(vec![0; usize::from(grows)]));
-        grows
+    /// Returns an upper bound on the number of proposals that wait to be checked by the state machine.
+    fn inquiries_on_full_disk(&self) -> usize {
+        if self.state.snapshots.lacks_room() { self.state.executor.waiting().0 } else { 0 }
+    }
+
+    /// Queues an admitted proposal. On a full disk, the state machine is first asked whether its command makes it larger.
+    fn accept(&mut self, id: RequestId, proposal: Proposal) {
+        if self.state.snapshots.lacks_room() && has_command(&proposal) {
+            self.inquire(id, Inquiry::Grows(proposal));
+        } else {
+            self.state.proposals.push(&self.cx, id, proposal);
+        }
+    }
+
+    /// Continues with the answer of the state machine. The node may have lost its leadership meanwhile.
+    pub(super) fn admit_unless_growing(&mut self, id: RequestId, proposal: Proposal) {
+        let rejection =
+            match (proposal.command().is_some_and(|command| self.host.grows(command)), self.admit(&proposal))
+            {
+                (false, Ok(())) => return self.state.proposals.push(&self.cx, id, proposal),
+                (false, Err(rejection)) => rejection,
+                // Followers and clients of a release before that level cannot decode the variant.
+                (true, _) if self.cx.metadata().feature_level() < SESSIONS_END => {
+                    extension::rejection::disk_full()
+                }
+                (true, _) => Rejection::DiskFull,
+            };
+        let reply = self.cx.reject(rejection);
+        self.state.proposals.answer(&mut self.cx, id, reply);
     }
 
     /// Checks whether an empty command may renew its session. A follower leaves that to the leader.

@@ -8,16 +8,27 @@ use crate::formation;
 use crate::id::{NodeId, Term};
 use crate::ledger::ClusterState;
 use crate::machine::Machine;
+use crate::node::executor::Order;
+use crate::node::executor::calls::Unrestored;
+use crate::node::snapshots::SnapshotTask;
 use crate::node::snapshots::jobs::{self, Restored};
-use crate::node::snapshots::transfer::transfer_done;
-use crate::node::snapshots::{SnapshotTask, read_back};
-use crate::node::{Event, Halt, Node};
+use crate::node::snapshots::transfer::{excessive_length, transfer_done};
+use crate::node::{Event, Halt, Node, NotReady, SnapshotMessage, StartError, StateMachineFailure};
 use crate::raft::{self, HardState, Membership, Position, Recovered, Refusal, Snapshot};
-use crate::state_machine::{RestoreError, StateMachine};
+use crate::state_machine::{Decoder, StateMachine, catch_panic};
 
 impl<S: StateMachine> Node<S> {
+    /// Begins a snapshot if one is due. With an executor, that waits until it is idle.
     pub(in crate::node) fn consider_snapshot(&mut self) {
-        self.state.snapshots.build_if_due(&mut self.cx, &self.state_machine);
+        if !self.cx.is_offloaded {
+            self.build_snapshot_if_due();
+        }
+    }
+
+    pub(super) fn build_snapshot_if_due(&mut self) {
+        if self.halted.is_none() && self.state.snapshots.is_due(&self.cx) {
+            self.state.snapshots.build(&mut self.cx, self.host.freeze());
+        }
     }
 
     pub(super) fn want_snapshot(&mut self) {
@@ -34,13 +45,26 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
+    /// Message -> transfers. Reports a snapshot that is above the limit.
+    pub(super) fn handle_transfer(&mut self, from: NodeId, message: SnapshotMessage) {
+        let Node { cx, state, .. } = self;
+        let excessive = excessive_length(cx, (&state.join, &state.snapshots), from, &message);
+        if let Some(bytes) = excessive.filter(|_| !state.snapshots.refuses(cx.now)) {
+            let limit = cx.config.limits.snapshot_state_bytes_max;
+            state.snapshots.refuse(cx.now, NotReady::SnapshotTooLarge { bytes, limit });
+            cx.event(Event::SnapshotTooLarge { bytes, limit });
+        }
+        state.transfers.handle_message(cx, &state.join, &state.snapshots, from, message);
+        self.finish_incoming_snapshot();
+    }
+
     /// Transfers -> snapshots: verifies and saves a snapshot that is received completely.
     pub(super) fn finish_incoming_snapshot(&mut self) {
         let complete =
             self.state.transfers.take_complete(&mut self.cx, &self.state.join, &self.state.snapshots);
         let Some((from, parcel, parts)) = complete else { return };
         if self.cx.is_large(parcel.length) {
-            let (decoder, rules) = (self.state_machine.decoder(), self.state_machine.rules());
+            let (decoder, rules) = (self.inline_decoder(), self.state.programs.own.clone());
             self.cx.jobs.begin_to_join(parts, parcel.checksum, decoder, rules);
             return self.state.snapshots.hand_out(&mut self.cx, SnapshotTask::Joining(from, parcel));
         }
@@ -48,11 +72,19 @@ impl<S: StateMachine> Node<S> {
         self.state.snapshots.handle_joined(&mut self.cx, from, parcel, state);
     }
 
+    /// Returns the decoder of a state machine on this task. The executor needs none.
+    fn inline_decoder(&self) -> Option<Decoder> {
+        (!self.cx.is_offloaded).then(|| catch_panic(|| self.host.get().decoder()).ok()?)?
+    }
+
     /// Continues with the result of a job.
     pub(in crate::node) fn snapshot_built(&mut self, state: Bytes) {
         let (cx, snapshots) = (&mut self.cx, &mut self.state.snapshots);
         match snapshots.task.take() {
             Some(SnapshotTask::Building(at, membership)) => {
+                if !state.is_empty() {
+                    self.state.audits.note_length(cx, state.len());
+                }
                 snapshots.save_own(cx, Snapshot { at, membership, state })
             }
             Some(SnapshotTask::Joining(from, parcel)) => {
@@ -60,7 +92,11 @@ impl<S: StateMachine> Node<S> {
             }
             Some(SnapshotTask::Freeing) => self.consider_snapshot(),
             other @ (Some(
-                SnapshotTask::Saving(_) | SnapshotTask::Receiving(..) | SnapshotTask::Recording,
+                SnapshotTask::Saving(_)
+                | SnapshotTask::Receiving(..)
+                | SnapshotTask::Restoring(..)
+                | SnapshotTask::Installing(..)
+                | SnapshotTask::Recording,
             )
             | None) => snapshots.task = other,
         }
@@ -79,104 +115,134 @@ impl<S: StateMachine> Node<S> {
                 self.state.snapshots.keep_own(&mut self.cx, snapshot, &needed);
             }
             Some(SnapshotTask::Receiving(from, term, snapshot)) => {
-                let (state, mut restored) = (snapshot.state.clone(), self.cx.jobs.take_restored());
-                if self.cx.raft.is_none() {
-                    self.begin_with(term, snapshot, restored.as_mut());
-                } else {
-                    self.install(from, term, snapshot, restored.as_mut());
+                self.state.snapshots.task = Some(SnapshotTask::Restoring(from, term, snapshot));
+                let (length, mut decoded) = (self.received_length(), self.cx.jobs.take_restored());
+                if !self.cx.is_offloaded && self.may_restore() {
+                    self.restore_received(decoded.as_mut());
                 }
-                self.cx.discard(state.len(), (state, restored));
+                self.cx.discard(length, decoded);
             }
             unfinished @ (Some(
                 SnapshotTask::Building(..)
                 | SnapshotTask::Joining(..)
                 | SnapshotTask::Freeing
+                | SnapshotTask::Restoring(..)
+                | SnapshotTask::Installing(..)
                 | SnapshotTask::Recording,
             )
             | None) => self.state.snapshots.task = unfinished,
         }
     }
 
-    /// Installs a snapshot of the leader, unless the node has caught up meanwhile or cannot read it.
-    fn install(&mut self, from: NodeId, term: Term, snapshot: Snapshot, restored: Option<&mut Restored>) {
-        let Some(raft) = &self.cx.raft else { return };
+    fn received_length(&self) -> usize {
+        self.state.snapshots.saving().map_or(0, |snapshot| snapshot.state.len())
+    }
+
+    /// Checks that Raft would install a snapshot. Returns the leader that it counts as coming from, and its term.
+    fn admit_received(
+        &self,
+        sender: (NodeId, Term),
+        snapshot: &Snapshot,
+    ) -> ((NodeId, Term), Result<(), Refusal>) {
+        let Some(raft) = &self.cx.raft else { return (sender, Ok(())) };
         // A snapshot has only committed entries. So it is as good under a leader that was elected while it was saved.
         let standing = raft.standing();
-        let (from, term) = standing.leader.map_or((from, term), |leader| (leader, standing.term));
-        match raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership) {
-            Ok(()) => {}
-            Err(Refusal::SnapshotBehind) => return transfer_done(&mut self.cx, from, term, &snapshot),
-            Err(_) => return,
-        }
-        if !self.takes(&snapshot, restored) {
-            return;
-        }
-        self.cx.applied_bytes = 0;
-        self.state.snapshots.note_installed(&mut self.cx, snapshot.clone());
-        transfer_done(&mut self.cx, from, term, &snapshot);
-        self.cx.handle_raft(raft::Input::Install { from, term, snapshot });
-        self.state.reads.serve(&mut self.cx);
+        let (from, term) = standing.leader.map_or(sender, |leader| (leader, standing.term));
+        ((from, term), raft.admit_snapshot(from, term, snapshot.at, &snapshot.membership))
     }
 
-    /// Restores the first snapshot of a node that joins a cluster. Consensus starts when the record that names it is
-    /// durable.
-    fn begin_with(&mut self, term: Term, snapshot: Snapshot, restored: Option<&mut Restored>) {
-        if !self.takes(&snapshot, restored) {
-            return;
-        }
-        let hard_state = HardState { term, vote: None, commit: snapshot.at.index };
-        self.state.snapshots.note_installed(&mut self.cx, snapshot.clone());
-        self.state.snapshots.first = Some(Recovered { snapshot, hard_state, entries: Vec::new() });
-        self.cx.formation.handle(self.cx.now, formation::Input::TakenIn);
-    }
-
-    /// Replaces the state by that of a snapshot. Returns false if the snapshot is unreadable or needs a later
-    /// version.
-    fn takes(&mut self, snapshot: &Snapshot, restored: Option<&mut Restored>) -> bool {
-        if let Err(other) = self.state.programs.check_snapshot(snapshot) {
-            self.halt(Halt::OtherRules(other));
+    /// Returns whether a saved snapshot of the leader is to be restored now. Drops it if the node has caught up meanwhile,
+    /// and halts if it needs a later version.
+    pub(super) fn may_restore(&mut self) -> bool {
+        let Some(SnapshotTask::Restoring(from, term, snapshot)) = &self.state.snapshots.task else {
             return false;
+        };
+        let ((from, term), admitted) = self.admit_received((*from, *term), snapshot);
+        let snapshot = snapshot.clone();
+        match admitted.map(|()| self.state.programs.check_snapshot(&snapshot)) {
+            Ok(Ok(())) => return true,
+            Ok(Err(other)) => self.halt(Halt::OtherRules(other)),
+            Err(Refusal::SnapshotBehind) => transfer_done(&mut self.cx, from, term, &snapshot),
+            Err(_) => {}
         }
-        if restored.is_some_and(|restored| self.exchange(restored)) {
-            self.note_restored(snapshot.at);
-            return !self.halts_if_outdated();
+        self.state.snapshots.task = None;
+        self.cx.discard(snapshot.state.len(), snapshot);
+        false
+    }
+
+    /// Returns whether the state is being replaced, or is ahead of the log. The log must not grow then: Raft would no
+    /// longer install the snapshot.
+    pub(super) fn is_replacing_state(&self) -> bool {
+        matches!(self.state.executor.order(), Some(Order::Restore))
+            || matches!(self.state.snapshots.task, Some(SnapshotTask::Installing(..)))
+    }
+
+    /// Replaces the state by that of the leader's snapshot, which a job may have decoded already.
+    pub(super) fn restore_received(&mut self, decoded: Option<&mut Restored>) {
+        let Some(SnapshotTask::Restoring(from, term, snapshot)) = self.state.snapshots.task.take() else {
+            return;
+        };
+        let before = self.cx.applied;
+        match self.replace_state(&snapshot, decoded) {
+            Ok(()) => {
+                self.state.audits.note_length(&mut self.cx, snapshot.state.len());
+                self.note_restored(snapshot.at);
+                self.note_progress(before);
+                if !self.halts_if_outdated() && self.halted.is_none() {
+                    self.state.snapshots.task = Some(SnapshotTask::Installing(from, term, snapshot));
+                    return self.install_restored();
+                }
+            }
+            Err(Unrestored::Error(error)) => {
+                self.state.snapshots.refuse(self.cx.now, NotReady::SnapshotUnreadable);
+                self.cx.event(Event::SnapshotUnreadable { reason: error.to_string() });
+            }
+            Err(Unrestored::Panic(message)) => {
+                self.halt(Halt::StateMachineFailed(failure_in(&snapshot, message)))
+            }
         }
-        if self.state_machine.decoder().is_some() {
+        self.cx.discard(snapshot.state.len(), snapshot);
+    }
+
+    fn replace_state(
+        &mut self,
+        snapshot: &Snapshot,
+        decoded: Option<&mut Restored>,
+    ) -> Result<(), Unrestored> {
+        if let Some((cluster_state, decoded)) = decoded
+            && self.host.exchange(decoded)?
+        {
+            core::mem::swap(&mut self.cx.cluster_state, cluster_state);
+            return Ok(());
+        }
+        if self.inline_decoder().is_some() {
             jobs::note_decoding(&snapshot.state);
         }
-        if let Err(error) = self.restore(snapshot) {
-            let reason = error.to_string();
-            self.cx.event(Event::SnapshotUnreadable { reason });
-            return false;
+        let cluster_state = self.host.restore(&snapshot.state, snapshot.at == raft::BIRTH)?;
+        let earlier = core::mem::replace(&mut self.cx.cluster_state, cluster_state);
+        if self.cx.is_offloaded {
+            self.cx.discard(snapshot.state.len(), earlier);
         }
-        !self.halts_if_outdated()
-    }
-
-    fn restore(&mut self, snapshot: &Snapshot) -> Result<(), RestoreError> {
-        let (ledger, state) = ClusterState::restore(&snapshot.state)?;
-        self.tap.asks();
-        // The initial snapshot of a cluster is unverified. It need not be decoded if it equals the current state.
-        let restored = self.state_machine.restore_as(ledger.version(), state).or_else(|error| {
-            let is_present =
-                || read_back::encode(|| self.state_machine.snapshot()).is_ok_and(|own| own == state);
-            if snapshot.at == raft::BIRTH && is_present() { Ok(()) } else { Err(error) }
-        });
-        self.tap.restored(&restored);
-        restored?;
-        self.cx.cluster_state = ledger;
-        self.note_restored(snapshot.at);
         Ok(())
     }
 
-    /// Swaps the state with one that a job has decoded. Returns whether the state machine has taken it.
-    fn exchange(&mut self, (ledger, decoded): &mut Restored) -> bool {
-        self.tap.asks();
-        let is_taken = self.state_machine.exchange(decoded);
-        if is_taken {
-            self.tap.restored(&Ok(()));
-            core::mem::swap(&mut self.cx.cluster_state, ledger);
+    /// Replaces the log by the snapshot whose state is restored, unless the node has lost its leader meanwhile.
+    ///
+    /// On a node that joins a cluster, consensus starts when the record that names the snapshot is durable.
+    pub(super) fn install_restored(&mut self) {
+        let Some(SnapshotTask::Installing(from, term, snapshot)) = &self.state.snapshots.task else { return };
+        let ((from, term), Ok(())) = self.admit_received((*from, *term), snapshot) else { return };
+        let snapshot = snapshot.clone();
+        self.state.snapshots.note_installed(&mut self.cx, snapshot.clone());
+        if self.cx.raft.is_none() {
+            let hard_state = HardState { term, vote: None, commit: snapshot.at.index };
+            self.state.snapshots.first = Some(Recovered { snapshot, hard_state, entries: Vec::new() });
+            return self.cx.formation.handle(self.cx.now, formation::Input::TakenIn);
         }
-        is_taken
+        self.cx.applied_bytes = 0;
+        transfer_done(&mut self.cx, from, term, &snapshot);
+        self.cx.handle_raft(raft::Input::Install { from, term, snapshot });
+        self.state.reads.serve(&mut self.cx);
     }
 
     fn note_restored(&mut self, at: Position) {
@@ -189,8 +255,13 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Restores the state from the durable snapshot when the node starts.
-    pub(in crate::node) fn resume(&mut self, snapshot: Snapshot) -> Result<(), RestoreError> {
-        self.restore(&snapshot)?;
+    pub(in crate::node) fn resume(&mut self, snapshot: Snapshot) -> Result<(), StartError> {
+        self.replace_state(&snapshot, None).map_err(|unrestored| match unrestored {
+            Unrestored::Error(error) => StartError::Snapshot(error),
+            Unrestored::Panic(message) => failure_in(&snapshot, message).into(),
+        })?;
+        self.note_restored(snapshot.at);
+        self.state.audits.note_length(&mut self.cx, snapshot.state.len());
         self.cx.jobs.checksum(&snapshot.state);
         self.cx.snapshot = Some(snapshot);
         Ok(())
@@ -198,11 +269,15 @@ impl<S: StateMachine> Node<S> {
 
     /// Returns the first snapshot of a new cluster.
     pub(super) fn birth_of(&self, voters: &formation::VoterSet) -> Snapshot {
-        self.tap.asks();
-        let state = self.state_machine.snapshot();
-        self.tap.state(&state);
-        let state = self.cx.cluster_state.snapshot(&state);
+        let state = self.cx.cluster_state.snapshot(&self.host.initial_state());
         let membership = Membership::of_voters(voters.voters().iter().copied());
         Snapshot { at: raft::BIRTH, membership, state }
     }
+}
+
+/// Describes a panic while a snapshot was restored.
+fn failure_in(snapshot: &Snapshot, message: String) -> StateMachineFailure {
+    let rules = ClusterState::rules_in(&snapshot.state).unwrap_or_default();
+    let (index, version) = (snapshot.at.index, rules.map_or(1, |rules| rules.version));
+    StateMachineFailure { index, version, is_restoring: true, message }
 }

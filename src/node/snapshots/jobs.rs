@@ -4,6 +4,7 @@
 //! A job returns bytes, which are an input of the node. What it computes beside them only saves time: if it is missing, as in a
 //! replay, the node computes the same itself.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::{Bytes, BytesMut};
@@ -11,7 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::effort;
 use crate::ledger::ClusterState;
-use crate::state_machine::{Decoded, Decoder, Frozen, RestoreError, Rules};
+use crate::node::background::BackgroundJob;
+use crate::state_machine::{Decoded, Decoder, Frozen, RestoreError, Rules, catch_panic};
 
 /// Bytes that are hashed, and bytes that are decoded, in one unit of effort.
 const HASHED_PER_UNIT: usize = 500;
@@ -24,6 +26,8 @@ pub(in crate::node) type Restored = (ClusterState, Decoded);
 #[derive(Default)]
 pub(in crate::node) struct Jobs {
     pub(in crate::node) waiting: Option<Frozen>,
+    /// Jobs on copies of the state that wait for the driver.
+    pub(in crate::node) background: VecDeque<BackgroundJob>,
     /// Checksums of the snapshot in progress, and of the latest one.
     next_checksum: Arc<OnceLock<u64>>,
     checksum: Option<u64>,
@@ -34,6 +38,10 @@ pub(in crate::node) struct Jobs {
 }
 
 impl Jobs {
+    pub(in crate::node) fn has_waiting(&self) -> bool {
+        self.waiting.is_some() || !self.background.is_empty()
+    }
+
     pub(in crate::node) fn begin(&mut self, work: impl FnOnce() -> Bytes + Send + 'static) {
         let garbage = core::mem::take(&mut self.garbage);
         self.waiting = Some(Frozen::new(move || {
@@ -119,7 +127,7 @@ fn decode(snapshot: &[u8], decoder: Decoder, rules: &Rules) -> Option<Restored> 
         return None;
     }
     let (ledger, state) = ClusterState::restore(snapshot).ok()?;
-    let decoded = decoder.decode(ledger.version(), state).ok()?;
+    let decoded = catch_panic(|| decoder.decode(ledger.version(), state)).ok()?.ok()?;
     Some((ledger, decoded))
 }
 

@@ -30,16 +30,18 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
+use super::executor::calls;
 use super::part::Part;
-use super::{Event, Halt, Output, SnapshotMeta};
+use super::{Event, Halt, NotReady, Output, SnapshotMeta};
 use crate::id::{LogIndex, NodeId, Term};
 use crate::partition::log::Room;
 use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapshot};
-use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
 /// Shortest and longest pause after a snapshot that had no room, or could not be read back.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
+/// Shortest and longest pause after a snapshot of a leader that could not be used.
+const REFUSAL_PAUSE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
 /// Snapshot in progress.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -54,6 +56,10 @@ pub(super) enum SnapshotTask {
     Saving(Snapshot),
     /// A snapshot that this leader sent in this term is being saved.
     Receiving(NodeId, Term, Snapshot),
+    /// That snapshot is saved, and the state machine is to restore it.
+    Restoring(NodeId, Term, Snapshot),
+    /// That snapshot is restored. It replaces the log as soon as the node knows a leader.
+    Installing(NodeId, Term, Snapshot),
     /// The record that names the last snapshot is being written. Until it is durable, saving another snapshot could
     /// destroy the one that the record names.
     Recording,
@@ -79,6 +85,17 @@ pub(super) struct Snapshots {
     /// Time before which no snapshot is begun, because the last one has failed.
     waits_until: Option<Instant>,
     /// Time between the last two attempts.
+    pause: Duration,
+    /// The last snapshot of a leader that this node could not use.
+    refused: Option<Refused>,
+}
+
+/// A snapshot that could not be used. The next one is likely to fail, too, and costs as much.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Refused {
+    reason: NotReady,
+    /// Time before which the node accepts no snapshot.
+    until: Instant,
     pause: Duration,
 }
 
@@ -108,7 +125,10 @@ impl Snapshots {
     /// Returns the snapshot that is being saved.
     pub(super) fn saving(&self) -> Option<&Snapshot> {
         match self.task.as_ref()? {
-            SnapshotTask::Saving(snapshot) | SnapshotTask::Receiving(_, _, snapshot) => Some(snapshot),
+            SnapshotTask::Saving(snapshot)
+            | SnapshotTask::Receiving(_, _, snapshot)
+            | SnapshotTask::Restoring(_, _, snapshot)
+            | SnapshotTask::Installing(_, _, snapshot) => Some(snapshot),
             SnapshotTask::Building(..)
             | SnapshotTask::Joining(..)
             | SnapshotTask::Freeing
@@ -143,10 +163,31 @@ impl Snapshots {
         self.waits_until.take_if(|_| self.unreadable.is_some());
     }
 
-    /// Begins a snapshot if enough was applied since the last one, or if a later one is needed at once.
-    pub(super) fn build_if_due(&mut self, cx: &mut Context, state_machine: &impl StateMachine) {
+    /// Notes that a snapshot of the leader could not be used, and accepts none for a while.
+    pub(super) fn refuse(&mut self, now: Instant, reason: NotReady) {
+        let before = self.refused.as_ref().map_or(Duration::ZERO, |refused| refused.pause);
+        let pause = (before * 2).clamp(REFUSAL_PAUSE.0, REFUSAL_PAUSE.1);
+        self.refused = Some(Refused { reason, until: now + pause, pause });
+    }
+
+    pub(super) fn refuses(&self, now: Instant) -> bool {
+        self.refused.as_ref().is_some_and(|refused| now < refused.until)
+    }
+
+    /// Returns why the last snapshot of a leader could not be used.
+    pub(super) fn refusal(&self) -> Option<NotReady> {
+        self.refused.as_ref().map(|refused| refused.reason.clone())
+    }
+
+    /// Notes that the node has advanced without that snapshot, or with another one.
+    pub(super) fn forget_refusal(&mut self) {
+        self.refused = None;
+    }
+
+    /// Returns whether enough was applied since the last snapshot, or a later one is needed at once.
+    pub(super) fn is_due(&self, cx: &Context) -> bool {
         let limits = cx.config.limits;
-        let (Some(raft), Some(snapshot)) = (&cx.raft, &cx.snapshot) else { return };
+        let (Some(raft), Some(snapshot)) = (&cx.raft, &cx.snapshot) else { return false };
         let applied = raft.indexes().applied;
         let entries = applied.value().saturating_sub(snapshot.at.index.value());
         let length = u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX);
@@ -157,12 +198,15 @@ impl Snapshots {
         let is_due = is_long || self.is_wanted;
         let is_early = self.lacks_room && applied < self.full_at.min(raft.indexes().last);
         let waits = is_early || self.waits_until.is_some_and(|until| cx.now < until);
-        if self.task.is_some() || entries == 0 || !is_due || waits {
-            return;
-        }
+        self.task.is_none() && entries > 0 && is_due && !waits
+    }
+
+    /// Begins a snapshot of a copy of the current state.
+    pub(super) fn build(&mut self, cx: &mut Context, copy: calls::Copy) {
+        let Some(raft) = &cx.raft else { return };
         self.waits_until = None;
         let (at, membership) = (raft.applied_position(), raft.membership().clone());
-        cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, state_machine));
+        cx.jobs.begin_to_build(read_back::verified_snapshot(&cx.cluster_state, copy));
         (cx.applied_bytes, self.is_wanted) = (0, false);
         self.hand_out(cx, SnapshotTask::Building(at, membership));
     }
@@ -267,6 +311,7 @@ impl Snapshots {
     pub(super) fn note_installed(&mut self, cx: &mut Context, snapshot: Snapshot) {
         self.task = Some(SnapshotTask::Recording);
         cx.stats.snapshots_installed += 1;
+        self.forget_refusal();
         replace_latest(cx, snapshot);
     }
 }

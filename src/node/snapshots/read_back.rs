@@ -1,15 +1,16 @@
 //! Verifies that an encoded state can be decoded before the node relies on it.
 //!
 //! A snapshot replaces the log. If the state machine cannot decode it, the node cannot restart, and every other node
-//! has the same bug. The node therefore uses a state only after its [`verifier`](StateMachine::verifier) decodes it.
+//! has the same bug. The node therefore uses a state only after its
+//! [`verifier`](crate::state_machine::StateMachine::verifier) decodes it.
 
 use bytes::Bytes;
 
 use crate::ledger::ClusterState;
-use crate::state_machine::{Decoder, RestoreError, StateMachine, catch_panic};
+use crate::state_machine::{Decoder, Frozen, RestoreError, catch_panic};
 
 /// Encodes a state. Returns the reason if that panics, as serde does for some attributes.
-pub(in crate::node) fn encode(encode: impl FnOnce() -> Bytes) -> Result<Bytes, RestoreError> {
+pub(in crate::node) fn encode<T>(encode: impl FnOnce() -> T) -> Result<T, RestoreError> {
     catch_panic(encode).map_err(|text| RestoreError(format!("encoding the state panicked: {text}")))
 }
 
@@ -24,14 +25,14 @@ pub(in crate::node) fn verify(
     decoded.map_err(|text| RestoreError(format!("decoding the state panicked: {text}")))?
 }
 
-/// Returns the work that encodes a snapshot of the current state, and reads it back.
-pub(in crate::node) fn verified_snapshot<S: StateMachine>(
+/// Returns the work that encodes a snapshot of a copy of the state, and reads it back.
+pub(in crate::node) fn verified_snapshot(
     cluster_state: &ClusterState,
-    state_machine: &S,
-) -> impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static + use<S> {
+    copy: Result<(Frozen, Option<Decoder>), RestoreError>,
+) -> impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static + use<> {
     let (snapshot, version) = (cluster_state.snapshot_later(), cluster_state.version());
-    let (state, verifier) = (state_machine.freeze(), state_machine.verifier());
     move || {
+        let (state, verifier) = copy?;
         let snapshot = encode(|| snapshot(state))?;
         verify(verifier, version, ClusterState::state_in(&snapshot)?)?;
         Ok(snapshot)

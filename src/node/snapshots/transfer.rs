@@ -2,8 +2,8 @@
 //!
 //! The leader keeps a few chunks in flight, and resumes at the offset that the follower last acknowledged. A lost chunk
 //! or a broken connection therefore costs only the chunks in flight, and so does a new or restarted leader that has the
-//! same snapshot. The follower receives one snapshot at a time, and accepts chunks only in order and only from the
-//! leader of its term. The complete state must match the checksum that the first chunk announced.
+//! same snapshot. The follower receives one snapshot at a time, and accepts chunks only from the leader of its
+//! term. It keeps a few that arrive early. The complete state must match the checksum that the first chunk announced.
 //!
 //! The follower reports a transfer as complete only after it has restored the state. While it saves the state, which
 //! may take long, it acknowledges all bytes without reporting completion.
@@ -61,6 +61,8 @@ struct Incoming {
     from: NodeId,
     parcel: SnapshotMeta,
     state: Received,
+    /// Parts that have overtaken an earlier one, by offset.
+    early: BTreeMap<u64, Piece>,
 }
 
 /// Beginning of a state, kept in the parts in which it arrived, so that an image of the node can share them.
@@ -75,13 +77,35 @@ struct Received {
 struct Piece(#[serde(serialize_with = "payload::part")] Bytes);
 
 impl Received {
-    fn push(&mut self, part: &[u8]) {
-        self.length += u64::try_from(part.len()).unwrap_or(u64::MAX);
-        self.parts.push(Piece(Bytes::copy_from_slice(part)));
+    fn push(&mut self, part: Piece) {
+        self.length += u64::try_from(part.0.len()).unwrap_or(u64::MAX);
+        self.parts.push(part);
     }
 
     fn into_parts(self) -> Vec<Bytes> {
         self.parts.into_iter().map(|Piece(part)| part).collect()
+    }
+}
+
+impl Incoming {
+    /// Adds a part, and those that have overtaken it.
+    fn add(&mut self, offset: u64, bytes: &[u8]) {
+        let fits =
+            u64::try_from(bytes.len()).unwrap_or(u64::MAX) <= self.parcel.length.saturating_sub(offset);
+        if !fits || bytes.is_empty() || offset < self.state.length {
+            return;
+        }
+        self.early.insert(offset, Piece(Bytes::copy_from_slice(bytes)));
+        while let Some(first) = self.early.first_entry().filter(|first| *first.key() <= self.state.length) {
+            if let (offset, piece) = first.remove_entry()
+                && offset == self.state.length
+            {
+                self.state.push(piece);
+            }
+        }
+        if u64::try_from(self.early.len()).is_ok_and(|early| early >= PARTS_UNDER_WAY) {
+            self.early.pop_last();
+        }
     }
 }
 
@@ -253,17 +277,22 @@ impl Transfers {
         parcel: SnapshotMeta,
         (offset, bytes): (u64, &[u8]),
     ) {
-        if parcel.length > cx.config.limits.snapshot_state_bytes_max {
-            return cx.count_refusal(from, Refusal::MalformedSnapshot);
-        }
         match admit_parcel(cx, join, snapshots, from, &parcel) {
             Ok(()) => {}
             Err(Refusal::SnapshotBehind) => return acknowledge(cx, from, &parcel, 0, true),
             Err(refusal) => return cx.count_refusal(from, refusal),
         }
+        if parcel.length > cx.config.limits.snapshot_state_bytes_max {
+            return cx.count_refusal(from, Refusal::MalformedSnapshot);
+        }
+        if snapshots.refuses(cx.now) {
+            return;
+        }
         let is_saved = |work: &SnapshotTask| match work {
             SnapshotTask::Joining(_, SnapshotMeta { at, .. })
-            | SnapshotTask::Receiving(_, _, Snapshot { at, .. }) => *at == parcel.at,
+            | SnapshotTask::Receiving(_, _, Snapshot { at, .. })
+            | SnapshotTask::Restoring(_, _, Snapshot { at, .. })
+            | SnapshotTask::Installing(_, _, Snapshot { at, .. }) => *at == parcel.at,
             SnapshotTask::Building(..)
             | SnapshotTask::Saving(_)
             | SnapshotTask::Freeing
@@ -277,15 +306,12 @@ impl Transfers {
             from,
             parcel: parcel.clone(),
             state: Received::default(),
+            early: BTreeMap::new(),
         });
         self.discard_incoming(cx);
         // A new leader may continue the transfer of the previous one: equal states have equal bytes.
         (incoming.from, incoming.parcel.term) = (from, parcel.term);
-        let have = incoming.state.length;
-        let fits = u64::try_from(bytes.len()).unwrap_or(u64::MAX) <= parcel.length.saturating_sub(have);
-        if offset == have && fits && !bytes.is_empty() {
-            incoming.state.push(bytes);
-        }
+        incoming.add(offset, bytes);
         let have = incoming.state.length;
         self.incoming = Some(incoming);
         acknowledge(cx, from, &parcel, have, false);
@@ -303,7 +329,7 @@ impl Transfers {
         join: &JoinState,
         snapshots: &Snapshots,
     ) -> Option<(NodeId, SnapshotMeta, Vec<Bytes>)> {
-        let Incoming { from, parcel, state } = self.incoming.as_ref()?;
+        let Incoming { from, parcel, state, .. } = self.incoming.as_ref()?;
         if state.length < parcel.length {
             if cx.indexes().is_some_and(|indexes| parcel.at.index <= indexes.commit) {
                 self.discard_incoming(cx);
@@ -392,6 +418,18 @@ fn discard_outgoing(cx: &mut Context, outgoing: Outgoing) {
     if cx.snapshot.as_ref().is_none_or(|latest| latest.at != outgoing.parcel.at) {
         cx.discard(outgoing.parcel.length, outgoing.state);
     }
+}
+
+/// Returns the length of the snapshot in a message, if this node needs it but it is above the limit.
+pub(in crate::node) fn excessive_length(
+    cx: &Context,
+    (join, snapshots): (&JoinState, &Snapshots),
+    from: NodeId,
+    message: &SnapshotMessage,
+) -> Option<u64> {
+    let SnapshotMessage::Part { parcel, .. } = message else { return None };
+    let is_excessive = parcel.length > cx.config.limits.snapshot_state_bytes_max;
+    (is_excessive && admit_parcel(cx, join, snapshots, from, parcel).is_ok()).then_some(parcel.length)
 }
 
 /// Checks that a snapshot can be accepted: by consensus, or by a node that is joining the cluster.

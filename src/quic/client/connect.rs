@@ -75,6 +75,7 @@ impl Client {
             patience: config.timeout,
             nodes: Mutex::new(Nodes::new(config.addresses)),
             jitter: Mutex::new(entropy.stream("client backoff", 0)),
+            proposals: Semaphore::new(usize::try_from(super::PROPOSALS).unwrap_or_default()),
         };
         Client { shared: Arc::new(shared), namespace: Namespace::default() }
     }

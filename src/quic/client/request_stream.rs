@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::client::Failure;
 use crate::node::{Reply, Request};
-use crate::quic::connection::{FrameReader, was_rejected_before_request};
+use crate::quic::connection::{FrameReader, GOODBYE_ID, was_rejected_before_request};
 use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireError};
 
 /// Maximum number of requests that wait to be written to one stream. Beyond it, callers wait.
@@ -32,6 +32,8 @@ pub(in crate::quic) struct RequestStream {
 struct PendingRequests {
     /// Whether the stream is lost, so that no answer will come.
     is_lost: bool,
+    /// Whether the node has announced that it has not read the requests that it has not answered.
+    has_goodbye: bool,
     last_id: u64,
     answers: BTreeMap<u64, oneshot::Sender<Reply>>,
 }
@@ -85,8 +87,8 @@ impl RequestStream {
         let sent = self.frames.send(frame).await;
         sent.map_err(|_| Failure::NotSent(self.why_lost()))?;
         answered.await.map_err(|_| {
-            let is_unread =
-                self.connection.close_reason().is_some_and(|error| was_rejected_before_request(&error));
+            let is_unread = lock(&self.waiting).has_goodbye
+                || self.connection.close_reason().is_some_and(|error| was_rejected_before_request(&error));
             if is_unread { Failure::NotSent(self.why_lost()) } else { Failure::Lost(self.why_lost()) }
         })
     }
@@ -126,6 +128,10 @@ fn lock(waiting: &Mutex<PendingRequests>) -> MutexGuard<'_, PendingRequests> {
 /// Delivers each reply to its caller. When the stream ends, all waiting calls fail.
 async fn deliver(mut replies: FrameReader, waiting: Arc<Mutex<PendingRequests>>) {
     while let Ok(Some(Frame::Reply { id, reply })) = replies.next().await {
+        if id == GOODBYE_ID {
+            lock(&waiting).has_goodbye = true;
+            break;
+        }
         let answer = lock(&waiting).answers.remove(&id);
         if let Some(answer) = answer {
             let _ = answer.send(reply);

@@ -92,7 +92,7 @@ impl ClientSession {
     ///
     /// Fails like [`ClientSession::propose`]. The session then expires after its lifetime.
     pub async fn end(&self) -> Result<(), ClientError> {
-        if self.time().until().is_none() {
+        if self.numbers().is_finished() {
             return Ok(());
         }
         let until = self.client.now() + self.client.patience();

@@ -4,21 +4,28 @@ use core::marker::PhantomData;
 use core::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::session::PAUSE;
+use super::watch::INTERVAL;
 use super::{HELD_BACK_MAX, committed};
-use crate::client::check_length;
-use crate::node::{Reply, Request};
+use crate::client::{Failure, check_length};
+use crate::id::LogIndex;
+use crate::kv::Answer;
+use crate::node::extension::{self, NodeRequest};
+use crate::node::{MachineStatus, Rejection, Reply, Request};
 use crate::quic::{Answered, Client, ClientError, ClientSession, Committed};
 use crate::session::Proposal;
-use crate::typed::{Done, Replicated, Typed, decode_done};
+use crate::typed::Replicated;
+use crate::typed::encoding::{self, Done, Mode, Replied, check_round_trip, decode_done};
 use crate::wire::codec;
 
 /// A client that sends typed commands and queries to a [`Replicated`] state.
 ///
 /// It borrows a client or a session, and costs nothing to create. The nodes must run the same `T`, wrapped in
-/// [`Typed`].
+/// [`Typed`](crate::Typed).
 ///
 /// - [`Client::typed`] does not retry a command whose outcome is unknown, and returns [`ClientError::Unknown`].
 /// - [`ClientSession::typed`] retries, and applies each command exactly once. Use it for commands that are not
@@ -125,6 +132,56 @@ impl Client {
         self.query_for(HELD_BACK_MAX + self.patience(), query, true).await
     }
 
+    /// Waits until the node in this process has applied the log up to `index`, such as that of a [`Committed`] write.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Unavailable`] if that takes longer than the client's timeout, or if the client is not that
+    /// of a [`RaftNode`](crate::RaftNode).
+    pub async fn wait_applied(&self, index: LogIndex) -> Result<(), ClientError> {
+        self.ask_own(|| NodeRequest::Applied(index).into()).await.map(drop)
+    }
+
+    /// Runs an encoded query on the node in this process, as soon as that has applied the log up to `after`.
+    ///
+    /// This needs no round trip to the leader, and may miss commands after that index. Pass the index of your last write
+    /// to read your own writes, or the default index for whatever the node has.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::wait_applied`] and [`Client::query`].
+    pub async fn query_local(&self, after: LogIndex, query: Bytes) -> Result<Answered, ClientError> {
+        check_length(&query)?;
+        self.wait_applied(after).await?;
+        self.ask_own(|| Request::QueryStale { query: query.clone() }).await
+    }
+
+    /// Repeats a read at the node in this process until that answers it.
+    async fn ask_own(&self, request: impl Fn() -> Request) -> Result<Answered, ClientError> {
+        let unavailable = |reason: &str| ClientError::Unavailable(reason.to_owned());
+        let own = self
+            .shared
+            .own_node
+            .get()
+            .ok_or_else(|| unavailable("this client has no node in its process"))?;
+        let deadline = Instant::now() + self.patience();
+        loop {
+            match own.ask(self.shared.caller, request(), deadline, true).await {
+                Ok(Reply::Answer { applied, answer }) => return Ok(Answered { applied, answer }),
+                Ok(Reply::Rejected(Rejection::Busy | Rejection::Unconfirmed | Rejection::NotFormed)) => {
+                    self.shared.back_off(deadline).await;
+                }
+                Ok(Reply::Rejected(rejection)) => return Err(rejection.into()),
+                Ok(other) => return Err(ClientError::unexpected(&other)),
+                Err(Failure::Lost(reason)) => return Err(unavailable(&reason)),
+                Err(failure) => return Err(failure.into()),
+            }
+            if Instant::now() >= deadline {
+                return Err(unavailable("the node in this process is busy or behind"));
+            }
+        }
+    }
+
     async fn query_for(
         &self,
         patience: Duration,
@@ -161,25 +218,58 @@ impl<T: Replicated> TypedClient<'_, T> {
     /// [`ClientError::Answer`] if the cluster cannot decode the command or the client cannot decode the answer.
     /// Otherwise fails like [`Client::propose`], or like [`ClientSession::propose`] in a session.
     pub async fn apply(&self, command: &T::Command) -> Result<T::Answer, ClientError> {
-        let (deadline, encoded) = (Instant::now() + self.client.patience(), Typed::<T>::command(command));
+        self.apply_indexed(command).await.map(|(_, answer)| answer)
+    }
+
+    /// Like [`apply`](TypedClient::apply), but also returns the log index of the command.
+    ///
+    /// Pass the index to [`query_local`](TypedClient::query_local) to read your own write.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`apply`](TypedClient::apply).
+    pub async fn apply_indexed(&self, command: &T::Command) -> Result<(LogIndex, T::Answer), ClientError> {
+        let deadline = Instant::now() + self.client.patience();
+        let encoded = encoding::command::<T>(command)
+            .map_err(|error| unfit("the command cannot be encoded", &error))?;
         loop {
-            let committed = self.propose(encoded.clone()).await?;
-            match decode_done(&committed.answer) {
-                Ok(Done::Answer(answer)) => return Ok(answer),
-                Ok(Done::TooEarly(_)) if Instant::now() + PAUSE < deadline => sleep(PAUSE).await,
-                Ok(Done::TooEarly(in_force)) => {
-                    return Err(ClientError::VersionTooLow { needed: T::needs(command), in_force });
-                }
-                Ok(Done::Malformed) => {
-                    return Err(ClientError::Answer("the cluster cannot decode this command".to_owned()));
-                }
-                Err(error) => {
-                    let index = committed.at.index;
-                    return Err(ClientError::Answer(format!(
-                        "the command was applied at index {index}, but its answer cannot be decoded: {error}"
-                    )));
-                }
+            let Committed { at, answer } = self.propose(encoded.clone()).await?;
+            let applied = |problem: &str| {
+                format!("the command was applied at index {}, but its answer {problem}", at.index)
+            };
+            let (needed, in_force) = match decode_done(&answer) {
+                Ok(Done::Answer(answer)) => return Ok((at.index, answer)),
+                Ok(Done::TooEarly(in_force)) => (T::needs(command), in_force),
+                Ok(Done::NoMachine) => self
+                    .version_without_machine()
+                    .await
+                    .map(|version| (T::needs(command).max(version.saturating_add(1)), version))?,
+                Ok(Done::Malformed) => return Err(Self::undecodable("command", command)),
+                Ok(Done::Unencodable(reason)) => return Err(unfit(&applied("cannot be encoded"), &reason)),
+                Err(error) => return Err(unfit(&applied("cannot be decoded"), &error)),
+            };
+            if Instant::now() + PAUSE >= deadline {
+                return Err(ClientError::VersionTooLow { needed, in_force });
             }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Returns the active version of a cluster that has only the key-value store, if a later one can add `T`.
+    async fn version_without_machine(&self) -> Result<u16, ClientError> {
+        let reply = self.client.carry_out(|| NodeRequest::Machine.into()).await?;
+        let status = if let Reply::Answer { answer, .. } = reply { extension::decode(&answer) } else { None };
+        let Some(in_force) = status.and_then(|status: MachineStatus| status.in_force) else { return Ok(1) };
+        T::rules().check(&in_force).map_err(|other| ClientError::Answer(other.to_string()))?;
+        Ok(in_force.version)
+    }
+
+    /// Explains why a node could not decode a value, by trying the same here.
+    fn undecodable<V: DeserializeOwned + Serialize>(what: &str, value: &V) -> ClientError {
+        let problem = format!("the cluster cannot decode this {what}");
+        match check_round_trip(value, T::max_depth(*T::rules().versions().end())) {
+            Ok(()) => ClientError::Answer(format!("{problem}, so its nodes have another type for it")),
+            Err(error) => unfit(&problem, &error),
         }
     }
 
@@ -197,25 +287,75 @@ impl<T: Replicated> TypedClient<'_, T> {
     /// Returns [`ClientError::Answer`] if the cluster cannot decode the query or the client cannot decode the reply.
     /// Otherwise fails like [`Client::query`].
     pub async fn query(&self, query: &T::Query) -> Result<T::Reply, ClientError> {
-        Self::reply(&self.client.query(Typed::<T>::query_of(query)).await?)
+        let ask = |query| self.client.query(query);
+        self.ask(query, Mode::Now, ask).await?.ok_or_else(|| ClientError::unexpected(&Replied::<()>::Waits))
     }
 
-    /// Runs a query as a long poll.
+    /// Runs a query on the node in this process, as soon as that has applied the log up to `after`.
     ///
-    /// The node delays its reply while [`Replicated::waits`] returns `true`, for up to five seconds. It then replies in
-    /// any case, so call this in a loop and check the reply.
+    /// This needs no round trip to the leader, and may miss commands after that index.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`query`](TypedClient::query), and like [`Client::query_local`].
+    pub async fn query_local(&self, after: LogIndex, query: &T::Query) -> Result<T::Reply, ClientError> {
+        let ask = |query| self.client.query_local(after, query);
+        self.ask(query, Mode::Now, ask).await?.ok_or_else(|| ClientError::unexpected(&Replied::<()>::Waits))
+    }
+
+    /// Waits until [`Replicated::waits`] returns `false` for a query, and then returns its reply.
+    ///
+    /// This has no timeout while the cluster answers, and is cancel safe. A node of a release before 0.1.3 replies after
+    /// the next command or after five seconds, even if the query still waits.
     ///
     /// # Errors
     ///
     /// Fails like [`query`](TypedClient::query).
     pub async fn watch(&self, query: &T::Query) -> Result<T::Reply, ClientError> {
-        // The node answers after a few seconds in any case.
-        Self::reply(&self.client.watch_query(Typed::<T>::query_of(query)).await?)
+        loop {
+            let earliest = Instant::now() + INTERVAL;
+            if let Some(reply) = self.ask(query, Mode::Watch, |query| self.client.watch_query(query)).await? {
+                return Ok(reply);
+            }
+            sleep_until(earliest).await;
+        }
     }
 
-    fn reply(answered: &Answered) -> Result<T::Reply, ClientError> {
-        let reply: Option<T::Reply> =
-            codec::decode(&answered.answer).map_err(|error| ClientError::Answer(error.to_string()))?;
-        reply.ok_or_else(|| ClientError::Answer("the cluster cannot decode this query".to_owned()))
+    /// Sends a query with `send`. Returns `None` if it still waits.
+    async fn ask<F: Future<Output = Result<Answered, ClientError>>>(
+        &self,
+        query: &T::Query,
+        mode: Mode,
+        send: impl Fn(Bytes) -> F,
+    ) -> Result<Option<T::Reply>, ClientError> {
+        let encode = |mode| {
+            encoding::query::<T>(query, mode).map_err(|error| unfit("the query cannot be encoded", &error))
+        };
+        let mut answer = send(encode(Some(mode))?).await?.answer;
+        // A node of an earlier release knows no mode.
+        let is_plain = answer.is_empty();
+        if is_plain {
+            answer = send(encode(None)?).await?.answer;
+        }
+        match codec::decode(&answer) {
+            Ok(Replied::Reply(reply)) => Ok(Some(reply)),
+            Ok(Replied::Plain(reply)) if is_plain => Ok(Some(reply)),
+            Ok(Replied::Waits) => Ok(None),
+            Ok(Replied::Unencodable(reason)) => Err(unfit("the reply cannot be encoded", &reason)),
+            _ if answer.is_empty() => Err(Self::undecodable("query", query)),
+            _ if !is_plain && Answer::decode(&answer) == Ok(Answer::Value(None)) => Err(ClientError::Answer(
+                "the cluster has only the key-value store so far; upgrade all nodes".to_owned(),
+            )),
+            Ok(Replied::Nothing | Replied::Plain(_)) => Err(ClientError::unexpected(&answer)),
+            Err(error) => Err(unfit("the reply cannot be decoded", &error)),
+        }
     }
+}
+
+/// Returns the error for a value that does not survive a round trip through bincode.
+fn unfit(problem: &str, reason: &impl core::fmt::Display) -> ClientError {
+    ClientError::Answer(format!(
+        "{problem}: {reason}; client and nodes need the same types, without `skip_serializing_if`, `flatten`, `tag`, \
+         `untagged` or `serde_json::Value`"
+    ))
 }

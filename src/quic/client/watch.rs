@@ -14,7 +14,7 @@ use crate::kv::{Changes, Query, Range, Scan, Transaction};
 use crate::quic::{Client, ClientError};
 
 /// Minimum interval between two empty answers. Only an overloaded node answers sooner.
-const INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 
 /// A stream of the changes in a range of keys, created by [`Client::watch`].
 ///

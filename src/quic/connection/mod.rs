@@ -115,6 +115,9 @@ impl CloseReason {
     }
 }
 
+/// ID of the reply with which a node announces that it reads no further request of a stream. No request has it.
+pub(super) const GOODBYE_ID: u64 = 0;
+
 /// Close codes of a node that rejects a connection before it reads a request.
 const REJECTED_BEFORE_REQUEST: [u32; 5] = [1, 2, 3, 4, 7];
 

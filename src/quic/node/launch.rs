@@ -269,7 +269,8 @@ impl NodeBuilder {
         let (peers, gossips) = (config.peers.clone(), config.gossip.is_some());
         // The node gets a separate seed. Recordings contain it, so no other secret may be derivable from it.
         let seed = seams.entropy.child("node", 0);
-        let node = Node::start(config, seed, durable, state_machine, clock.now())?;
+        let mut node = Node::start(config, seed, durable, state_machine, clock.now())?;
+        node.offload();
         let (recorder, trigger) = recorder
             .map(|settings| {
                 let key = Key::draw(&mut seams.entropy.stream("flight key", 0));

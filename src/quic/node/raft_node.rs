@@ -9,6 +9,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::process::ExitCode;
 
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -188,6 +189,35 @@ pub enum RaftNodeError {
     /// The node has stopped. [`RaftNode::stopped`] returns the reason.
     #[error("the node has stopped")]
     Stopped,
+}
+
+impl RaftNodeError {
+    /// Returns whether a restart will keep failing until an operator changes a setting, a file or the binary.
+    #[must_use]
+    pub fn needs_correction(&self) -> bool {
+        match self {
+            RaftNodeError::Launch(error) => error.needs_correction(),
+            RaftNodeError::Driver(error) => error.needs_correction(),
+            RaftNodeError::NodeIdZero
+            | RaftNodeError::PeerTwice(_)
+            | RaftNodeError::Port { .. }
+            | RaftNodeError::Name(_)
+            | RaftNodeError::Timing(_) => true,
+            RaftNodeError::Credentials(_)
+            | RaftNodeError::Endpoint(_)
+            | RaftNodeError::Cancelled
+            | RaftNodeError::Stopped => false,
+        }
+    }
+
+    /// Returns the exit code for a server that ends with this error, as `rivven-cluster run` chooses it.
+    ///
+    /// It is 78 (`EX_CONFIG`) if the error [needs a correction](Self::needs_correction), so that a supervisor can stop
+    /// restarting the server, and 1 otherwise.
+    #[must_use]
+    pub fn exit_code(&self) -> ExitCode {
+        if self.needs_correction() { ExitCode::from(78) } else { ExitCode::FAILURE }
+    }
 }
 
 /// A running cluster node, with a client for the whole cluster.
@@ -488,14 +518,15 @@ impl RaftNode {
 
     /// Shuts the node down gracefully, and waits until it has stopped.
     ///
-    /// The node spends up to two seconds transferring its leaderships. It remains a member of the cluster. Its
-    /// [client](Self::client) is closed, including all clones.
+    /// Its [client](Self::client), including all clones, completes the writes in flight and is closed. The node then
+    /// answers the commands that it has accepted, and spends up to two seconds transferring its leaderships. It remains a
+    /// member of the cluster.
     ///
     /// # Errors
     ///
     /// Returns [`RaftNodeError::Driver`] with the reason if the node had already stopped by itself.
     pub async fn shutdown(mut self) -> Result<(), RaftNodeError> {
-        self.client.close();
+        self.client.close_gracefully().await;
         self.running.handle.shutdown().await;
         self.stopped().await
     }

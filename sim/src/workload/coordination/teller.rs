@@ -12,8 +12,8 @@ use crate::checkers::Rule;
 use crate::faults::Window;
 use crate::observe::coverage::Mark;
 use crate::scenario::conditions::{Program, Traffic};
-use crate::workload::app::probe;
 use crate::workload::ledger::{Command, Encoding, Ledger, Query};
+use crate::workload::recorded::{poison, probe};
 use crate::workload::stage::{Act, Actor, Phase};
 
 /// Interval between the commands that trigger a defect.
@@ -80,5 +80,33 @@ pub(in crate::workload) async fn probe_results(actor: Actor, window: Window) {
     while actor.millis_elapsed() < window.ends {
         let _ = client.propose(probe()).await;
         sleep(INTERVAL).await;
+    }
+    // The node may have passed its state on in a snapshot.
+    let repair = || async { client.typed::<Ledger<2>>().apply(&Command::Scribble(0)).await };
+    while actor.shape().diverges_silently && !actor.is_over() && repair().await.is_err() {
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Sends the command that makes the state machines fail.
+pub(in crate::workload) async fn send_poison(actor: Actor, window: Window) {
+    let client = actor.open(Caller::Client);
+    actor.wait_until(window.begins).await;
+    let _ = client.propose(poison()).await;
+}
+
+/// Sends commands without a session while nodes shut down gracefully. None may be lost with its connection.
+pub(in crate::workload) async fn write_through_restarts(actor: Actor) {
+    let client = actor.open(Caller::Client);
+    actor.before(Phase::Quorum, core::future::pending::<()>()).await;
+    while actor.works_on(Traffic::Log) {
+        if let Err(ClientError::Unknown(reason)) = client.propose(probe()).await
+            && reason.contains("the node is shutting down")
+            && actor.phase() > Phase::Quorum
+        {
+            actor
+                .report(Act::Violated(Rule::Procedures, format!("a write has an unknown outcome: {reason}")));
+        }
+        actor.pause(1, 10).await;
     }
 }

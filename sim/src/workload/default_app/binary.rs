@@ -1,9 +1,13 @@
 //! The state machines of the binaries that a simulated node can run, as one type.
 
+use core::time::Duration;
+
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{KeyValue, WithMap};
-use rivven_cluster::state_machine::{Context, Decoded, Decoder, Frozen, RestoreError, Rules, StateMachine};
+use rivven_cluster::state_machine::{
+    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine,
+};
 use rivven_cluster::{Replicated, Typed};
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +74,26 @@ impl StateMachine for Binary {
 
     fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
         each!(self, machine => machine.apply_in(context, command))
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        each!(self, machine => machine.next_deadline())
+    }
+
+    fn deadline_reached(&mut self, context: &Context) {
+        each!(self, machine => machine.deadline_reached(context));
+    }
+
+    fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
+        each!(self, machine => machine.try_apply(context, command))
+    }
+
+    fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
+        each!(self, machine => machine.query_in(context, query))
+    }
+
+    fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
+        each!(self, machine => machine.freeze_query(context, query))
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {

@@ -60,6 +60,8 @@ pub(super) enum Event {
     Version { node: u64 },
     /// A node has finished the work of its last step.
     Worked { node: u64, process: u64 },
+    /// The executor of a node has carried out its order, for at most `count` entries or queries.
+    Executed { node: u64, process: u64, count: u64 },
     /// The leader receives the next commands of the backlog.
     Flood,
     /// The flight recordings of the nodes are replayed.
@@ -83,6 +85,7 @@ impl Event {
             | Event::LinkLost { node, process, .. }
             | Event::WriteDone { node, process, .. }
             | Event::Input { node, process, .. }
+            | Event::Executed { node, process, .. }
             | Event::Tidy { node, process }
             | Event::Room { node, process }
             | Event::Wall { node, process }

@@ -45,6 +45,10 @@ impl<A: Application> World<A> {
             if let Some(what) = machine.state_machine().end_step() {
                 self.checkers.broken(Rule::Divergence, format!("node {id} {what}"));
             }
+            if machine.state_machine().has_blocked() {
+                self.checkers
+                    .broken(Rule::Resources, format!("node {id} calls its state machine on its own task"));
+            }
             self.checkers.ends_step(id, machine, host.clock.local(self.now));
         }
         if outputs > 0 || self.now >= host.judged_at + JUDGED_AFTER {

@@ -16,7 +16,7 @@ use crate::reachable;
 use crate::runtime::choice::Draw;
 use crate::scenario::shape::Store;
 use crate::storage::block_device::{Cut, DiskFaults};
-use crate::workload::app::{Application, Recorded};
+use crate::workload::app::Application;
 use crate::world::disk::{Ended, has_forgotten};
 use crate::world::identities::owner;
 use crate::world::names::Address;
@@ -52,13 +52,7 @@ impl<A: Application> World<A> {
         let config = self.roster.config(installed, features, self.names, gossips_at);
         let peers = config.peers.iter().map(Address::of).collect();
         let seed = self.seed.child("node", node * 10_000 + number);
-        let machine = match self.host(node).is_impostor.then(|| self.app.impostor()).flatten() {
-            Some(impostor) => Recorded::new(impostor, false),
-            None => {
-                let hides_size = self.scenario.seed.is_multiple_of(3);
-                Recorded::new(self.app.machine_of(release), self.is_watched).hiding_size(hides_size)
-            }
-        };
+        let machine = self.new_machine(node, release);
         let host = self.host(node);
         host.clock.restart(now);
         host.features = features;
@@ -73,6 +67,7 @@ impl<A: Application> World<A> {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
                 self.checkers.executed(&self.app, self.roster.id(node), &process.take_executed());
                 self.host(node).process = Some(process);
+                self.update_machines();
                 self.has_started(node, peers);
             }
             // A snapshot from before the first rules shows only that the program cannot decode it.
@@ -190,6 +185,7 @@ impl<A: Application> World<A> {
             Halt::Removed => self.roster.retire(node),
             Halt::OtherRules(_) if self.host(node).is_impostor => self.rejects_impostor(node),
             Halt::OtherRules(error) => self.lacks_rules(node, error),
+            Halt::StateMachineFailed(failure) => self.machine_has_failed(node, failure),
             _ => {}
         }
         self.start_within(node, 100, 1000);

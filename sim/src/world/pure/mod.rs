@@ -34,6 +34,7 @@ mod host;
 mod judge;
 mod lifecycle;
 mod links;
+mod machines;
 mod network;
 mod nodes;
 mod operations;
@@ -412,6 +413,7 @@ impl<A: Application> World<A> {
             Event::Programs => self.run_programs(),
             Event::Version { node } => self.change_version(node),
             Event::Worked { node, process } => self.has_worked(node, process),
+            Event::Executed { node, count, .. } => self.execute(node, count),
             Event::Flood => self.flood(),
             Event::Flights => self.replay_flights(),
             Event::Phase => self.end_phase(),

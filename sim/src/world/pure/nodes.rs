@@ -34,6 +34,18 @@ impl<A: Application> World<A> {
         if !host.is_batching && host.process.is_some() {
             self.fire_due(node);
             self.drain(node);
+            self.repeat_queries(node);
+        }
+    }
+
+    /// Passes the queries that wait no longer to their node again, as the production driver does.
+    fn repeat_queries(&mut self, node: u64) {
+        let host = self.host(node);
+        let process = host.process.as_mut().filter(|_| host.waiting.is_none());
+        let due = process.map(Process::take_due_queries).unwrap_or_default();
+        if !due.is_empty() {
+            due.into_iter().for_each(|input| self.feed(node, input));
+            self.drain(node);
         }
     }
 
@@ -78,8 +90,8 @@ impl<A: Application> World<A> {
             undelivered.retain(|other| *other != peer);
             self.feed(node, Input::Unreachable(node_id(peer)));
         }
-        while let Some(result) = self.host(node).process.as_mut().and_then(Process::run_job) {
-            if matches!(result, Input::Read { .. } | Input::SnapshotBuilt(_)) {
+        while let Some((result, is_short)) = self.host(node).process.as_mut().and_then(Process::run_job) {
+            if is_short || matches!(result, Input::Read { .. } | Input::SnapshotBuilt(_)) {
                 self.finish_later(node, result);
             } else {
                 self.tell_result_later(node, result);
@@ -87,8 +99,9 @@ impl<A: Application> World<A> {
         }
         let host = &mut self.hosts[place(node)];
         let Some(process) = &mut host.process else { return };
-        let (released, effort) = (process.settled(host.clock.local(self.now)), process.take_effort());
-        released.into_iter().for_each(|(attempt, reply)| self.answer(attempt, reply));
+        process.settled(host.clock.local(self.now));
+        let effort = process.take_effort();
+        self.plan_execution(node);
         self.charge(node, effort);
         if self.is_watched {
             self.draw(node);
@@ -143,6 +156,9 @@ impl<A: Application> World<A> {
             }
             Output::Event(NodeEvent::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) => {
                 self.count_kind(FaultKind::Clone);
+            }
+            Output::Event(NodeEvent::SnapshotUnreadable { .. }) => {
+                self.count_effect(node, FaultKind::FailingRestore)
             }
             Output::Event(_) => {}
         }

@@ -52,6 +52,10 @@ impl<A: Application> World<A> {
                 self.checkers.splits(Duration::from_millis(window.ends.saturating_sub(RESOLVED)));
                 self.replace_disk(*node, &window);
             }
+            Fault::WrongFounder { .. } => {
+                let half = self.scenario.faults[place].ends / 2;
+                self.queue.push(self.now.max(half * MILLISECOND), Event::Operation { place });
+            }
             Fault::Clone { node } => self.clone_machine(*node),
             Fault::TwoNames => self.names.are_two = true,
             Fault::Relocation => {
@@ -87,6 +91,7 @@ impl<A: Application> World<A> {
                 self.end_process(self.roster.spare(), Cut::Killed);
                 self.roster.stop(self.roster.spare());
             }
+            Fault::WrongFounder { node, .. } => self.correct_founder(*node, window),
             Fault::SplitBrain { .. } => self.is_over = self.effects.had(window.id),
             Fault::TwoNames => self.names.are_two = false,
             Fault::Relocation => {
@@ -125,6 +130,7 @@ impl<A: Application> World<A> {
                 }
             }
             Fault::Decay => self.decay(place),
+            Fault::WrongFounder { node, .. } => self.restart_wrong_founder(*node),
             _ => {}
         }
     }

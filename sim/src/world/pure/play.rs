@@ -37,6 +37,7 @@ impl<A: Application> World<A> {
         self.trace.record(self.now, &record);
         self.network_faults.set(&window, begins);
         self.gossip_faults.set(&window, begins);
+        self.update_machines();
         if begins { self.begin(place, &window) } else { self.end(place, &window) }
     }
 
@@ -56,8 +57,9 @@ impl<A: Application> World<A> {
             Fault::Restart { node } => self.take_down(*node, window),
             Fault::WrongProgram { node } => self.install_impostor(*node),
             Fault::Divergence { node } => {
+                let silent = self.app.silent_command(*node).filter(|_| self.scenario.shape.diverges_silently);
                 if let Some(machine) = self.host(*node).process.as_ref().and_then(Process::node) {
-                    machine.state_machine().diverge();
+                    machine.state_machine().diverge(silent);
                     self.checkers.expect_divergence();
                 }
             }

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use rivven_cluster::driver::HeldQueries;
 use rivven_cluster::effort;
 use rivven_cluster::flight::{Reason, Ring, Tape};
-use rivven_cluster::id::{LogIndex, PartitionId, RequestId};
+use rivven_cluster::id::{PartitionId, RequestId};
 use rivven_cluster::machine::Machine;
 use rivven_cluster::node::{
-    BackgroundJob, Config, Durable, Halt, Image, Input, Node, Output, Peer, Reply, Request, StartError,
+    BackgroundJob, Config, Durable, Halt, Image, Input, Node, Output, Peer, Request, StartError,
 };
 use rivven_cluster::raft::{Indexes, Membership, SoftState};
 use rivven_cluster::rng::Seed;
@@ -45,7 +45,10 @@ pub(super) struct Process<M> {
     /// Clients that wait for an answer, by request.
     pub(super) requests: BTreeMap<RequestId, (Attempt, Option<Claim>)>,
     /// Watches that the driver holds back.
-    held: HeldQueries<Attempt>,
+    held: HeldQueries,
+    /// Whether the state machine runs off the node's task, and whether the end of its order is scheduled.
+    is_offloaded: bool,
+    is_executing: bool,
     /// End of a graceful shutdown at the latest, in the world's time.
     pub(super) leaves_by: Option<u64>,
     /// Time at which the store does its maintenance, unless another write comes first.
@@ -79,8 +82,17 @@ pub(super) struct Start {
 impl<M: StateMachine> Process<M> {
     /// Starts a process.
     pub(super) fn start(number: u64, start: Start, machine: Recorded<M>) -> Result<Process<M>, StartError> {
-        let node = Node::start(start.config, start.seed, start.durable, machine, start.now)?;
-        Ok(Process { release: start.release, ..Process::new(number, Program::Present(Box::new(node))) })
+        let is_offloaded = !machine.runs_inline();
+        let mut node = Node::start(start.config, start.seed, start.durable, machine, start.now)?;
+        HeldQueries::default().attach(&mut node);
+        if is_offloaded {
+            node.defer_calls();
+        }
+        Ok(Process {
+            release: start.release,
+            is_offloaded,
+            ..Process::new(number, Program::Present(Box::new(node)))
+        })
     }
 
     /// Takes over a process that runs an earlier release.
@@ -97,6 +109,8 @@ impl<M: StateMachine> Process<M> {
             ring: None,
             requests: BTreeMap::new(),
             held: HeldQueries::default(),
+            is_offloaded: false,
+            is_executing: false,
             leaves_by: None,
             tidies_at: None,
             last_request: RequestId::default(),
@@ -112,7 +126,8 @@ impl<M: StateMachine> Process<M> {
     /// Returns an equal process. Returns `None` if its node has halted, or runs an earlier release.
     pub(super) fn fork<A: Application<Machine = M>>(&self, app: &A, is_watched: bool) -> Option<Process<M>> {
         let node = self.node()?;
-        let node = node.image()?.restore(same_machine(node, app.machine_of(self.release), is_watched));
+        let mut node = node.image()?.restore(same_machine(node, app.machine_of(self.release), is_watched));
+        self.held.attach(&mut node);
         Some(Process {
             release: self.release,
             effort: self.effort,
@@ -121,6 +136,8 @@ impl<M: StateMachine> Process<M> {
             ring: None,
             requests: self.requests.clone(),
             held: self.held.clone(),
+            is_offloaded: self.is_offloaded,
+            is_executing: self.is_executing,
             leaves_by: self.leaves_by,
             tidies_at: self.tidies_at,
             last_request: self.last_request,
@@ -141,6 +158,7 @@ impl<M: StateMachine> Process<M> {
         let written = codec::encode(&image);
         let image: Image = codec::decode_state(&written).expect("what was written can be read");
         **node = image.restore(same_machine(node, app.machine_of(self.release), is_watched));
+        self.held.attach(node);
         let again = node.image().expect("a restored node has nothing to say");
         assert_eq!(codec::encode(&again), written, "a restored node has the same image");
         written.len()
@@ -305,29 +323,46 @@ impl<M: StateMachine> Process<M> {
         output
     }
 
-    /// Records that the node has no further output. Returns the replies to the watches that are due.
-    pub(super) fn settled(&mut self, now: Instant) -> Vec<(Attempt, Reply)> {
-        let Program::Present(node) = &self.program else { return Vec::new() };
+    /// Records that the node has no further output.
+    pub(super) fn settled(&mut self, now: Instant) {
+        let Program::Present(node) = &mut self.program else { return };
         if let Some(ring) = &mut self.ring {
             ring.settled(node);
         }
-        self.held.settle(applied(node), node.state_machine(), now)
+        self.held.settle(node, now);
     }
 
-    /// Returns a reply with its receiver, unless it is that to a watch with nothing to report.
-    pub(super) fn hold(
-        &mut self,
-        reply: (RequestId, Reply),
-        attempt: Attempt,
-        now: Instant,
-    ) -> Option<(Attempt, Reply)> {
-        let Program::Present(node) = &self.program else { return Some((attempt, reply.1)) };
-        self.held.reply(reply, attempt, (applied(node), node.state_machine()), now)
+    /// Returns whether a reply is only a placeholder for that to a query that waits.
+    pub(super) fn holds(&mut self, id: RequestId, now: Instant) -> bool {
+        let Program::Present(node) = &mut self.program else { return false };
+        self.held.holds(id, node, now)
+    }
+
+    /// Returns the inputs that repeat the queries which wait no longer.
+    pub(super) fn take_due_queries(&mut self) -> Vec<Input> {
+        self.held.take_due()
+    }
+
+    /// Begins the node's new order for its executor, if it has one. Returns the number of entries that wait for it.
+    pub(super) fn begin_order(&mut self) -> Option<u64> {
+        let node = self.node().filter(|_| self.is_offloaded && !self.is_executing)?;
+        let backlog = |indexes: Indexes| indexes.commit.value().saturating_sub(indexes.applied.value());
+        let backlog = if node.pending_order()? { node.indexes().map_or(0, backlog) } else { 0 };
+        self.is_executing = true;
+        Some(backlog)
+    }
+
+    /// Carries that order out, for at most `count` entries or queries. Returns the result for the node.
+    pub(super) fn execute(&mut self, count: u64) -> Option<Input> {
+        let Program::Present(node) = &mut self.program else { return None };
+        self.is_executing = false;
+        let mut further = 1..count;
+        node.execute(|| further.next().is_some())
     }
 
     /// Returns all clients that wait for a reply.
     pub(super) fn callers(&self) -> impl Iterator<Item = Attempt> {
-        self.requests.values().map(|(attempt, _)| *attempt).chain(self.held.callers().copied())
+        self.requests.values().map(|(attempt, _)| *attempt)
     }
 
     /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
@@ -345,11 +380,14 @@ impl<M: StateMachine> Process<M> {
         self.work(Node::take_job).map(Frozen::write)
     }
 
-    /// Runs the next background job of the node. Returns its result, which the node receives later.
-    pub(super) fn run_job(&mut self) -> Option<Input> {
+    /// Runs the next background job of the node. Returns its result, which the node receives later, and whether that is soon.
+    pub(super) fn run_job(&mut self) -> Option<(Input, bool)> {
+        let run = |job: BackgroundJob| (job.uses_copy(), job.run());
         match &mut self.program {
-            Program::Present(_) => self.work(Node::take_background_job).map(BackgroundJob::run),
-            Program::Released(released) => released.1.results.pop_front(),
+            Program::Present(_) => {
+                self.work(Node::take_background_job).map(run).map(|(is_short, result)| (result, is_short))
+            }
+            Program::Released(released) => released.1.results.pop_front().map(|result| (result, false)),
         }
     }
 
@@ -358,7 +396,9 @@ impl<M: StateMachine> Process<M> {
         let Program::Present(node) = &mut self.program else { return T::default() };
         // Discard the work that other nodes have counted on this thread.
         let _ = effort::take();
+        node.state_machine().update(|condition| condition.is_on_task = true);
         let done = work(node);
+        node.state_machine().update(|condition| condition.is_on_task = false);
         self.effort += effort::take();
         done
     }
@@ -372,9 +412,6 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn admit(&mut self, attempt: Attempt, request: &Request) -> RequestId {
         self.last_request = self.last_request.next();
         self.requests.insert(self.last_request, (attempt, Claim::of(request)));
-        if let Program::Present(node) = &self.program {
-            self.held.note(self.last_request, request, node.state_machine());
-        }
         self.last_request
     }
 
@@ -388,13 +425,9 @@ impl<M: StateMachine> Process<M> {
 
 /// Brings a new state machine into the state of the one in `node`.
 fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M, is_watched: bool) -> Recorded<M> {
-    let mut machine = Recorded::new(new, is_watched).with_records_of(node.state_machine());
+    let mut machine = Recorded::new(new, is_watched);
     let state = node.state_machine().snapshot();
     let version = node.rules_in_force().map_or(1, |rules| rules.version);
     machine.restore_as(version, &state).expect("a state machine reads what it has written");
-    machine
-}
-
-fn applied<M: StateMachine>(node: &Node<M>) -> LogIndex {
-    node.indexes().map(|indexes| indexes.applied).unwrap_or_default()
+    machine.with_records_of(node.state_machine())
 }

@@ -139,15 +139,16 @@ impl<A: Application> World<A> {
         let (at, key) = (self.now, self.roster.id(node));
         let host = &mut self.hosts[super::place(node)];
         let Some(process) = &mut host.process else { return };
+        if process.holds(id, host.clock.local(at)) {
+            return;
+        }
         let Some((attempt, claim)) = process.requests.remove(&id) else { return };
         if let Some(answer) =
             claim.filter(|_| self.is_watched).and_then(|claim| claim.with_reply(attempt, &reply))
         {
             self.checkers.told(key, answer);
         }
-        if let Some((attempt, reply)) = process.hold((id, reply), attempt, host.clock.local(at)) {
-            self.answer(attempt, reply);
-        }
+        self.answer(attempt, reply);
     }
 
     /// Sends a reply to the client that waits for it.

@@ -108,6 +108,15 @@ impl Disk for SimDisk {
     }
 
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
+        if job.uses_state_machine() || job.uses_copy() {
+            // The probe waits for the state machine after each step, on the same thread. So only the result is delayed.
+            let mut further = 1..self.latency.between(1, 100);
+            let (result, takes) = (job.run_while(|| further.next().is_some()), self.latency.below(2000));
+            return Box::pin(async move {
+                sleep(Duration::from_micros(takes)).await;
+                result
+            });
+        }
         let takes = Duration::from_millis(self.latency.below(2000));
         Box::pin(async move {
             sleep(takes).await;

@@ -171,7 +171,14 @@ where
     let (seams, own_client) = (listen(PORT, seed)?, listen(0, seed.child("client", 0))?);
     let recording = shared.recordings.is_some().then(|| {
         let (config, durable, started) = (config.clone(), durable.clone(), hardware.clock.now());
-        Recording { config, seed: seed.child("node", 0), durable, started, steps: Vec::new() }
+        Recording {
+            config,
+            seed: seed.child("node", 0),
+            durable,
+            started,
+            is_offloaded: shared.shape.offloads,
+            steps: Vec::new(),
+        }
     });
     let storage = SimDisk::new(host, &shared, Arc::clone(&hardware.disk), seed.stream("disk latency", 0));
     let parts = Parts { seams, gossip, storage, durable, clock: hardware.clock.clone() };
@@ -182,6 +189,7 @@ where
     let release = lock(&shared.roster).release(host, sim_nanos() / 1_000_000);
     let (machine, probe) =
         (Recorded::new(shared.app.machine_of(release), true), Probe::new(host, shared.clone(), recording));
+    machine.update(|condition| condition.is_offloaded = shared.shape.offloads);
     let turnstile = hardware.turnstile.clone();
     let spawn = move |driver| tokio::spawn(turnstile.guard(driver));
     let node = RaftNode::start_simulated(builder, (parts, own_client), spawn, machine, probe).await;
@@ -238,7 +246,7 @@ fn exit_of<A>(shared: &Shared<A>, host: u64, error: RaftNodeError) -> Exit {
             _ => return Exit::Refused(text),
         },
         RaftNodeError::Driver(DriverError::Halted(Halt::Removed)) => return Exit::Removed,
-        RaftNodeError::Driver(DriverError::Halted(_)) => {}
+        RaftNodeError::Driver(DriverError::Halted(halt)) if !matches!(halt, Halt::StateMachineFailed(_)) => {}
         _ => checkers.broken(Rule::Invariant, format!("node {}: {text}", roster.id(host))),
     }
     Exit::Failed(text)

@@ -116,7 +116,9 @@ impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
             lock(&self.shared.marks).observe_metadata(node.metadata());
         }
         checkers.examine(self.node, node);
-        if let Some(indexes) = node.indexes().filter(|_| self.shared.stage.phase() >= Phase::Over) {
+        // While an order is in progress, the state is ahead of the applied index.
+        let is_final = self.shared.stage.phase() >= Phase::Over && node.pending_order().is_none();
+        if let Some(indexes) = node.indexes().filter(|_| is_final) {
             let mut states = lock(&self.shared.states);
             if states.get(&self.node).is_none_or(|(applied, _)| *applied != indexes.applied) {
                 states.insert(self.node, (indexes.applied, node.state_machine().snapshot()));

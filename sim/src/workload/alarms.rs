@@ -1,0 +1,69 @@
+//! The timers of the built-in application, which also check when they are called.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use rivven_cluster::session::TIMERS;
+use rivven_cluster::state_machine::Context;
+use serde::{Deserialize, Serialize};
+
+/// Number of alarms that ring in one call. The others need further calls.
+const AT_ONCE: usize = 2;
+/// Number of commands, each a second after the last, that may find the same alarm overdue.
+const OVERTAKEN_MAX: u64 = 3;
+
+/// Alarms that clients have set.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Alarms {
+    pending: BTreeSet<Duration>,
+    /// Sum of the log indexes at which alarms have rung. It differs between nodes that were called at other ones.
+    rung: u64,
+    /// Cluster time of the last alarm that was set or has rung.
+    pub(super) latest: Duration,
+    /// Number of commands that have found the first alarm overdue, and the time of the last one.
+    overtaken: (u64, Duration),
+    has_rung_early: bool,
+}
+
+impl Alarms {
+    pub(super) fn set(&mut self, context: &Context, delay: Duration) {
+        self.latest = context.time;
+        self.pending.insert(context.time + delay);
+    }
+
+    pub(super) fn next(&self) -> Option<Duration> {
+        self.pending.first().copied()
+    }
+
+    pub(super) fn ring(&mut self, context: &Context) {
+        let is_due = |alarms: &Alarms| alarms.next().is_some_and(|next| next <= context.time);
+        self.has_rung_early |= !is_due(self);
+        (self.latest, self.overtaken.0) = (context.time, 0);
+        for _ in 0..AT_ONCE {
+            if is_due(self) {
+                self.pending.pop_first();
+                self.rung = self.rung.wrapping_add(context.index.value());
+            }
+        }
+    }
+
+    /// Notes the time of a command.
+    pub(super) fn note_command(&mut self, context: &Context) {
+        let (count, last) = self.overtaken;
+        let is_overdue =
+            context.feature_level >= TIMERS && self.next().is_some_and(|next| next < context.time);
+        if is_overdue && context.time >= last + Duration::from_secs(1) {
+            self.overtaken = (count + 1, context.time);
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        if self.has_rung_early {
+            return Err("a timer has fired before its deadline".to_owned());
+        }
+        let overdue = self.next().filter(|_| self.overtaken.0 > OVERTAKEN_MAX);
+        overdue.map_or(Ok(()), |next| {
+            Err(format!("the timer for {next:?} has not fired by {:?}", self.overtaken.1))
+        })
+    }
+}

@@ -1,0 +1,342 @@
+//! The wrapper around an application's state machine: it records calls for the checkers, and injects faults.
+
+use core::time::Duration;
+use std::cell::{Cell, RefCell};
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::Command;
+use rivven_cluster::state_machine::{
+    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine,
+};
+
+use super::marks::Marks;
+use super::ticket::Ticket;
+
+/// Message with which a state machine fails while a fault lasts.
+pub(crate) const INJECTED: &str = "an injected fault";
+
+/// The faults of a state machine, and the thread that may call it.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Condition {
+    /// Whether it fails at the [`poison`].
+    pub(crate) is_poisoned: bool,
+    pub(crate) fails_to_restore: bool,
+    /// Whether it runs off the node's task.
+    pub(crate) is_offloaded: bool,
+    /// Whether the node's task is running.
+    pub(crate) is_on_task: bool,
+    /// Whether the node's task has made a call that it must leave to the executor.
+    has_blocked: bool,
+}
+
+/// Returns the command at which a state machine fails during the fault `poison`.
+pub(crate) fn poison() -> Bytes {
+    Command::Get { key: Bytes::from_static(b"poison") }.encode()
+}
+
+/// A state machine that removes tickets, and records its calls for the checkers.
+pub struct Recorded<M> {
+    machine: M,
+    /// Applied commands, or `None` if recording is off.
+    executed: Option<RefCell<Vec<Executed>>>,
+    ended: RefCell<Vec<SessionEnd>>,
+    /// Number of wrong results for the [`probe`], once the fault `divergence` has begun.
+    wrong_results: Cell<Option<u64>>,
+    /// Whether it behaves like a state machine that does not know its size.
+    hides_size: bool,
+    marks: Cell<Marks>,
+    condition: Cell<Condition>,
+    /// Command that is applied in addition to the [`probe`], instead of a wrong result.
+    silent: RefCell<Option<Bytes>>,
+}
+
+/// Returns the command for which a node with the fault `divergence` returns a wrong result. No client depends on it.
+pub(crate) fn probe() -> Bytes {
+    Command::Get { key: Bytes::from_static(b"divergence") }.encode()
+}
+
+/// A command that a state machine has applied.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Executed {
+    /// Index of the command in the log.
+    pub index: LogIndex,
+    /// The state machine version under which the command was applied.
+    pub version: u16,
+    /// The command, with its ticket.
+    pub command: Bytes,
+    /// The result that the state machine returned.
+    pub answer: Bytes,
+}
+
+/// The end of a client session, as reported to a state machine.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub struct SessionEnd {
+    /// ID of the session.
+    pub session: LogIndex,
+    /// Index of the entry that ended it.
+    pub index: LogIndex,
+}
+
+impl<M> Recorded<M> {
+    /// Wraps a state machine. Calls are recorded only if `is_watched` is true.
+    pub fn new(machine: M, is_watched: bool) -> Recorded<M> {
+        let (ended, wrong_results, hides_size, marks, condition, silent) = Default::default();
+        Recorded {
+            machine,
+            executed: is_watched.then(RefCell::default),
+            ended,
+            wrong_results,
+            hides_size,
+            marks,
+            condition,
+            silent,
+        }
+    }
+
+    /// Returns the state machine of the application.
+    pub fn machine(&self) -> &M {
+        &self.machine
+    }
+
+    /// Copies from `other` the recorded calls that the checkers have not yet taken.
+    #[must_use]
+    pub fn with_records_of(self, other: &Recorded<M>) -> Recorded<M> {
+        let (executed, ended) = (other.executed.clone(), other.ended.clone());
+        let (wrong_results, marks) = (other.wrong_results.clone(), other.marks.clone());
+        Recorded {
+            machine: self.machine,
+            executed,
+            ended,
+            wrong_results,
+            hides_size: other.hides_size,
+            marks,
+            condition: other.condition.clone(),
+            silent: other.silent.clone(),
+        }
+    }
+
+    /// Sets whether it behaves like a state machine that does not know its size.
+    pub(crate) fn hiding_size(self, hides_size: bool) -> Recorded<M> {
+        Recorded { hides_size, ..self }
+    }
+
+    /// Changes its faults, or the thread that calls it.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Condition)) {
+        let mut condition = self.condition.get();
+        change(&mut condition);
+        self.condition.set(condition);
+    }
+
+    /// Returns whether the node's task has made a call that can take long, although it has an executor.
+    pub(crate) fn has_blocked(&self) -> bool {
+        self.condition.get().has_blocked
+    }
+
+    fn note_slow_call(&self) {
+        self.update(|condition| condition.has_blocked |= condition.is_offloaded && condition.is_on_task);
+    }
+
+    /// Ends a step of the node. Describes a mistake in its comparisons, if it has made one.
+    pub(crate) fn end_step(&self) -> Option<&'static str> {
+        self.marks.update(Marks::passed);
+        self.marks.get().fault
+    }
+
+    /// Returns the commands that were applied since the last call.
+    pub fn take_executed(&self) -> Vec<Executed> {
+        self.executed.as_ref().map(RefCell::take).unwrap_or_default()
+    }
+
+    /// Returns the sessions that have ended since the last call.
+    pub fn take_ended(&self) -> Vec<SessionEnd> {
+        self.ended.take()
+    }
+
+    /// Begins to return wrong results for the [`probe`], or to apply a `silent` command with it.
+    pub(crate) fn diverge(&self, silent: Option<Bytes>) {
+        self.silent.replace(silent);
+        self.wrong_results.set(Some(0));
+    }
+
+    /// Returns correct results again. Returns the number of wrong ones.
+    pub(crate) fn converge(&self) -> u64 {
+        self.wrong_results.take().unwrap_or_default()
+    }
+}
+
+impl<M: StateMachine> StateMachine for Recorded<M> {
+    fn rules(&self) -> Rules {
+        self.machine.rules()
+    }
+
+    fn raised(&mut self, context: &Context) {
+        self.machine.raised(context);
+    }
+
+    fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
+        self.apply_in(&Context::new(index, 1), command)
+    }
+
+    fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
+        self.try_apply(context, command).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Passes on a command without its ticket, and records it.
+    fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
+        self.note_slow_call();
+        if self.condition.get().is_poisoned && command == poison() {
+            if context.index.value().is_multiple_of(2) {
+                return Err(ApplyError::new(INJECTED));
+            }
+            // Unlike `panic!`, this prints nothing.
+            std::panic::resume_unwind(Box::new(INJECTED));
+        }
+        let answer =
+            self.machine.try_apply(context, Ticket::unwrap(command).map_or(command, |(_, bare)| bare))?;
+        if let Some(executed) = &self.executed {
+            let (index, version, command) = (context.index, context.version, Bytes::copy_from_slice(command));
+            executed.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
+        }
+        let Some(count) = self.wrong_results.get().filter(|_| command == probe()) else { return Ok(answer) };
+        self.wrong_results.set(Some(count + 1));
+        match self.silent.get_mut() {
+            Some(silent) => self.machine.try_apply(context, silent).map(|_| answer),
+            None => Ok(Bytes::from_static(b"wrong")),
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.machine.next_deadline()
+    }
+
+    fn deadline_reached(&mut self, context: &Context) {
+        self.machine.deadline_reached(context);
+    }
+
+    fn runs_inline(&self) -> bool {
+        !self.condition.get().is_offloaded
+    }
+
+    fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
+        self.note_slow_call();
+        self.machine.query_in(context, query)
+    }
+
+    fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
+        self.machine.freeze_query(context, query)
+    }
+
+    fn session_ended(&mut self, context: &Context, session: LogIndex) {
+        self.machine.session_ended(context, session);
+        if self.executed.is_some() {
+            self.ended.borrow_mut().push(SessionEnd { session, index: context.index });
+        }
+    }
+
+    fn recovered(&mut self, context: &Context) {
+        self.machine.recovered(context);
+    }
+
+    fn grows(&self, command: &[u8]) -> bool {
+        self.note_slow_call();
+        self.machine.grows(Ticket::unwrap(command).map_or(command, |(_, bare)| bare))
+    }
+
+    fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
+        self.machine.waits_for(query)
+    }
+
+    fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
+        self.machine.query_again(query, seen)
+    }
+
+    fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
+        self.machine.changed_keys(after)
+    }
+
+    fn query(&self, query: &[u8]) -> Bytes {
+        self.machine.query(query)
+    }
+
+    fn snapshot(&self) -> Bytes {
+        let state = self.machine.snapshot();
+        self.marks.update(|marks| marks.encoded(state.len()));
+        state
+    }
+
+    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
+        self.note_slow_call();
+        let is_larger = self.machine.is_larger_than(bytes).filter(|_| !self.hides_size);
+        self.marks.update(|marks| marks.asked(bytes, is_larger));
+        is_larger
+    }
+
+    fn verifier(&self) -> Option<Decoder> {
+        self.machine.verifier()
+    }
+
+    fn freeze(&self) -> Frozen {
+        self.note_slow_call();
+        self.machine.freeze()
+    }
+
+    fn decoder(&self) -> Option<Decoder> {
+        self.machine.decoder()
+    }
+
+    fn exchange(&mut self, decoded: &mut Decoded) -> bool {
+        !self.condition.get().fails_to_restore && self.machine.exchange(decoded)
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.machine.restore(snapshot)
+    }
+
+    fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.note_slow_call();
+        if self.condition.get().fails_to_restore {
+            return Err(RestoreError(INJECTED.to_owned()));
+        }
+        self.machine.restore_as(version, snapshot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::kv::{
+        Answer, Changes, KeyValue, Operation, Query, Range, TRANSACTIONS, Transaction, decode_answer,
+    };
+
+    use super::*;
+
+    #[test]
+    fn the_state_machine_sees_commands_without_tickets() {
+        let mut recorded = Recorded::new(KeyValue::default(), true);
+        let command = Command::Put { key: Bytes::from("k"), value: Bytes::from("v") }.encode();
+        let ticketed = Ticket { client: 3, operation: 9 }.wrap(&command);
+        let answer = recorded.apply(LogIndex::new(2), &ticketed);
+        assert_eq!(Answer::decode(&answer), Ok(Answer::Stored));
+        let executed = recorded.take_executed();
+        let expected = Executed { index: LogIndex::new(2), version: 1, command: ticketed.clone(), answer };
+        assert_eq!(executed, [expected]);
+        assert_eq!(recorded.take_executed(), []);
+        assert_eq!(Ticket::unwrap(&ticketed), Some((Ticket { client: 3, operation: 9 }, &command[..])));
+    }
+
+    #[test]
+    fn the_state_machine_learns_of_sessions_and_answers_watches() {
+        let mut recorded = Recorded::new(KeyValue::default(), true);
+        let (session, range) = (LogIndex::new(2), Range::key("k"));
+        let mut context = Context::new(LogIndex::new(3), TRANSACTIONS);
+        context.session = Some(session);
+        recorded.apply_in(&context, &Transaction::new().then(Operation::hold("k", "v")).encode());
+        let watch = Query::Watch { range, after: context.index }.encode();
+        assert_eq!(recorded.waits_for(&watch), Some(Bytes::from("k")));
+        recorded.session_ended(&Context::new(LogIndex::new(4), TRANSACTIONS), session);
+        assert_eq!(recorded.take_ended(), [SessionEnd { session, index: LogIndex::new(4) }]);
+        assert_eq!(recorded.changed_keys(context.index), Some(vec![Bytes::from("k")]));
+        let changes: Changes = decode_answer(&recorded.query_again(&watch, context.index)).unwrap().unwrap();
+        assert_eq!(changes.changes.len(), 1, "its key was deleted");
+    }
+}

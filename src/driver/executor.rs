@@ -1,0 +1,63 @@
+//! The thread on which a node's state machine runs.
+
+use core::time::Duration;
+use std::sync::mpsc;
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::node::{BackgroundJob, Input};
+
+/// Time after which a job ends its batch, so that the first callers get their answers.
+const SLICE: Duration = Duration::from_millis(10);
+/// Size of the thread's stack in bytes. It is that of a main thread, where a state machine may have run before.
+const STACK_BYTES: usize = 8 * 1024 * 1024;
+/// Maximum time for which a node that stops waits for its state machine.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A thread that runs one job after the other.
+pub(super) struct ExecutorThread {
+    jobs: mpsc::Sender<(BackgroundJob, oneshot::Sender<Input>)>,
+    /// Closes when the thread has ended.
+    gone: oneshot::Receiver<()>,
+}
+
+impl ExecutorThread {
+    /// Starts the thread. The state machine finds the runtime and the span of its node there.
+    #[expect(clippy::disallowed_types, reason = "a slice ends in real time")]
+    pub(super) fn start() -> std::io::Result<ExecutorThread> {
+        let (jobs, inbox) = mpsc::channel::<(BackgroundJob, oneshot::Sender<Input>)>();
+        let (alive, gone) = oneshot::channel::<()>();
+        let work = in_context(move || {
+            for (job, result) in inbox {
+                let began = std::time::Instant::now();
+                let _ = result.send(job.run_while(|| began.elapsed() < SLICE));
+            }
+            drop(alive);
+        });
+        std::thread::Builder::new().name("rivven machine".to_owned()).stack_size(STACK_BYTES).spawn(work)?;
+        Ok(ExecutorThread { jobs, gone })
+    }
+
+    /// Queues a job. `result` is dropped if the job cannot run.
+    pub(super) fn run(&self, job: BackgroundJob, result: oneshot::Sender<Input>) {
+        let _ = self.jobs.send((job, result));
+    }
+
+    /// Waits for the job in progress, so that the node can drop its state machine and release what that holds.
+    pub(super) async fn stop(self) {
+        drop(self.jobs);
+        if timeout(STOP_TIMEOUT, self.gone).await.is_err() {
+            tracing::warn!("the node stops while its state machine is still in a call");
+        }
+    }
+}
+
+/// Makes `work` run in the current tokio runtime and `tracing` span, on whichever thread.
+pub(super) fn in_context(work: impl FnOnce() + Send) -> impl FnOnce() + Send {
+    let (runtime, span) = (tokio::runtime::Handle::try_current().ok(), tracing::Span::current());
+    move || {
+        let _inside = runtime.as_ref().map(tokio::runtime::Handle::enter);
+        span.in_scope(work);
+    }
+}

@@ -1,0 +1,159 @@
+//! Audits: compares states that are too large to be hashed at each [mark](super::comparison), and measures them.
+//!
+//! ```text
+//!   leader: audit ─► log ─► all nodes: freeze the state ─► job: encode, verify, hash
+//!   leader: its own hash ─► log ─► each node compares it with its own
+//! ```
+//!
+//! An audit costs each node as much processor time as a snapshot, so the time between two grows with the state. A node
+//! skips an audit while it is still busy with the last one, or far behind. Audits need feature level [`TIMERS`].
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::Event;
+use super::background::{BackgroundJob, Work};
+use super::context::Context;
+use super::executor::calls;
+use super::extension::NodeRequest;
+use super::part::Part;
+use super::requests::origin::Origin;
+use super::snapshots::read_back;
+use crate::id::{LogIndex, NodeId};
+use crate::raft;
+use crate::session::{Note, TIMERS};
+use crate::time::Instant;
+
+/// Shortest time between two audits.
+const INTERVAL_MIN: Duration = Duration::from_secs(5);
+/// Bytes of state for each second between two audits. They then take about 1 % of a processor.
+const BYTES_PER_SECOND: u64 = 512 * 1024;
+/// Number of unapplied entries above which a node skips an audit.
+const BACKLOG_MAX: u64 = 4096;
+
+/// A leader, the versions that its binary supports, and its hash.
+pub(super) type Claim = (NodeId, (u16, u16), u64);
+
+/// The last audit in which this node has taken part.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Audit {
+    at: LogIndex,
+    is_running: bool,
+    ours: Option<u64>,
+    theirs: Option<Claim>,
+}
+
+/// The audits of this node, and the size of its state.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Audits {
+    last: Option<Audit>,
+    /// Time at which the last audit was appended or applied.
+    began: Option<Instant>,
+    /// Whether a mark since then has found the state too large.
+    is_wanted: bool,
+    /// Length of the state when it was last encoded, and the bytes of the commands since then.
+    size: (u64, u64),
+}
+
+/// Returns the size from which on a state is near the limit for snapshots.
+fn threshold(cx: &Context) -> u64 {
+    cx.config.limits.snapshot_state_bytes_max / 4 * 3
+}
+
+impl Audits {
+    /// Notes whether the state was hashed at a mark.
+    pub(super) fn note_mark(&mut self, is_hashed: bool) {
+        self.is_wanted = !is_hashed;
+    }
+
+    pub(super) fn note_command(&mut self, length: usize) {
+        self.size.1 = self.size.1.saturating_add(u64::try_from(length).unwrap_or(u64::MAX));
+    }
+
+    /// Notes the length of an encoded state, and warns if followers will soon refuse it.
+    pub(super) fn note_length(&mut self, cx: &mut Context, length: usize) {
+        let bytes = u64::try_from(length).unwrap_or(u64::MAX);
+        self.size = (bytes, 0);
+        if self.is_near_limit(cx) {
+            cx.event(Event::StateNearLimit { bytes, limit: cx.config.limits.snapshot_state_bytes_max });
+        }
+    }
+
+    /// Returns the length of the state when it was last encoded.
+    pub(super) fn state_bytes(&self) -> u64 {
+        self.size.0
+    }
+
+    pub(super) fn is_near_limit(&self, cx: &Context) -> bool {
+        self.size.0 >= threshold(cx)
+    }
+
+    /// Notes that an audit was applied. Returns whether this node takes part in it.
+    pub(super) fn note_audit(&mut self, cx: &Context) -> bool {
+        (self.began, self.is_wanted) = (Some(cx.now), false);
+        let backlog =
+            cx.indexes().map_or(0, |indexes| indexes.commit.value().saturating_sub(cx.applied.value()));
+        backlog <= BACKLOG_MAX && self.last.is_none_or(|last| !last.is_running)
+    }
+
+    /// Begins the job that hashes a copy of the state at the last applied entry.
+    pub(super) fn begin(&mut self, cx: &mut Context, copy: calls::Copy) {
+        self.last = Some(Audit { at: cx.applied, is_running: true, ours: None, theirs: None });
+        let version = cx.cluster_state.version();
+        let hash = move || {
+            let (frozen, verifier) = copy?;
+            let state = read_back::encode(|| frozen.write())?;
+            read_back::verify(verifier, version, &state).map(|()| (xxh3_64(&state), state.len()))
+        };
+        let failed = NodeRequest::Audited(None).into();
+        let work = Work::once(failed, move |_| NodeRequest::Audited(hash().ok()).into());
+        cx.jobs.background.push_back(BackgroundJob::new(Origin::Job.id(1), cx.config.id, work));
+    }
+
+    /// Notes the hash and the length of the state, if it could be read back. Returns the index of the audit.
+    pub(super) fn end(&mut self, cx: &mut Context, found: Option<(u64, usize)>) -> Option<LogIndex> {
+        let audit = self.last.as_mut().filter(|audit| audit.is_running)?;
+        (audit.is_running, audit.ours) = (false, found.map(|(hash, _)| hash));
+        let at = audit.at;
+        found.into_iter().for_each(|(_, length)| self.note_length(cx, length));
+        Some(at)
+    }
+
+    /// Notes the hash of a leader, if it is for the last audit.
+    pub(super) fn note_claim(&mut self, at: LogIndex, claim: Claim) {
+        if let Some(audit) = self.last.as_mut().filter(|audit| audit.at == at) {
+            audit.theirs = Some(claim);
+        }
+    }
+
+    /// Returns the last audit, if a leader has found another hash than this node.
+    pub(super) fn mismatch(&self) -> Option<(LogIndex, Claim)> {
+        let audit = self.last?;
+        let (ours, claim) = audit.ours.zip(audit.theirs)?;
+        (ours != claim.2).then_some((audit.at, claim))
+    }
+}
+
+impl Part for Audits {
+    /// Returns the time at which this leader appends an audit. That is sooner if the state may have come near its limit.
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        if !self.is_wanted || !cx.leads() || cx.metadata().feature_level() < TIMERS {
+            return None;
+        }
+        let (measured, written) = self.size;
+        let may_be_near = !self.is_near_limit(cx)
+            && written >= (threshold(cx) - measured).max(cx.config.limits.snapshot_state_bytes_max / 16);
+        let pause =
+            if may_be_near { Duration::ZERO } else { Duration::from_secs(measured / BYTES_PER_SECOND) };
+        Some(self.began.map_or(cx.now, |began| began + pause.max(INTERVAL_MIN)))
+    }
+
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.deadline(cx).is_some_and(|due| due <= cx.now) {
+            (self.began, self.is_wanted) = (Some(cx.now), false);
+            cx.handle_raft(raft::Input::Note(Note::Audit.seal(cx.cluster_time())));
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The calls that a node makes to its state machine, on whichever thread has it. None of them panics.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::effort;
+use crate::id::LogIndex;
+use crate::ledger::Effect;
+use crate::node::snapshots::read_back;
+use crate::state_machine::{
+    ApplyError, Context, Decoder, Frozen, QueryContext, RestoreError, StateMachine, catch_panic,
+};
+
+/// Changes the state. The error is the message of a failure, after which the state is undefined.
+pub(in crate::node) fn change(
+    machine: &mut impl StateMachine,
+    context: &Context,
+    effect: Effect<'_>,
+) -> Result<Bytes, String> {
+    let perform = || machine.recorded_change().map_or_else(|| effect.perform(context, machine), Ok);
+    catch_panic(perform)?.map_err(ApplyError::into_message)
+}
+
+/// What has changed in a state machine while it applied some entries.
+pub(in crate::node) struct Progress {
+    /// Its next deadline, or the message of a panic.
+    pub(in crate::node) deadline: Result<Option<Duration>, String>,
+    /// The keys that have changed, if they were wanted and are known.
+    pub(in crate::node) keys: Option<Vec<Bytes>>,
+}
+
+/// Asks for the next deadline, and for the keys that have changed after an index if there is one.
+pub(in crate::node) fn progress(machine: &impl StateMachine, after: Option<LogIndex>) -> Progress {
+    let keys = after.and_then(|after| catch_panic(|| machine.changed_keys(after)).ok()?);
+    Progress { deadline: catch_panic(|| machine.next_deadline()), keys }
+}
+
+/// What a driver does for the queries of its node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::node) struct Services {
+    /// It holds back queries that wait for a change.
+    pub(in crate::node) holds: bool,
+    /// It runs background jobs.
+    pub(in crate::node) runs_jobs: bool,
+}
+
+/// The result of a query.
+pub(in crate::node) enum Found {
+    /// Its answer.
+    Answer(Bytes),
+    /// It waits for a key with this prefix.
+    Waits(Bytes),
+    /// This work computes its answer.
+    Later(Frozen),
+    /// It panicked, with this message.
+    Panicked(String),
+}
+
+pub(in crate::node) fn query(
+    machine: &impl StateMachine,
+    context: &QueryContext,
+    query: &[u8],
+    services: Services,
+) -> Found {
+    let find = || {
+        let may_wait = services.holds && context.seen.is_none();
+        let waits = || may_wait.then(|| machine.waits_for(query))?.map(Found::Waits);
+        let later = || services.runs_jobs.then(|| machine.freeze_query(context, query))?.map(Found::Later);
+        waits().or_else(later).unwrap_or_else(|| Found::Answer(machine.query_in(context, query)))
+    };
+    catch_panic(find).unwrap_or_else(Found::Panicked)
+}
+
+/// Asks whether a command makes the state larger. One that makes the state machine panic counts as such.
+pub(in crate::node) fn grows(machine: &impl StateMachine, command: &[u8]) -> bool {
+    catch_panic(|| machine.grows(command)).unwrap_or(true)
+}
+
+/// The conditions under which a state is encoded and hashed at a mark.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::node) struct Examination {
+    pub(in crate::node) version: u16,
+    /// Size up to which the state is hashed, in bytes.
+    pub(in crate::node) bytes_max: usize,
+    /// Whether it is encoded if the state machine says that it is small.
+    pub(in crate::node) if_small: bool,
+    /// Whether it is encoded if the state machine does not know its size.
+    pub(in crate::node) if_unknown: bool,
+}
+
+/// What was found at a mark.
+pub(in crate::node) struct Examined {
+    /// Length of the state, if it was encoded.
+    pub(in crate::node) length: Option<usize>,
+    /// Hash of the state if it is small, or the reason why it cannot be read back.
+    pub(in crate::node) hash: Result<Option<u64>, RestoreError>,
+}
+
+pub(in crate::node) fn examine(machine: &impl StateMachine, examination: Examination) -> Examined {
+    let Examination { version, bytes_max, if_small, if_unknown } = examination;
+    let is_large = catch_panic(|| machine.is_larger_than(bytes_max)).unwrap_or_default();
+    let mut length = None;
+    if !is_large.map_or(if_unknown, |is_large| if_small && !is_large) {
+        return Examined { length, hash: Ok(None) };
+    }
+    let hash = read_back::encode(|| machine.snapshot()).and_then(|state| {
+        effort::spend(u64::try_from(state.len() / 1024).unwrap_or(u64::MAX));
+        length = Some(state.len());
+        if state.len() > bytes_max {
+            return Ok(None);
+        }
+        // A binary that fixes an unreadable format encodes this state differently, so only a readable state is hashed.
+        read_back::verify(verifier(machine), version, &state).map(|()| Some(xxh3_64(&state)))
+    });
+    Examined { length, hash }
+}
+
+/// A copy of a state, with the function that checks its encoding. The error is the message of a panic.
+pub(in crate::node) type Copy = Result<(Frozen, Option<Decoder>), RestoreError>;
+
+pub(in crate::node) fn freeze(machine: &impl StateMachine) -> Copy {
+    read_back::encode(|| machine.freeze()).map(|frozen| (frozen, verifier(machine)))
+}
+
+fn verifier(machine: &impl StateMachine) -> Option<Decoder> {
+    catch_panic(|| machine.verifier()).unwrap_or_default()
+}
+
+/// The reason why a state was not restored.
+pub(in crate::node) enum Unrestored {
+    /// The state is unchanged.
+    Error(RestoreError),
+    /// The state machine panicked with this message, so its state is undefined.
+    Panic(String),
+}
+
+/// Replaces the state. The initial snapshot of a cluster is unverified, and need not be readable if it equals the state.
+pub(in crate::node) fn restore(
+    machine: &mut impl StateMachine,
+    (version, state): (u16, &[u8]),
+    is_initial: bool,
+) -> Result<(), Unrestored> {
+    let restored = catch_panic(|| machine.restore_as(version, state)).map_err(Unrestored::Panic)?;
+    let is_present = || read_back::encode(|| machine.snapshot()).is_ok_and(|own| own == state);
+    restored.or_else(|error| if is_initial && is_present() { Ok(()) } else { Err(Unrestored::Error(error)) })
+}

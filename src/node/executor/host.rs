@@ -1,0 +1,242 @@
+//! The node's access to its state machine.
+//!
+//! Each method returns the next result of the last task if there is one, and otherwise calls the state machine. In both
+//! cases it passes the value to the flight recorder, in the form in which [`StandIn`](crate::flight::StandIn) expects it.
+
+use core::cell::OnceCell;
+use core::time::Duration;
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::calls::{self, Examination, Examined, Found, Services, Unrestored};
+use super::loan::{Lend, Shelf, lend};
+use super::task::{self, Results, Task};
+use crate::id::{LogIndex, RequestId};
+use crate::ledger::{ClusterState, Effect};
+use crate::node::background::Work;
+use crate::node::extension::encode;
+use crate::node::observed::{Said, StateMachineTap};
+use crate::state_machine::{Context, Decoded, Hashes, QueryContext, StateMachine, catch_panic};
+
+/// What a driver that holds back waiting queries has to know. No output of the node depends on it.
+#[cfg_attr(not(feature = "driver-core"), expect(dead_code, reason = "only the driver reads it"))]
+pub(crate) enum Signal {
+    /// This query waits for a key with this prefix. The node's reply to it is only a placeholder.
+    Waits { id: RequestId, query: Bytes, prefix: Bytes },
+    /// These keys have changed after an index. `None` stands for all keys.
+    Changed { after: LogIndex, keys: Option<Vec<Bytes>> },
+}
+
+/// A state machine, which may be lent to a job.
+pub(in crate::node) struct Host<S> {
+    /// Empty while the state machine is lent.
+    machine: OnceCell<S>,
+    shelf: Arc<Shelf<S>>,
+    lend: Option<Lend<S>>,
+    /// Whether a task was made of the order in progress.
+    is_taken: bool,
+    results: Results,
+    /// Whether the state has changed since its progress was last asked for.
+    has_changed: bool,
+    /// Whether a snapshot has replaced it since then, so that any key may have changed.
+    is_replaced: bool,
+    /// Whether the driver holds back waiting queries, and whether it holds any now.
+    pub(in crate::node) holds: (bool, bool),
+    pub(in crate::node) signals: VecDeque<Signal>,
+    pub(in crate::node) tap: StateMachineTap,
+}
+
+impl<S> Host<S> {
+    pub(in crate::node) fn new(machine: S) -> Host<S> {
+        Host {
+            machine: machine.into(),
+            shelf: Arc::default(),
+            lend: None,
+            is_taken: false,
+            results: Results::default(),
+            has_changed: false,
+            is_replaced: false,
+            holds: (false, false),
+            signals: VecDeque::new(),
+            tap: StateMachineTap::default(),
+        }
+    }
+
+    /// Returns the state machine. If it is lent, this waits for the end of the job.
+    pub(in crate::node) fn get(&self) -> &S {
+        self.machine.get_or_init(|| self.shelf.take_machine())
+    }
+
+    pub(in crate::node) fn get_mut(&mut self) -> &mut S {
+        self.get();
+        self.machine.get_mut().expect("it has just been taken back")
+    }
+}
+
+impl<S: StateMachine> Host<S> {
+    pub(in crate::node) fn allow_lending(&mut self)
+    where
+        S: Send + 'static,
+    {
+        self.lend = Some(lend);
+    }
+
+    pub(in crate::node) fn may_lend(&self) -> bool {
+        self.lend.is_some() && !self.is_taken
+    }
+
+    /// Moves the state machine into the work that carries out a task.
+    pub(in crate::node) fn lend(&mut self, task: Task) -> Option<Work> {
+        let (lend, machine) = (self.lend?, self.machine.take()?);
+        self.is_taken = true;
+        Some(lend(machine, Arc::clone(&self.shelf), task))
+    }
+
+    /// Carries out a task on this thread. Returns the number of its entries or inquiries that are done.
+    pub(in crate::node) fn run(&mut self, task: Task, goes_on: &mut dyn FnMut() -> bool) -> usize {
+        let mut results = Results::default();
+        let count = task.run(self.get_mut(), &mut results, goes_on);
+        (self.results, self.is_taken) = (results, true);
+        count
+    }
+
+    /// Takes the state machine back from a task that has ended, with the results.
+    pub(in crate::node) fn take_back(&mut self) {
+        if core::mem::take(&mut self.is_taken) && self.lend.is_some() {
+            self.get();
+            self.results = self.shelf.take_results();
+        }
+    }
+
+    /// Takes the results that the node has not used.
+    pub(in crate::node) fn take_leftovers(&mut self) -> Results {
+        core::mem::take(&mut self.results)
+    }
+
+    pub(in crate::node) fn change(&mut self, context: &Context, effect: Effect<'_>) -> Result<Bytes, String> {
+        self.has_changed = true;
+        let result = self.results.changed.pop_front();
+        let result = result.unwrap_or_else(|| calls::change(self.get_mut(), context, effect));
+        self.tap.note(|| Said::of(result.clone()));
+        result
+    }
+
+    /// Returns the index after which the changed keys are wanted, if they are.
+    pub(in crate::node) fn watched(&self, after: LogIndex) -> Option<LogIndex> {
+        self.holds.1.then_some(after)
+    }
+
+    /// Returns the next deadline of the state machine, if its state has changed after an index.
+    pub(in crate::node) fn progress(&mut self, after: LogIndex) -> Option<Result<Option<Duration>, String>> {
+        if !core::mem::take(&mut self.has_changed) {
+            return None;
+        }
+        let watched = self.watched(after).filter(|_| !self.is_replaced);
+        self.is_replaced = false;
+        let progress = self.results.progress.take().unwrap_or_else(|| calls::progress(self.get(), watched));
+        self.signals.extend(self.watched(after).map(|after| Signal::Changed { after, keys: progress.keys }));
+        self.tap.note(|| Said::of(progress.deadline.clone().map(|deadline| encode(&deadline))));
+        Some(progress.deadline)
+    }
+
+    pub(in crate::node) fn services(&self, runs_jobs: bool) -> Services {
+        Services { holds: self.holds.0, runs_jobs }
+    }
+
+    /// Runs a query. For one that waits, it returns an empty answer.
+    pub(in crate::node) fn query(
+        &mut self,
+        (id, query): (RequestId, &Bytes),
+        context: &QueryContext,
+        runs_jobs: bool,
+    ) -> Found {
+        let found = self.results.found.pop_front();
+        let found =
+            found.unwrap_or_else(|| calls::query(self.get(), context, query, self.services(runs_jobs)));
+        self.tap.note(|| match &found {
+            Found::Answer(answer) => Said::Answer(answer.clone()),
+            Found::Waits(_) => Said::Answer(Bytes::new()),
+            Found::Later(_) => Said::Restored(Ok(())),
+            Found::Panicked(text) => Said::Restored(Err(text.clone())),
+        });
+        if let Found::Waits(prefix) = &found {
+            self.holds.1 = true;
+            self.signals.push_back(Signal::Waits { id, query: query.clone(), prefix: prefix.clone() });
+        }
+        found
+    }
+
+    pub(in crate::node) fn grows(&mut self, command: &[u8]) -> bool {
+        let grows = self.results.grows.pop_front().unwrap_or_else(|| calls::grows(self.get(), command));
+        // A recording keeps answers as bytes, and of a disguised one only the length.
+        self.tap.note(|| Said::Answer(vec![0; usize::from(grows)].into()));
+        grows
+    }
+
+    /// Examines the state at a mark. A recording also gets the hash of the answers: that of a disguised replay would differ.
+    pub(in crate::node) fn examine(
+        &mut self,
+        examination: Examination,
+        answers: &mut Option<u64>,
+    ) -> Examined {
+        let examined = match (self.results.examined.take(), self.get().recorded_hashes()) {
+            (Some(examined), _) => examined,
+            // A replay has no state. It returns the recorded result, whatever it is asked to restore.
+            (None, Some(hashes)) => {
+                *answers = hashes.answers;
+                Examined { length: None, hash: self.get_mut().restore(&[]).map(|()| hashes.state) }
+            }
+            (None, None) => calls::examine(self.get(), examination),
+        };
+        let state = examined.hash.clone().unwrap_or_default();
+        self.tap.note(|| Said::Answer(encode(&Hashes { answers: *answers, state })));
+        self.tap.note(|| Said::Restored(examined.hash.clone().map(drop).map_err(|error| error.0)));
+        examined
+    }
+
+    pub(in crate::node) fn freeze(&mut self) -> calls::Copy {
+        self.results.copy.take().unwrap_or_else(|| calls::freeze(self.get()))
+    }
+
+    /// Returns the first state of a new cluster.
+    pub(in crate::node) fn initial_state(&self) -> Bytes {
+        self.tap.is_asked.set(true);
+        let state = self.get().snapshot();
+        self.tap.is_asked.set(false);
+        self.tap.note(|| Said::State(state.clone()));
+        state
+    }
+
+    /// Restores the state machine from a snapshot, and returns the cluster state in it.
+    pub(in crate::node) fn restore(
+        &mut self,
+        snapshot: &[u8],
+        is_initial: bool,
+    ) -> Result<ClusterState, Unrestored> {
+        let restored = self.results.restored.take();
+        let restored = restored.unwrap_or_else(|| task::restore(self.get_mut(), snapshot, is_initial));
+        self.note_restored(restored.as_ref().map(drop));
+        restored
+    }
+
+    /// Swaps the state with one that a job has decoded. Returns whether the state machine has taken it.
+    pub(in crate::node) fn exchange(&mut self, decoded: &mut Decoded) -> Result<bool, Unrestored> {
+        let is_taken = catch_panic(|| self.get_mut().exchange(decoded)).map_err(Unrestored::Panic);
+        if !matches!(is_taken, Ok(false)) {
+            self.note_restored(is_taken.as_ref().map(drop));
+        }
+        is_taken
+    }
+
+    fn note_restored(&mut self, restored: Result<(), &Unrestored>) {
+        self.has_changed = restored.is_ok();
+        self.is_replaced = restored.is_ok();
+        self.tap.note(|| match restored {
+            Ok(()) => Said::Restored(Ok(())),
+            Err(Unrestored::Error(error)) => Said::Restored(Err(error.0.clone())),
+            Err(Unrestored::Panic(text)) => Said::State(Bytes::from(text.clone())),
+        });
+    }
+}

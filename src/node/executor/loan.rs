@@ -1,0 +1,65 @@
+//! Moves a state machine into a job, and brings it back whether the job runs, panics or is dropped.
+
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+
+use super::task::{Results, Task};
+use crate::node::background::Work;
+use crate::node::extension::NodeRequest;
+use crate::state_machine::StateMachine;
+
+/// The place to which a job returns the state machine.
+pub(super) struct Shelf<S> {
+    returned: Mutex<(Option<S>, Results)>,
+    is_filled: Condvar,
+}
+
+impl<S> Default for Shelf<S> {
+    fn default() -> Shelf<S> {
+        Shelf { returned: Mutex::new((None, Results::default())), is_filled: Condvar::new() }
+    }
+}
+
+impl<S> Shelf<S> {
+    /// Takes the state machine, as soon as its job has returned it.
+    pub(super) fn take_machine(&self) -> S {
+        let mut returned = self.returned.lock().unwrap_or_else(PoisonError::into_inner);
+        loop {
+            if let Some(machine) = returned.0.take() {
+                return machine;
+            }
+            returned = self.is_filled.wait(returned).unwrap_or_else(PoisonError::into_inner);
+        }
+    }
+
+    pub(super) fn take_results(&self) -> Results {
+        core::mem::take(&mut self.returned.lock().unwrap_or_else(PoisonError::into_inner).1)
+    }
+}
+
+/// A state machine outside its node. It returns to the shelf when this is dropped.
+struct Loan<S> {
+    machine: Option<S>,
+    results: Results,
+    shelf: Arc<Shelf<S>>,
+}
+
+impl<S> Drop for Loan<S> {
+    fn drop(&mut self) {
+        let returned = (self.machine.take(), core::mem::take(&mut self.results));
+        *self.shelf.returned.lock().unwrap_or_else(PoisonError::into_inner) = returned;
+        self.shelf.is_filled.notify_one();
+    }
+}
+
+/// The type of [`lend`]. A node keeps it as a pointer, so that only the method that stores it needs `S: Send`.
+pub(super) type Lend<S> = fn(S, Arc<Shelf<S>>, Task) -> Work;
+
+/// Returns the work that carries out a task with a state machine.
+pub(super) fn lend<S: StateMachine + Send + 'static>(machine: S, shelf: Arc<Shelf<S>>, task: Task) -> Work {
+    let loan = Loan { machine: Some(machine), results: Results::default(), shelf };
+    Work::once(NodeRequest::Executed { count: 1 }.into(), move |goes_on| {
+        let mut loan = loan;
+        let count = loan.machine.as_mut().map_or(0, |machine| task.run(machine, &mut loan.results, goes_on));
+        NodeRequest::Executed { count }.into()
+    })
+}

@@ -1,0 +1,273 @@
+//! The executor: runs the state machine on another thread, so that slow code delays no heartbeat and no vote.
+//!
+//! # The problem
+//!
+//! A command can take milliseconds and a query seconds, and the node cannot know that beforehand. While its task runs
+//! them, its peers hear nothing and elect another leader, which is just as slow.
+//!
+//! # The idea
+//!
+//! After [`Node::offload`](super::Node::offload), the node never calls the state machine. It gives one [`Order`] at a
+//! time, and lends the state machine to a background job that carries it out:
+//!
+//! ```text
+//!   node ─► order ─► task + state machine ─► (another thread) ─► results + state machine ─► node
+//! ```
+//!
+//! The job only *precomputes* what the state machine returns. When it has finished, the node runs the same code as
+//! without an executor, and takes each return value from the results instead of a call. If there are no results, as in the
+//! replay of a flight, the node makes the calls. So there is one applied index, and snapshots, reads and recordings need
+//! to know nothing of threads.
+//!
+//! Whether a command is executed depends on the session table, and the table depends on the answers. The job therefore
+//! applies the entries to a copy of the table, which shares its memory with the original.
+//!
+//! | Module | Responsibility |
+//! |---|---|
+//! | `calls` | Each call of the state machine, with its panic caught |
+//! | `task` | The calls of one order |
+//! | `loan` | Moving the state machine to a job and back |
+//! | `host` | Choosing between a result and a call |
+//! | `route::executor` | Giving orders, and continuing with their results |
+//! | `requests::throttle` | Backpressure on the leader |
+
+pub(super) mod calls;
+pub(super) mod host;
+mod loan;
+pub(super) mod task;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::context::Context;
+use super::part::Part;
+use super::requests::throttle::WAIT_MAX;
+use super::{Event, Rejection, extension};
+use crate::id::{LogIndex, RequestId};
+use crate::payload;
+use crate::raft::Raft;
+use crate::session::{Note, Proposal};
+use crate::time::Instant;
+
+/// Maximum number of inquiries in one order.
+const INQUIRIES_MAX: usize = 1024;
+/// Maximum number of queries that run on frozen copies at the same time, each on its own thread.
+const FROZEN_MAX: usize = 32;
+/// Interval at which a call that has not returned is reported.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// Time after which a leader whose state machine has not returned transfers its leadership.
+const STUCK_AFTER: Duration = Duration::from_secs(30);
+
+/// A read-only call of the state machine on behalf of a caller.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) enum Inquiry {
+    /// A query. If it has waited, with the index up to which it has missed no change.
+    Query(#[serde(serialize_with = "payload::plain")] Bytes, Option<LogIndex>),
+    /// Whether the command of this proposal grows the state.
+    Grows(Proposal),
+}
+
+impl Inquiry {
+    fn length(&self) -> usize {
+        match self {
+            Inquiry::Query(query, _) => query.len(),
+            Inquiry::Grows(_) => 0,
+        }
+    }
+}
+
+/// An inquiry, with its caller and the time at which it was queued.
+pub(super) type Queued = (Instant, RequestId, Inquiry);
+
+/// Work for the state machine.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) enum Order {
+    /// Apply the next committed entries.
+    Apply,
+    /// Answer these inquiries.
+    Inquire(Vec<Queued>),
+    /// Hash the state at the mark that was just applied, if it is small.
+    Examine,
+    /// Freeze the state at the audit that was just applied.
+    Audit,
+    /// Freeze the state for a snapshot.
+    Freeze,
+    /// Replace the state by that of the snapshot that was received.
+    Restore,
+}
+
+/// The order in progress.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Running {
+    order: Order,
+    since: Instant,
+    /// Time at which the node reports that it has not ended.
+    reports_at: Instant,
+}
+
+/// The work that the state machine is doing, and the work that waits for it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Executor {
+    running: Option<Running>,
+    /// Order that must see the state of the last applied entry, and so comes before all others.
+    pub(super) next: Option<Order>,
+    inquiries: VecDeque<Queued>,
+    /// Bytes of the queries in `inquiries`.
+    inquiry_bytes: usize,
+    /// Time that inquiries have taken from commands, and that commands get before the next inquiry.
+    debt: Duration,
+    /// Queries that run on frozen copies, by the number of their job: the caller, and the index of the copy.
+    frozen: BTreeMap<u64, (RequestId, LogIndex)>,
+    last_frozen: u64,
+    /// A committed index that is not applied yet, and the time at which it could first have been.
+    pursued: Option<(LogIndex, Instant)>,
+    /// Time before which this node does not tell its leader again that it is behind.
+    tells_at: Instant,
+}
+
+impl Executor {
+    /// Returns the order in progress.
+    pub(super) fn order(&self) -> Option<&Order> {
+        self.running.as_ref().map(|running| &running.order)
+    }
+
+    pub(super) fn begin(&mut self, now: Instant, order: Order) {
+        self.running = Some(Running { order, since: now, reports_at: now + REPORT_INTERVAL });
+    }
+
+    /// Ends the order in progress. Returns it, with the time that it took.
+    pub(super) fn end(&mut self, now: Instant) -> Option<(Order, Duration)> {
+        let Running { order, since, .. } = self.running.take()?;
+        let took = now.saturating_since(since);
+        self.debt = if matches!(order, Order::Inquire(_)) { took } else { self.debt.saturating_sub(took) };
+        Some((order, took))
+    }
+
+    /// Returns whether the log may advance, as long as the state of the state machine stays the same.
+    pub(super) fn allows_bypass(&self) -> bool {
+        self.next.is_none() && matches!(self.order(), None | Some(Order::Inquire(_)))
+    }
+
+    /// Chooses between commands and inquiries, so that each get half of the time if both wait.
+    pub(super) fn choose(&mut self, has_entries: bool) -> Option<Order> {
+        if has_entries && (self.inquiries.is_empty() || !self.debt.is_zero()) {
+            return Some(Order::Apply);
+        }
+        let queued: Vec<Queued> = core::iter::from_fn(|| self.pop()).take(INQUIRIES_MAX).collect();
+        (!queued.is_empty()).then_some(Order::Inquire(queued))
+    }
+
+    pub(super) fn push(&mut self, now: Instant, id: RequestId, inquiry: Inquiry) {
+        self.inquiry_bytes += inquiry.length();
+        self.inquiries.push_back((now, id, inquiry));
+    }
+
+    /// Takes back the inquiries that an order has not reached.
+    pub(super) fn push_back_unanswered(&mut self, queued: impl DoubleEndedIterator<Item = Queued>) {
+        for queued in queued.rev() {
+            self.inquiry_bytes += queued.2.length();
+            self.inquiries.push_front(queued);
+        }
+    }
+
+    fn pop(&mut self) -> Option<Queued> {
+        self.inquiries.pop_front().inspect(|(.., inquiry)| self.inquiry_bytes -= inquiry.length())
+    }
+
+    /// Takes an inquiry that has not begun, because it has waited too long or because the node has halted.
+    pub(super) fn take_abandoned(&mut self, now: Instant, is_halted: bool) -> Option<RequestId> {
+        self.inquiries.front().filter(|(since, ..)| is_halted || *since + WAIT_MAX <= now)?;
+        self.pop().map(|(_, id, _)| id)
+    }
+
+    /// Returns the number of inquiries that wait, and the bytes of their queries.
+    pub(super) fn waiting(&self) -> (usize, usize) {
+        (self.inquiries.len(), self.inquiry_bytes)
+    }
+
+    /// Registers a query on a frozen copy. Returns the number of its job, unless too many are running.
+    pub(super) fn begin_frozen(&mut self, id: RequestId, applied: LogIndex) -> Option<u64> {
+        if self.frozen.len() >= FROZEN_MAX {
+            return None;
+        }
+        self.last_frozen += 1;
+        self.frozen.insert(self.last_frozen, (id, applied));
+        Some(self.last_frozen)
+    }
+
+    /// Returns the caller of a query on a frozen copy that has ended, and the index of the copy.
+    pub(super) fn end_frozen(&mut self, number: u64) -> Option<(RequestId, LogIndex)> {
+        self.frozen.remove(&number)
+    }
+
+    /// Measures how long committed entries wait. Returns whether some do.
+    pub(super) fn note_backlog(&mut self, cx: &Context) -> bool {
+        let applicable = cx.raft.as_ref().map(Raft::applicable).filter(|index| *index > cx.applied);
+        self.pursued.take_if(|(index, _)| *index <= cx.applied);
+        self.pursued = self.pursued.or(applicable.map(|index| (index, cx.now)));
+        applicable.is_some()
+    }
+
+    /// Returns for how long a committed entry has been waiting for the state machine.
+    pub(super) fn lag(&self, cx: &Context) -> Duration {
+        self.waits_since(cx).map_or(Duration::ZERO, |since| cx.now.saturating_since(since))
+    }
+
+    fn waits_since(&self, cx: &Context) -> Option<Instant> {
+        self.pursued.filter(|(index, _)| *index > cx.applied).map(|(_, since)| since)
+    }
+
+    /// Returns whether committed entries wait for longer than an election takes.
+    pub(super) fn is_behind(&self, cx: &Context) -> bool {
+        self.lag(cx) >= cx.election_timeout()
+    }
+
+    /// Returns whether a call takes so long that it may never return.
+    pub(super) fn is_stuck(&self, now: Instant) -> bool {
+        self.running.as_ref().is_some_and(|running| running.since + STUCK_AFTER <= now)
+    }
+
+    /// Returns the time at which this follower tells its leader that it is behind.
+    fn tells_at(&self, cx: &Context) -> Option<Instant> {
+        let since = self.waits_since(cx).filter(|_| cx.leader().is_some() && !cx.leads())?;
+        Some(self.tells_at.max(since + cx.election_timeout()))
+    }
+}
+
+impl Part for Executor {
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let abandons_at = self.inquiries.front().map(|(since, ..)| *since + WAIT_MAX);
+        let reports_at = self.running.as_ref().map(|running| running.reports_at);
+        [abandons_at, reports_at, self.tells_at(cx)].into_iter().flatten().min()
+    }
+
+    /// Reports a slow state machine to the operator and to the leader. The node abandons inquiries after each timeout,
+    /// because some of them belong to proposals.
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if let Some(running) = self.running.as_mut().filter(|running| running.reports_at <= cx.now) {
+            running.reports_at = cx.now + REPORT_INTERVAL;
+            let (applied, duration) = (cx.applied, cx.now.saturating_since(running.since));
+            cx.event(Event::StateMachineBusy { applied, duration });
+        }
+        if let Some(leader) = cx.leader().filter(|_| self.tells_at(cx).is_some_and(|due| due <= cx.now)) {
+            self.tells_at = cx.now + cx.election_timeout() / 4;
+            cx.send_to(leader, extension::message(cx.call_id(0), [Note::Behind]));
+        }
+    }
+
+    /// Rejects the queries on frozen copies, and queues the inquiries in progress again, to be abandoned.
+    fn handle_halt(&mut self, cx: &mut Context) {
+        if let Some((Order::Inquire(queued), _)) = self.end(cx.now) {
+            self.push_back_unanswered(queued.into_iter());
+        }
+        for (id, _) in core::mem::take(&mut self.frozen).into_values() {
+            cx.refuse_request(id, Rejection::Halted);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,140 @@
+//! An order with everything that it needs, so that it can be carried out away from the node.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::Inquiry;
+use super::calls::{self, Examination, Examined, Found, Progress, Services, Unrestored};
+use crate::id::LogIndex;
+use crate::ledger::{ClusterState, Rehearsal};
+use crate::raft::Entry;
+use crate::state_machine::{QueryContext, StateMachine};
+
+/// Number of calls after which a task applies no further entry. The node applies all of its entries in one step.
+const CALLS_MAX: usize = 2048;
+
+/// The calls that an [`Order`](super::Order) stands for.
+pub(in crate::node) enum Task {
+    /// Applies entries. `watched` is the index before them, if the keys that they change are wanted.
+    Apply { rehearsal: Rehearsal, entries: Vec<Entry>, watched: Option<LogIndex> },
+    /// Answers inquiries, until the answers have `bytes_max` bytes.
+    Inquire { inquiries: Vec<Inquiry>, context: QueryContext, services: Services, bytes_max: usize },
+    /// Hashes a small state.
+    Examine(Examination),
+    /// Copies the state.
+    Freeze,
+    /// Restores this snapshot.
+    Restore(Bytes),
+}
+
+/// What the state machine has returned during a task, in the order of the calls of each kind.
+#[derive(Default)]
+pub(in crate::node) struct Results {
+    pub(super) changed: VecDeque<Result<Bytes, String>>,
+    pub(super) progress: Option<Progress>,
+    pub(super) found: VecDeque<Found>,
+    pub(super) grows: VecDeque<bool>,
+    pub(super) examined: Option<Examined>,
+    pub(super) copy: Option<calls::Copy>,
+    pub(super) restored: Option<Result<ClusterState, Unrestored>>,
+}
+
+impl Results {
+    /// Returns the length of a state that would be as expensive to drop.
+    pub(in crate::node) fn weight(&self) -> u64 {
+        if self.copy.is_some() { u64::MAX } else { 0 }
+    }
+}
+
+impl Task {
+    /// Carries the task out. It asks `goes_on` before each entry or inquiry but the first, and returns their number.
+    pub(in crate::node) fn run(
+        self,
+        machine: &mut impl StateMachine,
+        results: &mut Results,
+        goes_on: &mut dyn FnMut() -> bool,
+    ) -> usize {
+        match self {
+            Task::Apply { rehearsal, entries, watched } => {
+                let count = apply(machine, rehearsal, &entries, &mut results.changed, goes_on);
+                if results.changed.back().is_some_and(Result::is_ok) {
+                    results.progress = Some(calls::progress(machine, watched));
+                }
+                return count;
+            }
+            Task::Inquire { inquiries, context, services, bytes_max } => {
+                let mut bytes = 0;
+                return each_while(&inquiries, goes_on, |inquiry| {
+                    bytes += inquire(machine, inquiry, (context, services), results);
+                    bytes < bytes_max
+                });
+            }
+            Task::Examine(examination) => results.examined = Some(calls::examine(machine, examination)),
+            Task::Freeze => results.copy = Some(calls::freeze(machine)),
+            Task::Restore(snapshot) => {
+                let restored = results.restored.insert(restore(machine, &snapshot, false));
+                results.progress = restored.is_ok().then(|| calls::progress(machine, None));
+            }
+        }
+        1
+    }
+}
+
+/// Passes items to `work` until it or `goes_on` returns `false`. Returns their number.
+fn each_while<T>(items: &[T], goes_on: &mut dyn FnMut() -> bool, mut work: impl FnMut(&T) -> bool) -> usize {
+    let is_last = |(done, item): (usize, &T)| !work(item) || done == items.len() || !goes_on();
+    (1..).zip(items).position(is_last).map_or(0, |last| last + 1)
+}
+
+fn apply(
+    machine: &mut impl StateMachine,
+    mut rehearsal: Rehearsal,
+    entries: &[Entry],
+    changed: &mut VecDeque<Result<Bytes, String>>,
+    goes_on: &mut dyn FnMut() -> bool,
+) -> usize {
+    each_while(entries, goes_on, |entry| {
+        let may_follow = rehearsal.apply(entry, |context, effect| {
+            if changed.back().is_some_and(Result::is_err) {
+                return Bytes::new();
+            }
+            let result = calls::change(machine, context, effect);
+            changed.push_back(result.clone());
+            result.unwrap_or_default()
+        });
+        may_follow && changed.len() < CALLS_MAX && changed.back().is_none_or(Result::is_ok)
+    })
+}
+
+/// Answers an inquiry, and returns the length of the answer.
+fn inquire(
+    machine: &impl StateMachine,
+    inquiry: &Inquiry,
+    (mut context, services): (QueryContext, Services),
+    results: &mut Results,
+) -> usize {
+    match inquiry {
+        Inquiry::Query(query, seen) => {
+            context.seen = *seen;
+            let found = calls::query(machine, &context, query, services);
+            let length = if let Found::Answer(answer) = &found { answer.len() } else { 0 };
+            results.found.push_back(found);
+            length
+        }
+        Inquiry::Grows(proposal) => {
+            results.grows.push_back(proposal.command().is_some_and(|command| calls::grows(machine, command)));
+            0
+        }
+    }
+}
+
+/// Restores the state machine from a snapshot, and returns the cluster state in it.
+pub(super) fn restore(
+    machine: &mut impl StateMachine,
+    snapshot: &[u8],
+    is_initial: bool,
+) -> Result<ClusterState, Unrestored> {
+    let (cluster_state, state) = ClusterState::restore(snapshot).map_err(Unrestored::Error)?;
+    calls::restore(machine, (cluster_state.version(), state), is_initial).map(|()| cluster_state)
+}

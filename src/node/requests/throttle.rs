@@ -1,0 +1,119 @@
+//! Backpressure: keeps commands out of the log while the state machines cannot keep up.
+//!
+//! A command in the log must be applied, however long that takes and whether or not its caller still waits. Reads, lease
+//! renewals and a new leader all wait behind it. So the leader appends only as many commands as its state machine applies
+//! in a fraction of an election timeout. The others wait here, in order, where they can still be rejected without effect.
+//!
+//! The limit is a *window*, as in TCP. It starts small, doubles while commands wait, and never exceeds what the measured
+//! cost of a command allows. It also closes while this node, or a majority of the voters, is behind.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{NodeId, RequestId};
+use crate::node::context::Context;
+use crate::session::Proposal;
+use crate::time::Instant;
+
+/// Maximum time for which a request waits for the state machine. It is less than a client's usual timeout, so that the
+/// client learns that the request had no effect.
+pub(in crate::node) const WAIT_MAX: Duration = Duration::from_secs(3);
+/// Window of a node that has measured nothing yet, in commands.
+const FIRST_WINDOW: usize = 64;
+/// Smallest window: one command is applied while the next one is replicated.
+const WINDOW_MIN: usize = 2;
+
+/// The commands that wait for room in the window.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Throttle {
+    held: VecDeque<(Instant, RequestId, Proposal)>,
+    /// Commands that were let through, and are not answered yet.
+    released: BTreeSet<RequestId>,
+    /// Number of commands that may be let through; `None` before the first measurement.
+    window: Option<usize>,
+    /// Recent time of the state machine, and the commands that it has applied in it, in 1/16. Both decay.
+    spent: (Duration, u32),
+    /// Followers whose state machines are behind, and the time until which that counts.
+    behind: BTreeMap<NodeId, Instant>,
+}
+
+impl Throttle {
+    pub(in crate::node) fn len(&self) -> usize {
+        self.held.len()
+    }
+
+    /// Returns the average time of a command.
+    fn cost(&self) -> Duration {
+        let (time, sixteenths) = self.spent;
+        time.saturating_mul(16).checked_div(sixteenths).unwrap_or_default()
+    }
+
+    /// Checks that another command would not have to wait too long.
+    pub(in crate::node) fn has_room(&self) -> bool {
+        self.cost().saturating_mul(u32::try_from(self.held.len()).unwrap_or(u32::MAX)) < WAIT_MAX
+    }
+
+    pub(super) fn hold(&mut self, now: Instant, id: RequestId, proposal: Proposal) {
+        self.held.push_back((now, id, proposal));
+    }
+
+    /// Adapts the window after the state machine has applied some commands.
+    pub(in crate::node) fn note_applied(&mut self, cx: &Context, commands: u64, took: Duration) {
+        let Ok(sixteenths @ 1..) = u32::try_from(commands * 16) else { return };
+        let (time, before) = self.spent;
+        self.spent = (time - time / 4 + took, before - before / 4 + sixteenths);
+        let target = cx.config.timing.election_timeout.start / 2;
+        let most = usize::try_from(target.as_nanos() / self.cost().as_nanos().max(1)).unwrap_or(usize::MAX);
+        let window = self.window.unwrap_or(FIRST_WINDOW);
+        let wanted = (self.released.len() + self.held.len()).saturating_mul(2);
+        self.window = Some(wanted.clamp(window, window.saturating_mul(2)).min(most).max(WINDOW_MIN));
+    }
+
+    /// Notes the report of a follower, which repeats it while it is behind.
+    pub(in crate::node) fn note_behind(&mut self, cx: &Context, node: NodeId) {
+        if cx.membership().is_some_and(|members| members.is_voter(node)) {
+            self.behind.insert(node, cx.now + cx.election_timeout() / 2);
+        }
+    }
+
+    pub(in crate::node) fn is_behind(&self, cx: &Context, node: NodeId) -> bool {
+        self.behind.get(&node).is_some_and(|until| cx.now < *until)
+    }
+
+    /// Checks that a majority keeps up, so that the next leader need not be behind.
+    fn majority_keeps_up(&self, cx: &Context) -> bool {
+        let Some(voters) = cx.membership().map(|members| members.voters()) else { return true };
+        self.behind.is_empty()
+            || voters.iter().filter(|node| self.is_behind(cx, **node)).count() * 2 < voters.len()
+    }
+
+    /// Takes the next command, if the window has room for it.
+    pub(super) fn release(&mut self, cx: &Context) -> Option<(RequestId, Proposal)> {
+        let is_open = self.released.len() < self.window.unwrap_or(FIRST_WINDOW);
+        let is_open = is_open && !self.held.is_empty() && self.majority_keeps_up(cx);
+        let (_, id, proposal) = self.held.pop_front_if(|_| is_open)?;
+        self.released.insert(id);
+        Some((id, proposal))
+    }
+
+    /// Takes a command that has waited too long, or any command if `is_final`.
+    pub(super) fn take_abandoned(&mut self, now: Instant, is_final: bool) -> Option<RequestId> {
+        self.held.pop_front_if(|(since, ..)| is_final || *since + WAIT_MAX <= now).map(|(_, id, _)| id)
+    }
+
+    pub(super) fn note_answered(&mut self, id: RequestId) {
+        self.released.remove(&id);
+    }
+
+    /// Returns the time at which a command is rejected, or a report expires.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let (since, ..) = self.held.front()?;
+        self.behind.values().copied().chain([*since + WAIT_MAX]).min()
+    }
+
+    pub(super) fn forget_reports(&mut self, now: Instant) {
+        self.behind.retain(|_, until| now < *until);
+    }
+}

@@ -1,0 +1,200 @@
+//! Gives orders to the executor, and continues with their results.
+
+use core::time::Duration;
+
+use crate::id::RequestId;
+use crate::knobs::Knob;
+use crate::node::executor::task::Task;
+use crate::node::executor::{Inquiry, Order};
+use crate::node::extension::NodeRequest;
+use crate::node::requests::origin::Origin;
+use crate::node::snapshots::SnapshotTask;
+use crate::node::{BackgroundJob, Caller, Input, Node, Rejection};
+use crate::raft::{self, Entry};
+use crate::state_machine::StateMachine;
+
+/// Maximum number of entries in one task.
+const ENTRIES_MAX: usize = 2048;
+/// Maximum size of these entries in bytes, unless the first one is larger.
+const ENTRY_BYTES_MAX: usize = 256 * 1024;
+
+impl<S: StateMachine> Node<S> {
+    /// Makes the node run its state machine in [jobs](Node::poll_job), so that slow code delays no heartbeat and no vote.
+    ///
+    /// Call this before the first input. The driver must then run all jobs for which
+    /// [`BackgroundJob::uses_state_machine`] is `true`, preferably on one thread that it keeps. There is at most one at a
+    /// time. The leader admits commands only as fast as they are applied.
+    ///
+    /// This has no effect if the state machine [runs inline](StateMachine::runs_inline).
+    pub fn offload(&mut self)
+    where
+        S: Send + 'static,
+    {
+        if !self.host.get().runs_inline() {
+            self.defer_calls();
+            self.host.allow_lending();
+        }
+    }
+
+    /// Like [`offload`](Node::offload), for a driver that carries out the orders with [`execute`](Node::execute).
+    #[doc(hidden)]
+    pub fn defer_calls(&mut self) {
+        self.cx.is_offloaded = true;
+        self.cx.raft.iter_mut().for_each(raft::Raft::let_caller_read);
+    }
+
+    /// Returns whether an order waits for [`execute`](Node::execute), and if so, whether it applies entries.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn pending_order(&self) -> Option<bool> {
+        self.state.executor.order().map(|order| matches!(order, Order::Apply))
+    }
+
+    /// Carries out the pending order as its job would. The returned input must be the next one that the node gets.
+    #[doc(hidden)]
+    pub fn execute(&mut self, mut goes_on: impl FnMut() -> bool) -> Option<Input> {
+        let task = self.task()?;
+        let request = NodeRequest::Executed { count: self.host.run(task, &mut goes_on) }.into();
+        Some(Input::Request { id: Origin::Job.id(0), from: Caller::Node(self.cx.config.id), request })
+    }
+
+    /// Lends the state machine to the job of the pending order.
+    pub(crate) fn take_order(&mut self) -> Option<BackgroundJob> {
+        let task = self.host.may_lend().then(|| self.task())??;
+        Some(BackgroundJob::new(Origin::Job.id(0), self.cx.config.id, self.host.lend(task)?))
+    }
+
+    /// Has an order carried out at the state of the last applied entry: at once, or by the executor.
+    pub(super) fn order_next(&mut self, order: Order) {
+        if self.cx.is_offloaded {
+            self.state.executor.next = Some(order);
+        } else {
+            self.complete(order, (1, Duration::ZERO));
+        }
+    }
+
+    /// Has an inquiry answered: at once, or by the executor.
+    pub(super) fn inquire(&mut self, id: RequestId, inquiry: Inquiry) {
+        if self.cx.is_offloaded {
+            self.state.executor.push(self.cx.now, id, inquiry);
+        } else {
+            self.answer_inquiry(id, inquiry);
+        }
+    }
+
+    /// Gives the executor its next order, if it is idle.
+    pub(in crate::node) fn give_order(&mut self) {
+        let has_entries = self.state.executor.note_backlog(&self.cx);
+        if self.state.executor.order().is_some() {
+            return;
+        }
+        let order = (self.state.executor.next.take())
+            .or_else(|| self.may_restore().then_some(Order::Restore))
+            .or_else(|| self.state.snapshots.is_due(&self.cx).then_some(Order::Freeze))
+            .or_else(|| self.state.executor.choose(has_entries));
+        if let Some(order) = order.filter(|_| self.halted.is_none()) {
+            self.state.executor.begin(self.cx.now, order);
+        }
+    }
+
+    /// Applies the next entry if it means nothing to the state machine, so that it need not wait for a slow query. Returns
+    /// whether it did.
+    pub(super) fn bypass_executor(&mut self) -> bool {
+        let may = self.cx.is_offloaded && self.state.executor.allows_bypass();
+        if !may || self.cx.raft.as_ref().is_none_or(raft::Raft::is_step_full) {
+            return false;
+        }
+        let entries = self.next_entries(1);
+        if !entries.first().is_some_and(|entry| self.cx.cluster_state.is_only_own(entry)) {
+            return false;
+        }
+        self.cx.note_work(1);
+        self.apply_committed(entries);
+        true
+    }
+
+    fn next_entries(&self, count: usize) -> Vec<Entry> {
+        let read = |raft: &raft::Raft| raft.applicable_after(self.cx.applied, count, ENTRY_BYTES_MAX);
+        self.cx.raft.as_ref().map(read).unwrap_or_default()
+    }
+
+    fn task(&self) -> Option<Task> {
+        Some(match self.state.executor.order()? {
+            Order::Apply => Task::Apply {
+                rehearsal: self.cx.cluster_state.rehearsal(),
+                entries: self.next_entries(Knob::AppliedPerStep.or(ENTRIES_MAX)),
+                watched: self.host.watched(self.cx.applied),
+            },
+            Order::Inquire(queued) => Task::Inquire {
+                inquiries: queued.iter().map(|(.., inquiry)| inquiry.clone()).collect(),
+                context: self.query_context(),
+                services: self.host.services(self.state.control.has_helper),
+                bytes_max: self.cx.config.limits.answer_bytes_per_turn,
+            },
+            Order::Examine => Task::Examine(self.state.comparison.examination(&self.cx)),
+            Order::Audit | Order::Freeze => Task::Freeze,
+            Order::Restore => match self.state.snapshots.task.as_ref()? {
+                SnapshotTask::Restoring(.., snapshot) => Task::Restore(snapshot.state.clone()),
+                SnapshotTask::Building(..)
+                | SnapshotTask::Joining(..)
+                | SnapshotTask::Freeing
+                | SnapshotTask::Saving(_)
+                | SnapshotTask::Receiving(..)
+                | SnapshotTask::Installing(..)
+                | SnapshotTask::Recording => return None,
+            },
+        })
+    }
+
+    /// Continues after the executor has carried out this many entries or inquiries of its order.
+    pub(super) fn handle_executed(&mut self, count: usize) {
+        let Some((order, took)) = self.state.executor.end(self.cx.now) else { return };
+        self.host.take_back();
+        self.complete(order, (count, took));
+        // A copy of the state that came too late may be its last owner.
+        let leftovers = self.host.take_leftovers();
+        self.cx.discard(leftovers.weight(), leftovers);
+    }
+
+    fn complete(&mut self, order: Order, (count, took): (usize, Duration)) {
+        match order {
+            Order::Apply => {
+                let before = self.cx.stats.applied;
+                self.cx.note_work(count);
+                self.apply_committed(self.next_entries(count.min(ENTRIES_MAX)));
+                self.state.proposals.throttle.note_applied(&self.cx, self.cx.stats.applied - before, took);
+            }
+            Order::Inquire(queued) => {
+                let mut queued = queued.into_iter();
+                queued.by_ref().take(count).for_each(|(_, id, inquiry)| self.answer_inquiry(id, inquiry));
+                self.state.executor.push_back_unanswered(queued);
+            }
+            Order::Examine => self.examine_state(),
+            Order::Audit => {
+                let copy = self.host.freeze();
+                self.state.audits.begin(&mut self.cx, copy);
+            }
+            Order::Freeze => self.build_snapshot_if_due(),
+            Order::Restore => self.restore_received(None),
+        }
+    }
+
+    /// Rejects the inquiries that have waited too long, or all of them if the node has halted.
+    pub(in crate::node) fn abandon_inquiries(&mut self, is_halted: bool) {
+        while let Some(id) = self.state.executor.take_abandoned(self.cx.now, is_halted) {
+            let reply = self.cx.reject(if is_halted { Rejection::Halted } else { Rejection::Busy });
+            self.state.proposals.answer(&mut self.cx, id, reply);
+        }
+    }
+
+    /// Transfers the leadership if the state machine hangs, and that of the successor does not.
+    pub(in crate::node) fn hand_over_if_stuck(&mut self) {
+        if self.state.executor.is_stuck(self.cx.now)
+            && self.cx.leads()
+            && let Some(successor) = self.state.tracker.successor(&self.cx, None)
+            && !self.state.proposals.throttle.is_behind(&self.cx, successor)
+        {
+            self.cx.handle_raft(raft::Input::HandOver(successor));
+        }
+    }
+}
