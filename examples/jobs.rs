@@ -1,12 +1,12 @@
-//! A job queue that reassigns the jobs of a crashed worker.
+//! A job queue that reassigns the jobs of a crashed worker, and retries failed jobs after a delay.
 //!
 //! ```text
 //! cargo run --release --example jobs
 //! ```
 //!
 //! A worker takes jobs in the session of its lease. When the lease ends, every node returns the worker's jobs to the
-//! queue at the same log index, so no separate process has to monitor the workers. The example runs three nodes and two
-//! workers in one process.
+//! queue at the same log index, so no separate process has to monitor the workers. A job that has failed returns to the
+//! queue when a timer fires. The example runs three nodes and two workers in one process.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -19,9 +19,17 @@ use rivven_cluster::state_machine::{Context, Rules};
 use rivven_cluster::{RaftConfig, RaftNode, Replicated, Typed};
 use serde::{Deserialize, Serialize};
 
-/// The unfinished jobs, each with the session of its worker. The ID of a job is the log index of its `Submit`.
+/// Time after which a failed job is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The unfinished jobs. The ID of a job is the log index of its `Submit`.
 #[derive(Clone, Default, Deserialize, Serialize)]
-struct Jobs(BTreeMap<LogIndex, (String, Option<LogIndex>)>);
+struct Jobs {
+    /// The jobs in the queue, each with the session of its worker.
+    queue: BTreeMap<LogIndex, (String, Option<LogIndex>)>,
+    /// The jobs that have failed, by the cluster time of their next attempt.
+    delayed: BTreeMap<(Duration, LogIndex), String>,
+}
 
 #[derive(Deserialize, Serialize)]
 enum Command {
@@ -29,6 +37,7 @@ enum Command {
     /// Assigns the oldest unassigned job to the session that sends this command.
     Take,
     Finish(LogIndex),
+    Fail(LogIndex),
 }
 
 #[derive(Deserialize, Serialize)]
@@ -41,7 +50,13 @@ enum Query {
 
 impl Jobs {
     fn first_waiting(&self) -> Option<LogIndex> {
-        self.0.iter().find(|(_, (_, worker))| worker.is_none()).map(|(job, _)| *job)
+        self.queue.iter().find(|(_, (_, worker))| worker.is_none()).map(|(job, _)| *job)
+    }
+
+    /// Removes a job from the queue, if it is assigned to the session that has sent the command.
+    fn remove(&mut self, context: &Context, job: LogIndex) -> Option<String> {
+        self.queue.get(&job).filter(|(_, worker)| *worker == context.session)?;
+        self.queue.remove(&job).map(|(task, _)| task)
     }
 }
 
@@ -59,27 +74,40 @@ impl Replicated for Jobs {
     fn apply(&mut self, context: &Context, command: Command) -> Option<(LogIndex, String)> {
         match command {
             Command::Submit(task) => {
-                self.0.insert(context.index, (task, None));
+                self.queue.insert(context.index, (task, None));
                 None
             }
             Command::Take => {
                 let job = self.first_waiting()?;
-                let (task, worker) = self.0.get_mut(&job)?;
+                let (task, worker) = self.queue.get_mut(&job)?;
                 *worker = context.session;
                 Some((job, task.clone()))
             }
             Command::Finish(job) => {
-                // Only the worker to which the job is assigned may finish it.
-                if self.0.get(&job).is_some_and(|(_, worker)| *worker == context.session) {
-                    self.0.remove(&job);
-                }
+                self.remove(context, job);
+                None
+            }
+            Command::Fail(job) => {
+                let task = self.remove(context, job)?;
+                self.delayed.insert((context.time + RETRY_DELAY, job), task);
                 None
             }
         }
     }
 
+    fn next_deadline(&self) -> Option<Duration> {
+        self.delayed.keys().next().map(|(deadline, _)| *deadline)
+    }
+
+    /// Returns the first failed job to the queue. If the next one is due as well, the node calls this again.
+    fn deadline_reached(&mut self, _context: &Context) {
+        if let Some(((_, job), task)) = self.delayed.pop_first() {
+            self.queue.insert(job, (task, None));
+        }
+    }
+
     fn session_ended(&mut self, _context: &Context, session: LogIndex) {
-        self.0
+        self.queue
             .values_mut()
             .filter(|(_, worker)| *worker == Some(session))
             .for_each(|(_, worker)| *worker = None);
@@ -88,7 +116,7 @@ impl Replicated for Jobs {
     fn query(&self, query: Query) -> usize {
         match query {
             Query::IsWaiting => usize::from(self.first_waiting().is_some()),
-            Query::Count => self.0.len(),
+            Query::Count => self.queue.len() + self.delayed.len(),
         }
     }
 
@@ -102,7 +130,7 @@ async fn take(worker: &ClientSession) -> Result<(LogIndex, String), Box<dyn Erro
     let jobs = worker.typed::<Jobs>();
     loop {
         jobs.watch(&Query::IsWaiting).await?;
-        // The long poll may have timed out, or another worker may have taken the job first.
+        // Another worker may have taken the job first.
         if let Some(job) = jobs.apply(&Command::Take).await? {
             return Ok(job);
         }
@@ -129,7 +157,13 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let (again, task) = take(second.session()).await?;
     println!("the second worker takes job {again}: {task}");
     assert_eq!(job, again);
-    second.session().typed::<Jobs>().apply(&Command::Finish(again)).await?;
+    second.session().typed::<Jobs>().apply(&Command::Fail(job)).await?;
+    println!("it fails");
+
+    let (retried, task) = take(second.session()).await?;
+    println!("after {RETRY_DELAY:?}, it takes job {retried} again: {task}");
+    assert_eq!(job, retried);
+    second.session().typed::<Jobs>().apply(&Command::Finish(job)).await?;
     assert_eq!(client.typed::<Jobs>().query(&Query::Count).await?, 0);
 
     drop(second);

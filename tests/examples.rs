@@ -123,6 +123,14 @@ fn membership_chapter_shows_swim_node_verbatim() {
     assert!(chapter.contains(code), "copy examples/swim_node.rs into src/guide/membership.md");
 }
 
+#[test]
+fn jobs_retries_a_failed_job_with_a_timer() {
+    let output =
+        Command::new(Path::new(BINARY).with_file_name("examples/jobs")).output().expect("it is built");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && text.contains("after 1s, it takes job"), "{output:?}");
+}
+
 /// The ID of a process, and a line that it has printed.
 type Line = (u64, String);
 

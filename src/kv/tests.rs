@@ -502,6 +502,8 @@ fn deleted_values_soon_leave_the_snapshot() {
     assert!(log.map.snapshot().len() < MEBIBYTE);
     assert_eq!(restored(&log.map.snapshot()), log.map);
     let watch = |key| Query::Watch { range: Range::key(key), after };
+    assert_eq!(log.ask::<Changes>(&watch("large/1")).unwrap().changes.len(), 1, "it is still in memory");
+    log.map = restored(&log.map.snapshot());
     assert!(matches!(log.ask::<Changes>(&watch("large/1")), Err(Refusal::Compacted(_))));
     assert!(log.ask::<Changes>(&watch("small")).is_ok());
 }

@@ -100,3 +100,72 @@ fn state_round_trips_through_a_snapshot() {
     assert_eq!(copy.state(), counter.state());
     assert!(copy.restore_as(2, b"\x07\x07").is_err());
 }
+
+/// Counts the levels of the last command. In CBOR, it is written with an attribute that bincode does not support.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+struct Depth<const IS_CBOR: bool> {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    note: Option<String>,
+    levels: usize,
+}
+
+#[derive(Deserialize, Serialize)]
+enum Nested {
+    End,
+    More(Box<Nested>),
+}
+
+impl<const IS_CBOR: bool> Replicated for Depth<IS_CBOR> {
+    type Command = Nested;
+    type Answer = usize;
+    type Query = Nested;
+    type Reply = ();
+
+    fn apply(&mut self, _context: &Context, mut command: Nested) -> usize {
+        self.levels = 0;
+        while let Nested::More(inner) = command {
+            (command, self.levels) = (*inner, self.levels + 1);
+        }
+        self.levels
+    }
+
+    fn query(&self, _query: Nested) {}
+
+    fn snapshot_format(_version: u16) -> SnapshotFormat {
+        if IS_CBOR { SnapshotFormat::Cbor } else { SnapshotFormat::Bincode }
+    }
+}
+
+fn nested(levels: usize) -> Vec<u8> {
+    [vec![1; levels], vec![0]].concat()
+}
+
+fn apply_nested(feature_level: u16, levels: usize) -> Done<usize> {
+    let command = own_command(&[&[TYPED, 1], &nested(levels)[..]].concat());
+    let context = Context::new(LogIndex::new(1), feature_level);
+    decode_done(&Typed::new(Depth::<false>::default()).apply_in(&context, &command)).unwrap()
+}
+
+#[test]
+fn a_command_or_a_query_that_is_nested_too_deeply_has_no_effect() {
+    assert_eq!(apply_nested(5, 1023), Done::Answer(1023));
+    assert_eq!(apply_nested(5, 1024), Done::Malformed);
+    assert_eq!(apply_nested(5, 1_000_000), Done::Malformed);
+    assert_eq!(Typed::new(Depth::<false>::default()).query(&nested(1_000_000)), Bytes::new());
+}
+
+#[test]
+fn a_deep_command_that_an_earlier_release_has_applied_keeps_its_result() {
+    assert_eq!(apply_nested(4, 20_000), Done::Answer(20_000));
+    assert_eq!(apply_nested(4, 1_000_000), Done::Malformed, "that one aborted the process");
+}
+
+#[test]
+fn a_state_that_bincode_cannot_read_back_is_reported_and_works_in_cbor() {
+    let error = Depth::<false>::load(1, &Depth::<false> { note: None, levels: 7 }.save(1)).unwrap_err();
+    assert!(error.0.contains("skip_serializing_if") && error.0.contains("SnapshotFormat::Cbor"), "{error}");
+    let state = Depth::<true> { note: None, levels: 7 };
+    assert_eq!(Depth::load(1, &state.save(1)), Ok(state));
+    let earlier = Depth::<false> { note: Some("in bincode".to_owned()), levels: 7 }.save(1);
+    assert_eq!(Depth::<true>::load(1, &earlier).unwrap().note.as_deref(), Some("in bincode"));
+}

@@ -17,6 +17,7 @@ mod records;
 mod repair;
 mod seed_api;
 mod sessions;
+mod slow_machine;
 mod snapshots;
 mod state_machine;
 mod stranger;

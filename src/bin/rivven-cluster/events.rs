@@ -72,6 +72,12 @@ fn describe(event: &Event) -> String {
         Event::StateUnreadable { at, reason } => {
             format!("ALARM: the state at index {at} cannot be decoded, so the log is not compacted: {reason}")
         }
+        Event::StateNearLimit { bytes, limit } => {
+            format!("ALARM: the state has {bytes} bytes, and no node accepts a snapshot above {limit}")
+        }
+        Event::SnapshotTooLarge { bytes, limit } => {
+            format!("ALARM: the leader's snapshot has {bytes} bytes, but this node accepts {limit}")
+        }
         Event::QueryPanicked { reason } => format!("a query panicked, and was rejected: {reason:?}"),
         Event::Gossip(event) => describe_gossip(*event),
         Event::ManySeemGone => {

@@ -1,1 +1,160 @@
+//! Clients that wait for changes at a cluster of one node.
 
+use serde::{Deserialize, Serialize};
+
+use super::*;
+use crate::kv::{Changes, Operation, Query, Range, Transaction, WithMap, decode_answer};
+use crate::node::Request;
+use crate::node::tests::cluster::Cluster;
+use crate::session::Proposal;
+use crate::state_machine::Context;
+use crate::{Replicated, Typed};
+
+/// The index at which each key was last touched. A query waits for the key that it names, and returns a constant.
+#[derive(Clone, Default, Deserialize, Serialize)]
+struct Touched(BTreeMap<String, LogIndex>);
+
+impl Replicated for Touched {
+    type Command = String;
+    type Answer = ();
+    type Query = String;
+    type Reply = ();
+
+    fn apply(&mut self, context: &Context, key: String) {
+        self.0.insert(key, context.index);
+    }
+
+    fn query(&self, _key: String) {}
+
+    fn waits(&self, key: &String) -> bool {
+        !self.0.contains_key(key)
+    }
+
+    fn watched_prefix(key: &String) -> Bytes {
+        key.clone().into()
+    }
+
+    fn keys_changed_after(&self, index: LogIndex) -> Option<Vec<Bytes>> {
+        Some(self.0.iter().filter(|(_, at)| **at > index).map(|(key, _)| key.clone().into()).collect())
+    }
+}
+
+/// A node with the part of its driver that holds queries back.
+struct Watched {
+    cluster: Cluster<WithMap<Typed<Touched>>>,
+    held: HeldQueries,
+    names: BTreeMap<RequestId, &'static str>,
+    answered: Vec<(&'static str, Bytes)>,
+}
+
+impl Watched {
+    fn new(is_offloaded: bool) -> Watched {
+        let mut cluster = Cluster::form(vec![WithMap::new(Typed::default())]);
+        let (held, node) = (HeldQueries::default(), cluster.nodes.get_mut(&1).unwrap());
+        held.attach(node);
+        if is_offloaded {
+            node.offload();
+        }
+        Watched { cluster, held, names: BTreeMap::new(), answered: Vec::new() }
+    }
+
+    fn input(&mut self, input: Input) {
+        self.cluster.input(1, input);
+        self.cluster.settle();
+        let (now, node) = (self.cluster.now, self.cluster.nodes.get_mut(&1).unwrap());
+        for (id, reply) in self.cluster.replies.drain(..) {
+            if let (false, Reply::Answer { answer, .. }) = (self.held.holds(id, node, now), reply) {
+                self.answered.push((self.names[&id], answer));
+            }
+        }
+        self.held.settle(node, now);
+    }
+
+    /// Applies a command, and returns its index.
+    fn apply(&mut self, command: Bytes) -> LogIndex {
+        let input = self.cluster.request(Caller::Client, Request::Propose(Proposal::Command(command)));
+        self.input(input);
+        self.cluster.nodes[&1].applied()
+    }
+
+    fn put(&mut self, key: &'static str) -> LogIndex {
+        self.apply(Transaction::new().then(Operation::put(key, "value")).encode())
+    }
+
+    fn ask(&mut self, name: &'static str, query: Bytes) {
+        let input = self.cluster.request(Caller::Client, Request::Query { query });
+        let Input::Request { id, .. } = &input else { unreachable!("it is a request") };
+        self.names.insert(*id, name);
+        self.input(input);
+    }
+
+    fn watch(&mut self, name: &'static str, range: Range, after: LogIndex) {
+        self.ask(name, Query::Watch { range, after }.encode());
+    }
+
+    /// Lets some seconds pass, and repeats the next queries. Returns the answers since the last call.
+    fn answers_after(&mut self, seconds: u64) -> Vec<(&'static str, Bytes)> {
+        self.cluster.pass(Duration::from_secs(seconds));
+        self.held.settle(self.cluster.nodes.get_mut(&1).unwrap(), self.cluster.now);
+        self.held.take_due().into_iter().for_each(|input| self.input(input));
+        core::mem::take(&mut self.answered)
+    }
+
+    /// Returns the names of the watches that were answered, with the number of changes that they got.
+    fn changes_after(&mut self, seconds: u64) -> Vec<(&'static str, usize)> {
+        let count = |(name, answer): (_, Bytes)| {
+            (name, decode_answer::<Changes>(&answer).unwrap().unwrap().changes.len())
+        };
+        self.answers_after(seconds).into_iter().map(count).collect()
+    }
+}
+
+#[test]
+fn key_change_releases_only_matching_queries() {
+    for mut world in [false, true].map(Watched::new) {
+        let (before, after) = (world.put("other"), world.put("a/1"));
+        world.watch("all", Range::all(), after);
+        world.watch("a", Range::prefix("a/"), after);
+        world.watch("a/1", Range::key("a/1"), after);
+        world.watch("behind", Range::key("a/1"), before);
+        assert_eq!(world.changes_after(0), [("behind", 1)], "it has missed a change, so it does not wait");
+        world.put("b");
+        assert_eq!(world.changes_after(1), [("all", 1)]);
+        world.put("a/2");
+        world.put("a/2");
+        assert_eq!(world.changes_after(0), [("a", 2)]);
+        assert_eq!(world.changes_after(3), []);
+        assert_eq!(world.changes_after(1), [("a/1", 0)], "it learns that nothing has happened");
+        assert!(world.held.by_prefix.is_empty() && world.held.lengths.is_empty());
+    }
+}
+
+#[test]
+fn many_watchers_are_answered_in_batches_without_missing_a_change() {
+    let mut world = Watched::new(false);
+    let after = world.put("a");
+    (0..2500).for_each(|_| world.watch("a", Range::key("a"), after));
+    world.put("a");
+    assert_eq!(world.changes_after(0), vec![("a", 1); 1000]);
+    assert_eq!(world.held.deadline(), Some(Instant::ORIGIN));
+    world.put("b");
+    assert_eq!(world.changes_after(0), vec![("a", 1); 1000]);
+    assert_eq!(world.changes_after(0), vec![("a", 1); 500]);
+    assert_eq!(world.held.deadline(), None);
+}
+
+#[test]
+fn queries_of_a_state_machine_next_to_the_store_wake_only_for_their_keys() {
+    for mut world in [false, true].map(Watched::new) {
+        let after = world.put("a");
+        world.watch("store", Range::all(), after);
+        ["a", "b"].into_iter().for_each(|key| world.ask(key, Typed::<Touched>::query_of(&key.to_owned())));
+        let woken = |world: &mut Watched| {
+            world.answers_after(0).into_iter().map(|(name, _)| name).collect::<Vec<_>>()
+        };
+        world.apply(Typed::<Touched>::command(&"b".to_owned()));
+        assert_eq!(woken(&mut world), ["b"]);
+        world.put("a");
+        assert_eq!(woken(&mut world), ["store"]);
+    }
+}

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::*;
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Caller, Request};
-use crate::state_machine::Frozen;
+use crate::state_machine::{Frozen, StateMachine};
 
 /// Joins all commands, with something between them. What comes between them may differ in the answers, or only in the state.
 #[derive(Default)]
@@ -164,4 +164,14 @@ fn a_state_that_was_slightly_too_large_is_compared_again_when_it_has_shrunk() {
     (0..3).for_each(|_| drop(cluster.execute("300000")));
     cluster.execute("30");
     assert!(finds_a_difference(&mut cluster));
+}
+
+#[test]
+fn a_large_state_is_compared_without_being_encoded_on_the_task_of_its_node() {
+    let mut cluster = padded();
+    cluster.execute("1000000");
+    cluster.pass(Duration::from_secs(60));
+    assert!(!cluster.events.iter().any(|(_, event)| matches!(event, Event::Diverged(_))));
+    assert!(finds_a_difference(&mut cluster));
+    assert!(cluster.nodes.values().all(|node| node.state_machine().encoded.get() == 1));
 }

@@ -1,1 +1,300 @@
+//! Clusters whose state machines run off the node's task, and are slow or fail there.
 
+use super::*;
+use crate::machine::Machine;
+use crate::node::tests::cluster::Cluster;
+use crate::node::{Caller, Halt, Limits, Node, NotReady, Reply, Request};
+use crate::state_machine::{ApplyError, Context, Frozen, QueryContext, RestoreError, StateMachine};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The defect of a binary.
+#[derive(Clone, Copy, Default)]
+enum Binary {
+    #[default]
+    Correct,
+    PanicsAtPoison,
+    FailsAtPoison,
+    FailsToRestore,
+    PanicsAtRestore,
+}
+
+/// A text to which commands are appended. Some commands and queries have a special meaning.
+#[derive(Default)]
+struct Text {
+    binary: Binary,
+    text: String,
+    alarm: Option<Duration>,
+}
+
+impl StateMachine for Text {
+    fn apply(&mut self, _index: LogIndex, _command: &[u8]) -> Bytes {
+        unreachable!("nodes call try_apply")
+    }
+
+    fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
+        match (command, self.binary) {
+            (b"poison", Binary::PanicsAtPoison) => panic!("division by zero"),
+            (b"poison", Binary::FailsAtPoison) => return Err(ApplyError::new("division by zero")),
+            (b"alarm", _) => self.alarm = Some(context.time + 30 * SECOND),
+            _ => self.text.push_str(str::from_utf8(command).unwrap()),
+        }
+        Ok(Bytes::new())
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.alarm
+    }
+
+    fn deadline_reached(&mut self, context: &Context) {
+        self.alarm = None;
+        self.text.push_str(&format!("rung at {}", context.index));
+    }
+
+    fn query(&self, _query: &[u8]) -> Bytes {
+        self.snapshot()
+    }
+
+    fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
+        if query == b"time" { context.time.as_secs().to_string().into() } else { self.query(query) }
+    }
+
+    fn freeze_query(&self, _context: &QueryContext, query: &[u8]) -> Option<Frozen> {
+        (query == b"long").then(|| self.freeze())
+    }
+
+    fn snapshot(&self) -> Bytes {
+        self.text.clone().into()
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        match self.binary {
+            Binary::FailsToRestore if !snapshot.is_empty() => return Err(RestoreError("no room".to_owned())),
+            Binary::PanicsAtRestore if !snapshot.is_empty() => panic!("no room"),
+            _ => self.text = String::from_utf8_lossy(snapshot).into_owned(),
+        }
+        Ok(())
+    }
+}
+
+fn start(cluster: &mut Cluster<Text>, node: u64, binary: Binary) {
+    cluster.start(node, Text { binary, ..Text::default() }).unwrap();
+    cluster.nodes.get_mut(&node).unwrap().offload();
+}
+
+fn offloaded(binary: Binary, limits: Limits) -> Cluster<Text> {
+    let mut cluster = Cluster::new(3, limits, ());
+    (1..=3).for_each(|node| start(&mut cluster, node, binary));
+    cluster.pass(10 * SECOND);
+    cluster
+}
+
+/// Returns a cluster whose executors do nothing until [`execute`] is called.
+fn hanging() -> Cluster<Text> {
+    let mut cluster = Cluster::form((1..=3).map(|_| Text::default()).collect());
+    cluster.nodes.values_mut().for_each(Node::defer_calls);
+    cluster
+}
+
+/// Lets the executors of some nodes catch up.
+fn execute(cluster: &mut Cluster<Text>, nodes: &[u64]) {
+    while let Some(node) = nodes.iter().find(|node| cluster.nodes[node].pending_order().is_some()) {
+        let result = cluster.nodes.get_mut(node).unwrap().execute(|| true).unwrap();
+        cluster.input(*node, result);
+        cluster.settle();
+    }
+}
+
+fn send(cluster: &mut Cluster<Text>, node: u64, request: Request) {
+    let input = cluster.request(Caller::Client, request);
+    cluster.input(node, input);
+}
+
+fn command(text: &'static str) -> Request {
+    Request::Propose(Proposal::Command(text.into()))
+}
+
+fn read(cluster: &mut Cluster<Text>, node: u64, query: &'static str) -> String {
+    match cluster.ask(node, Caller::Client, Request::Query { query: query.into() }) {
+        Reply::Answer { answer, .. } => String::from_utf8_lossy(&answer).into_owned(),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn count_replies(cluster: &Cluster<Text>, is_counted: impl Fn(&Reply) -> bool) -> usize {
+    cluster.replies.iter().filter(|(_, reply)| is_counted(reply)).count()
+}
+
+#[test]
+fn a_hanging_state_machine_causes_backpressure_and_no_election() {
+    let mut cluster = hanging();
+    let (leader, term) = (cluster.leader(), cluster.nodes[&1].standing().unwrap().term);
+    (0..1000).for_each(|_| send(&mut cluster, leader, command("x")));
+    cluster.pass(20 * SECOND);
+    assert!(cluster.nodes.values().all(|node| node.standing().unwrap().term == term));
+    assert!(cluster.nodes[&leader].health().apply_lag > 19 * SECOND);
+    assert!(cluster.events.iter().any(|(_, event)| matches!(event, Event::StateMachineBusy { .. })));
+    let rejected = count_replies(&cluster, |reply| *reply == Reply::Rejected(Rejection::Busy));
+    assert!(rejected > 900, "{rejected}");
+
+    execute(&mut cluster, &[1, 2, 3]);
+    let done = count_replies(&cluster, |reply| matches!(reply, Reply::Done { .. }));
+    assert_eq!(done + rejected, 1000, "no outcome is unknown");
+    assert!(cluster.nodes.values().all(|node| node.state_machine().text.len() == done));
+}
+
+#[test]
+fn a_leader_whose_state_machine_never_returns_transfers_its_leadership() {
+    let mut cluster = hanging();
+    let leader = cluster.leader();
+    let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
+    send(&mut cluster, leader, command("x"));
+    for _ in 0..400 {
+        cluster.pass(SECOND / 10);
+        execute(&mut cluster, &others);
+    }
+    assert_ne!(cluster.leader(), leader);
+}
+
+#[test]
+fn a_query_on_a_frozen_copy_delays_no_command() {
+    let mut cluster = offloaded(Binary::Correct, Limits::default());
+    let leader = cluster.leader();
+    cluster.execute("a");
+    send(&mut cluster, leader, Request::QueryStale { query: "long".into() });
+    let freeze = cluster.disk(leader).complete_job().unwrap();
+    cluster.input(leader, freeze);
+    let query = cluster.disk(leader).jobs.pop_front().unwrap();
+    cluster.execute("b");
+    assert_eq!(cluster.replies, []);
+    cluster.input(leader, query.run());
+    assert!(matches!(&cluster.replies[..], [(_, Reply::Answer { answer, .. })] if answer == "a"));
+}
+
+#[test]
+fn a_poison_command_halts_the_nodes_until_a_corrected_binary_applies_it() {
+    for binary in [Binary::PanicsAtPoison, Binary::FailsAtPoison] {
+        let mut cluster = offloaded(binary, Limits::default());
+        cluster.execute("before ");
+        cluster.pass(5 * SECOND);
+        let leader = cluster.leader();
+        let index = cluster.nodes[&leader].indexes().unwrap().last.next();
+        send(&mut cluster, leader, command("poison"));
+        cluster.pass(10 * SECOND);
+        for node in 1..=3 {
+            cluster.stop(node);
+            start(&mut cluster, node, binary);
+        }
+        cluster.pass(10 * SECOND);
+        let halts: Vec<&Halt> = cluster.nodes.values().filter_map(Node::halted).collect();
+        assert!(halts.len() >= 2, "a restart does not help");
+        for halt in halts {
+            let Halt::StateMachineFailed(failure) = halt else { panic!("{halt}") };
+            assert_eq!(
+                (failure.index, failure.version, &failure.message[..]),
+                (index, 1, "division by zero")
+            );
+            assert!(halt.needs_correction());
+        }
+        for node in 1..=3 {
+            cluster.stop(node);
+            start(&mut cluster, node, Binary::Correct);
+        }
+        cluster.pass(10 * SECOND);
+        assert_eq!(read(&mut cluster, 1, ""), "before poison");
+    }
+}
+
+/// Lets node 4 join a cluster with this state.
+fn joined(binary: Binary, limits: Limits, state: &'static str) -> Cluster<Text> {
+    let mut cluster = offloaded(Binary::Correct, limits);
+    cluster.execute(state);
+    (1..=3).for_each(|node| drop(cluster.ask(node, Caller::Operator, Request::snapshot())));
+    start(&mut cluster, 4, binary);
+    cluster.pass(60 * SECOND);
+    cluster
+}
+
+#[test]
+fn a_node_that_cannot_restore_a_snapshot_backs_off_and_says_why() {
+    let cluster = joined(Binary::FailsToRestore, Limits::default(), "state");
+    let is_failure = |(_, event): &&(u64, Event)| matches!(event, Event::SnapshotUnreadable { reason } if reason.contains("no room"));
+    let attempts = cluster.events.iter().filter(is_failure).count();
+    assert!((2..=5).contains(&attempts), "{attempts}");
+    assert_eq!(cluster.nodes[&4].health().ready, Err(NotReady::SnapshotUnreadable));
+}
+
+#[test]
+fn a_panic_while_restoring_halts_the_node() {
+    let cluster = joined(Binary::PanicsAtRestore, Limits::default(), "state");
+    let halt = cluster.nodes[&4].halted();
+    assert!(matches!(halt, Some(Halt::StateMachineFailed(failure)) if failure.is_restoring), "{halt:?}");
+}
+
+#[test]
+fn a_growing_state_raises_an_alarm_before_it_reaches_the_limit() {
+    let limits = Limits { snapshot_state_bytes_max: 1_000_000, ..Limits::default() };
+    let mut cluster = offloaded(Binary::Correct, limits);
+    let grow = |cluster: &mut Cluster<Text>, steps| {
+        for _ in 0..steps {
+            assert_eq!(cluster.propose(&vec![b'x'; 100_000].into(), 1), 1);
+            cluster.pass(10 * SECOND);
+        }
+        cluster.nodes.values().filter(|node| node.health().is_state_near_limit).count()
+    };
+    assert_eq!(grow(&mut cluster, 7), 0);
+    assert_eq!(grow(&mut cluster, 1), 3);
+    grow(&mut cluster, 3);
+    (1..=3).for_each(|node| drop(cluster.ask(node, Caller::Operator, Request::snapshot())));
+    start(&mut cluster, 4, Binary::Correct);
+    cluster.pass(20 * SECOND);
+    let ready = cluster.nodes[&4].health().ready;
+    assert!(matches!(ready, Err(NotReady::SnapshotTooLarge { limit: 1_000_000, .. })), "{ready:?}");
+}
+
+#[test]
+fn a_timer_fires_at_one_index_on_all_nodes_although_its_leader_has_stopped() {
+    let mut cluster = offloaded(Binary::Correct, Limits::default());
+    cluster.execute("alarm");
+    let first = cluster.leader();
+    cluster.stop(first);
+    cluster.pass(10 * SECOND);
+    let leader = cluster.leader();
+    let last = cluster.nodes[&leader].indexes().unwrap().last;
+    cluster.pass(15 * SECOND);
+    assert_eq!(cluster.nodes[&leader].indexes().unwrap().last, last, "nothing polls");
+    assert_eq!(read(&mut cluster, leader, ""), "");
+    cluster.pass(10 * SECOND);
+    start(&mut cluster, first, Binary::Correct);
+    cluster.pass(5 * SECOND);
+    let rung = read(&mut cluster, first, "");
+    assert!(rung.starts_with("rung at "), "{rung}");
+    assert!(cluster.nodes.values().all(|node| node.state_machine().text == rung));
+}
+
+#[test]
+fn queries_know_the_time_on_every_node_of_an_idle_cluster() {
+    let mut cluster = offloaded(Binary::Correct, Limits::default());
+    for node in 1..=3 {
+        let before: u64 = read(&mut cluster, node, "time").parse().unwrap();
+        cluster.pass(100 * SECOND);
+        let passed = read(&mut cluster, node, "time").parse::<u64>().unwrap() - before;
+        assert!((100..=102).contains(&passed), "{passed} s on node {node}");
+    }
+}
+
+#[test]
+fn a_caller_can_wait_until_its_node_has_applied_an_index() {
+    let mut cluster = hanging();
+    let leader = cluster.leader();
+    let follower = leader % 3 + 1;
+    send(&mut cluster, leader, command("x"));
+    cluster.settle();
+    execute(&mut cluster, &[leader]);
+    let Some((_, Reply::Done { at, .. })) = cluster.replies.pop() else { panic!("it is not applied") };
+    send(&mut cluster, follower, extension::NodeRequest::Applied(at.index).into());
+    cluster.pass(SECOND / 5);
+    assert_eq!(cluster.replies, []);
+    execute(&mut cluster, &[follower]);
+    assert!(matches!(&cluster.replies[..], [(_, Reply::Answer { applied, .. })] if *applied >= at.index));
+}

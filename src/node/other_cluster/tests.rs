@@ -152,3 +152,14 @@ fn earlier_release_drops_cluster_time_message() {
     node.state.forwards.handle_answer(&mut node.cx, id(9), call, *reply);
     assert_eq!(settle(&mut node), []);
 }
+
+#[test]
+fn a_malformed_message_is_no_evidence_of_another_leader() {
+    let mut node = established();
+    for _ in 0..2 {
+        let body = Body::Heartbeat { commit: LogIndex::new(1), context: bytes::Bytes::new() };
+        says(&mut node, 9, Message::Raft(RaftMessage { to: id(1), term: Term::new(0), body }));
+        pass(&mut node, 5000);
+    }
+    assert_eq!((node.status().refusal, write(&mut node)), (None, vec![]));
+}

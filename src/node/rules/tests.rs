@@ -5,8 +5,9 @@ use bytes::Bytes;
 use super::*;
 use crate::id::LogIndex;
 use crate::node::tests::cluster::Cluster;
-use crate::node::{Caller, Halt, Request, StartError};
+use crate::node::{Caller, Halt, Reply, Request, StartError};
 use crate::raft::Role;
+use crate::session::Proposal;
 use crate::state_machine::{Context, RestoreError, StateMachine};
 
 /// A list of commands, each with the version by which it was executed.
@@ -177,6 +178,47 @@ fn nodes_with_different_state_machines_do_not_form_a_cluster() {
         assert_eq!(node.standing().map(|standing| standing.role).filter(|role| *role == Role::Leader), None);
         assert!(node.status().refusal.is_some());
     }
+}
+
+#[test]
+fn the_first_command_of_a_new_cluster_runs_under_the_latest_common_version() {
+    let mut cluster = Cluster::new(3, crate::node::Limits::default(), ());
+    (1..).zip([5, 4, 5]).for_each(|(node, latest)| cluster.start(node, store(latest)).unwrap());
+    let is_done = |cluster: &Cluster<List>| {
+        cluster.replies.iter().any(|(_, reply)| matches!(reply, Reply::Done { .. }))
+    };
+    while !is_done(&cluster) {
+        let input = cluster.request(Caller::Client, Request::Propose(Proposal::Command("a".into())));
+        cluster.input(1, input);
+        cluster.pass(Duration::from_millis(5));
+    }
+    let executed = &cluster.nodes[&cluster.leader()].state_machine().executed;
+    assert_eq!(executed[..4], ["raised to 2", "raised to 3", "raised to 4", "a by 4"]);
+}
+
+#[test]
+fn founders_with_different_initial_states_form_a_cluster_only_after_a_correction() {
+    let imported = List { executed: vec!["imported".to_owned()], ..store(1) };
+    let mut cluster = Cluster::form(vec![store(1), store(1), imported]);
+    for node in cluster.nodes.values() {
+        assert_eq!(node.standing(), None);
+        assert!(node.status().refusal.unwrap().to_string().contains("initial states"));
+    }
+    upgrade(&mut cluster, 3, store(1));
+    assert_eq!(cluster.execute("a"), "a by 1");
+}
+
+#[test]
+fn a_corrected_node_is_admitted_although_its_new_disk_has_a_lower_boot_number() {
+    let mut cluster = Cluster::form(vec![store(1)]);
+    let wrong = || list(Rules::new("shop", 1..=1));
+    cluster.start(2, wrong()).unwrap();
+    (0..3).for_each(|_| upgrade(&mut cluster, 2, wrong()));
+    cluster.stop(2);
+    cluster.disks.remove(&2);
+    cluster.start(2, store(1)).unwrap();
+    cluster.pass(Duration::from_secs(20));
+    assert!(cluster.nodes[&1].membership().unwrap().contains(NodeId::new(2).unwrap()));
 }
 
 #[test]
