@@ -302,9 +302,14 @@ impl Programs {
             Next::Ready(_) | Next::Waits(_) | Next::None => None,
         };
         let versions: Vec<_> = core::iter::successors(Some(first), later).take(VERSIONS_AT_ONCE).collect();
-        self.ordered = versions.last().cloned();
         for version in versions {
-            cx.handle_raft(raft::Input::Note(Note::InForce(version).seal(cx.cluster_time())));
+            let before = cx.last_index();
+            cx.handle_raft(raft::Input::Note(Note::InForce(version.clone()).seal(cx.cluster_time())));
+            // Raft drops the entry while too much is uncommitted.
+            if cx.last_index() == before {
+                return;
+            }
+            self.ordered = Some(version);
         }
     }
 
@@ -340,10 +345,11 @@ impl Programs {
     }
 
     fn is_choosing_first_version(&self, cx: &Context) -> bool {
-        if !is_new(cx) || self.ordered.is_some() || *self.own.versions().end() == 1 {
+        if !is_new(cx) || *self.own.versions().end() == 1 {
             return false;
         }
-        let has_next = cx.cluster_state.rules().is_none() || matches!(self.next_rules(cx), Next::Ready(_));
+        let last = self.ordered.as_ref().or(cx.cluster_state.rules());
+        let has_next = last.is_none() || matches!(self.rules_after(cx, last), Next::Ready(_));
         let is_recent =
             |(since, _): (Instant, _)| cx.now < since + cx.election_timeout() * FIRST_VERSION_FACTOR;
         let may_activate = cx.metadata().feature_level() >= SESSIONS_END || is_raising_first_level(cx);

@@ -98,7 +98,7 @@ async fn formed() -> Vec<RaftNode> {
 #[tokio::test]
 async fn a_command_that_blocks_causes_no_election() {
     let nodes = formed().await;
-    let term = async || nodes[0].status().await.unwrap().raft.unwrap().standing.term;
+    let term = async || nodes[0].status().await.unwrap().raft.unwrap().term;
     let (before, count) = (term().await, nodes[0].client().typed::<Count>());
     let (answer, ()) = tokio::join!(count.apply(&Command::AddAfter(1)), async {
         sleep(Duration::from_secs(3)).await;
@@ -135,7 +135,7 @@ async fn a_local_query_sees_the_write_before_it_on_every_node() {
 #[tokio::test]
 async fn a_graceful_shutdown_leaves_no_write_with_an_unknown_outcome() {
     let mut nodes = formed().await;
-    let leader = nodes[0].status().await.unwrap().raft.unwrap().standing.leader.unwrap().value();
+    let leader = nodes[0].status().await.unwrap().raft.unwrap().leader.unwrap().value();
     let mut writers = JoinSet::new();
     for client in nodes.iter().cycle().take(30).map(|node| node.client().clone()) {
         writers.spawn(async move {

@@ -127,7 +127,9 @@ impl Steps {
         };
         let applied = after.applied.value().saturating_sub(before.applied.value());
         let examined = match &step.changes[..] {
-            [(at, deltas)] if *at < after.applied => examined(machine.metadata(), deltas),
+            [(at, deltas)] if *at < after.applied && !self.has_executor => {
+                examined(machine.metadata(), deltas)
+            }
             _ => 0,
         };
         if usize::try_from(applied).unwrap_or(usize::MAX) + examined

@@ -78,6 +78,9 @@ fn describe(event: &Event) -> String {
         Event::SnapshotTooLarge { bytes, limit } => {
             format!("ALARM: the leader's snapshot has {bytes} bytes, but this node accepts {limit}")
         }
+        Event::StateMachineBusy { duration, .. } => {
+            format!("the state machine has been in one call for {} s", duration.as_secs())
+        }
         Event::QueryPanicked { reason } => format!("a query panicked, and was rejected: {reason:?}"),
         Event::Gossip(event) => describe_gossip(*event),
         Event::ManySeemGone => {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::*;
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Caller, Request};
-use crate::state_machine::{Frozen, StateMachine};
+use crate::state_machine::{Frozen, RestoreError, StateMachine};
 
 /// Joins all commands, with something between them. What comes between them may differ in the answers, or only in the state.
 #[derive(Default)]

@@ -1,7 +1,6 @@
 //! Clusters whose state machines run off the node's task, and are slow or fail there.
 
 use super::*;
-use crate::machine::Machine;
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Caller, Halt, Limits, Node, NotReady, Reply, Request};
 use crate::state_machine::{ApplyError, Context, Frozen, QueryContext, RestoreError, StateMachine};

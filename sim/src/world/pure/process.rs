@@ -126,7 +126,7 @@ impl<M: StateMachine> Process<M> {
     /// Returns an equal process. Returns `None` if its node has halted, or runs an earlier release.
     pub(super) fn fork<A: Application<Machine = M>>(&self, app: &A, is_watched: bool) -> Option<Process<M>> {
         let node = self.node()?;
-        let mut node = node.image()?.restore(same_machine(node, app.machine_of(self.release), is_watched));
+        let mut node = node.image()?.restore(same_machine(node, app.machine_of(self.release), is_watched)?);
         self.held.attach(&mut node);
         Some(Process {
             release: self.release,
@@ -155,9 +155,10 @@ impl<M: StateMachine> Process<M> {
     pub(super) fn write_down<A: Application<Machine = M>>(&mut self, app: &A, is_watched: bool) -> usize {
         let Program::Present(node) = &mut self.program else { return 0 };
         let Some(image) = node.image() else { return 0 };
+        let Some(machine) = same_machine(node, app.machine_of(self.release), is_watched) else { return 0 };
         let written = codec::encode(&image);
         let image: Image = codec::decode_state(&written).expect("what was written can be read");
-        **node = image.restore(same_machine(node, app.machine_of(self.release), is_watched));
+        **node = image.restore(machine);
         self.held.attach(node);
         let again = node.image().expect("a restored node has nothing to say");
         assert_eq!(codec::encode(&again), written, "a restored node has the same image");
@@ -423,11 +424,12 @@ impl<M: StateMachine> Process<M> {
     }
 }
 
-/// Brings a new state machine into the state of the one in `node`.
-fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M, is_watched: bool) -> Recorded<M> {
-    let mut machine = Recorded::new(new, is_watched);
+/// Brings a new state machine into the state of the one in `node`, unless that is of another application.
+fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M, is_watched: bool) -> Option<Recorded<M>> {
+    let mut machine =
+        (new.rules() == node.state_machine().rules()).then(|| Recorded::new(new, is_watched))?;
     let state = node.state_machine().snapshot();
     let version = node.rules_in_force().map_or(1, |rules| rules.version);
     machine.restore_as(version, &state).expect("a state machine reads what it has written");
-    machine.with_records_of(node.state_machine())
+    Some(machine.with_records_of(node.state_machine()))
 }
