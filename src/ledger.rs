@@ -82,6 +82,10 @@ impl ClusterState {
         self.rules.as_ref()
     }
 
+    pub(crate) fn session_table(&self) -> &Sessions {
+        &self.sessions
+    }
+
     pub(crate) fn enrollment(&self) -> &Enrollment {
         &self.enrollment
     }

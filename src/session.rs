@@ -57,6 +57,7 @@
 //! * A client can end its session by sending an empty command with the sequence number [`Ticket::END`].
 //! * A keep-alive also acknowledges responses, so that the session discards them.
 
+mod lookahead;
 mod note;
 
 use core::time::Duration;
@@ -67,6 +68,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::lookahead::Lookahead;
 pub(crate) use self::note::Note;
 use crate::directory::Listing;
 use crate::id::{LogIndex, NodeId};

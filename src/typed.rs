@@ -4,6 +4,7 @@ mod adapter;
 mod depth;
 pub(crate) mod encoding;
 mod format;
+mod nulls;
 
 use core::time::Duration;
 

@@ -316,8 +316,9 @@ fn sans_io_modules_are_pure() {
     for (path, text) in all_sources() {
         let is_core = part_of(&path).is_some_and(|part| CORES.contains(&part.as_str()));
         for (number, line) in code(&text).filter(|_| is_core) {
-            // A deserializer has to pass on the floats of a user's type.
+            // serde's traits have methods for the floats of a user's type.
             let line = line.replace("deserialize_f32 deserialize_f64", "");
+            let line = line.replace("serialize_f32(f32) serialize_f64(f64)", "");
             for (banned, instead) in BANNED_IN_CORES {
                 if line.contains(banned) {
                     complaints.push(format!("{}:{number}: {banned}: {instead}", path.display()));

@@ -26,6 +26,8 @@ use crate::wire::REQUEST_BYTES_MAX;
 const NO_ATTEMPT: &str = "the request timed out before its first attempt";
 /// Shortest and longest pause before another attempt, in milliseconds.
 const PAUSE: (u64, u64) = (10, 60);
+/// Time that a busy leader can need to apply or reject a command.
+const BUSY_TIME: Duration = Duration::from_secs(4);
 
 /// The reason why one attempt of a request failed, as the transport reports it.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -110,7 +112,11 @@ pub struct Call {
     has_followed: bool,
     /// Number of nodes that did not accept the client's certificate.
     refusals: usize,
+    /// Whether the request has a command for the state machine.
+    has_command: bool,
     until: Instant,
+    /// Times at which the first and the last attempt began.
+    began: Option<Instant>,
     sent: Instant,
 }
 
@@ -145,7 +151,9 @@ impl Call {
             has_stayed: false,
             has_followed: false,
             refusals: 0,
+            has_command: matches!(request, Request::Propose(proposal) if proposal.command().is_some_and(|command| !command.is_empty())),
             until,
+            began: None,
             sent: Instant::ORIGIN,
         }
     }
@@ -159,7 +167,7 @@ impl Call {
         if now >= self.until {
             return Err(self.give_up());
         }
-        self.sent = now;
+        (self.began, self.sent) = (self.began.or(Some(now)), now);
         let own = if self.may_stay { nodes.own(now) } else { None };
         (self.may_stay, self.has_stayed) = (false, own.is_some());
         own.or_else(|| nodes.choose(now)).ok_or_else(|| self.give_up())
@@ -239,11 +247,20 @@ impl Call {
             let is_unknown = self.may_have_happened() && !self.is_read;
             return Next::Done(Err(if is_unknown { self.give_up() } else { rejection.into() }));
         }
+        if rejection == Rejection::Busy && self.is_too_late(now) {
+            return Next::Done(Err(self.give_up()));
+        }
         // Only one hint is followed without a pause, so nodes that send the client around cannot keep it busy.
         let has_hint =
             matches!(&rejection, Rejection::NotLeader { address: Some(hint), .. } if hint != address);
         self.has_followed = has_hint && !self.has_followed;
         if self.has_followed { Next::AtOnce } else { Next::Pause }
+    }
+
+    /// Returns whether another attempt at a busy leader could outlast the deadline, and so leave the outcome unknown.
+    fn is_too_late(&self, now: Instant) -> bool {
+        let timeout = self.until.saturating_since(self.began.unwrap_or(now));
+        self.has_command && !self.may_have_happened() && now + BUSY_TIME.min(timeout / 5 * 2) > self.until
     }
 
     /// Returns the error for a request that is not retried again.

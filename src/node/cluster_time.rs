@@ -44,8 +44,13 @@ impl TimeKeeper {
 
     /// Returns the current cluster time as far as this node knows it, for queries.
     pub(super) fn estimate(&self, cx: &Context) -> ClusterTime {
-        let has_applied_all = cx.leads_since.is_none() && cx.applied == cx.last_index();
-        cx.cluster_time().after(if has_applied_all { self.passed() } else { Duration::ZERO })
+        if cx.leads_since.is_some() {
+            return cx.cluster_time();
+        }
+        let unapplied =
+            cx.raft.as_ref().filter(|_| cx.applied < cx.last_index()).and_then(Raft::last_command);
+        let logged = unapplied.and_then(|entry| time_in(&entry)).unwrap_or_default();
+        cx.cluster_time().max(logged).after(self.passed())
     }
 
     /// Notes that entries or a snapshot came into the log.

@@ -10,7 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::part::Part;
+use crate::kv::KeyValue;
 use crate::raft::{self, SoftState};
+use crate::rules::Rules;
 use crate::session::{ClusterTime, Note, TIMERS, seal_time};
 use crate::time::Instant;
 
@@ -22,6 +24,8 @@ const RESOLUTION: Duration = Duration::from_millis(1);
 pub(super) struct LeaseTimer {
     /// Its cluster time, and when it was appended.
     appended: Option<(ClusterTime, Instant)>,
+    /// Whether the state machine may have queries that use the time. The key-value store has none.
+    has_queries: bool,
     /// Whether followers need an entry to know the time.
     is_shared: bool,
 }
@@ -32,11 +36,13 @@ fn timer(cx: &Context) -> Option<ClusterTime> {
 }
 
 impl LeaseTimer {
+    pub(super) fn start(rules: &Rules) -> LeaseTimer {
+        LeaseTimer { has_queries: rules.name() != Some(KeyValue::NAME), ..LeaseTimer::default() }
+    }
+
     /// Appends the time soon, because a follower may have restarted, or may count the time without a leader.
-    ///
-    /// Queries on followers need it. The key-value store has no such queries, so it is spared the entry.
     pub(super) fn share_time(&mut self, cx: &Context) {
-        self.is_shared = cx.is_offloaded && cx.leads() && cx.metadata().feature_level() >= TIMERS;
+        self.is_shared = self.has_queries && cx.leads() && cx.metadata().feature_level() >= TIMERS;
     }
 }
 

@@ -113,6 +113,11 @@ fn is_new(cx: &Context) -> bool {
     cx.stats.applied == 0 && cx.snapshot.as_ref().is_some_and(|last| last.at == BIRTH)
 }
 
+/// Like [`is_new`], but a founder also knows that its own snapshots have no command.
+fn awaits_first_command(cx: &Context) -> bool {
+    is_new(cx) || (cx.founded.is_some() && cx.stats.applied == 0 && cx.stats.snapshots_installed == 0)
+}
+
 impl Programs {
     pub(super) fn start(own: Rules) -> Programs {
         Programs { own, ..Programs::default() }
@@ -298,7 +303,7 @@ impl Programs {
     /// its own, so that the state machine is called for every step.
     fn append_versions(&mut self, cx: &mut Context, first: RulesInForce) {
         let later = |last: &RulesInForce| match self.rules_after(cx, Some(last)) {
-            Next::Ready(next) if is_new(cx) => Some(next),
+            Next::Ready(next) if awaits_first_command(cx) => Some(next),
             Next::Ready(_) | Next::Waits(_) | Next::None => None,
         };
         let versions: Vec<_> = core::iter::successors(Some(first), later).take(VERSIONS_AT_ONCE).collect();
@@ -345,7 +350,7 @@ impl Programs {
     }
 
     fn is_choosing_first_version(&self, cx: &Context) -> bool {
-        if !is_new(cx) || *self.own.versions().end() == 1 {
+        if !awaits_first_command(cx) || *self.own.versions().end() == 1 {
             return false;
         }
         let last = self.ordered.as_ref().or(cx.cluster_state.rules());

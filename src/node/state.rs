@@ -88,6 +88,7 @@ impl State {
     ) -> State {
         State {
             time_keeper: TimeKeeper::start(now),
+            lease_timer: LeaseTimer::start(&rules),
             programs: Programs::start(rules),
             snapshots: Snapshots::start(logs.room(), entries),
             replica_host: ReplicaHost::start(config, logs),

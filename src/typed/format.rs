@@ -22,7 +22,8 @@ pub enum SnapshotFormat {
     Bincode,
     /// CBOR (RFC 8949), which stores the names and types of fields, and so supports these features and `default`.
     ///
-    /// A state may be nested up to 256 levels deep. Snapshots in bincode from before the switch can still be loaded.
+    /// A state may be nested up to 256 levels deep, and must not contain `Some(None)`, `Some(())` or `Some(Value::Null)`,
+    /// which CBOR cannot tell from `None`. Snapshots in bincode from before the switch can still be loaded.
     Cbor,
 }
 
@@ -39,6 +40,7 @@ impl SnapshotFormat {
                 panic!("bincode cannot encode the state, which may use `flatten`; choose `SnapshotFormat::Cbor` ({error})")
             }),
             SnapshotFormat::Cbor => {
+                super::nulls::check(state).unwrap_or_else(|error| panic!("CBOR would change the state: {error}"));
                 let mut bytes = CBOR.to_vec();
                 ciborium::into_writer(state, &mut bytes)
                     .unwrap_or_else(|error| panic!("the state cannot be encoded as CBOR: {error}"));

@@ -169,3 +169,14 @@ fn a_state_that_bincode_cannot_read_back_is_reported_and_works_in_cbor() {
     let earlier = Depth::<false> { note: Some("in bincode".to_owned()), levels: 7 }.save(1);
     assert_eq!(Depth::<true>::load(1, &earlier).unwrap().note.as_deref(), Some("in bincode"));
 }
+
+#[test]
+fn cbor_rejects_the_values_that_it_would_load_as_none() {
+    fn encodes(state: &(impl Serialize + std::panic::RefUnwindSafe)) -> bool {
+        std::panic::catch_unwind(|| SnapshotFormat::Cbor.encode(state)).is_ok()
+    }
+    assert!(encodes(&(Some(Some(1)), None::<Option<u8>>, Some([None::<u8>]), Some(Ok::<(), ()>(())))));
+    assert!(!encodes(&[Some(None::<u8>)]));
+    assert!(!encodes(&Ok::<_, ()>((1, Some(())))));
+    assert!(!encodes(&std::collections::BTreeMap::from([(1, Some(serde_json::Value::Null))])));
+}

@@ -11,6 +11,9 @@ use super::{admin, blunders, coordination, group, operator, procedures, records}
 use crate::faults::{Fault, Window};
 use crate::scenario::{Scenario, WorldKind};
 
+/// Number of clients that write during a rolling restart, so that one has a request in flight when a node stops.
+const WRITERS: usize = 8;
+
 /// The programs of a run, which have not started yet.
 pub(crate) struct Programs(Vec<BoxFuture<()>>);
 
@@ -54,7 +57,9 @@ impl Programs {
                 && scenario.world == WorldKind::Turmoil
                 && app.coordinates()
             {
-                all.push(Box::pin(coordination::write_through_restarts(actor())));
+                for _ in 0..WRITERS {
+                    all.push(Box::pin(coordination::write_through_restarts(actor())));
+                }
             }
         }
         if shape.blunders {

@@ -49,7 +49,7 @@ use super::{Event, Rejection, extension};
 use crate::id::{LogIndex, RequestId};
 use crate::payload;
 use crate::raft::Raft;
-use crate::session::{Note, Proposal};
+use crate::session::{Lookahead, Note, Proposal};
 use crate::time::Instant;
 
 /// Maximum number of inquiries in one order.
@@ -124,6 +124,8 @@ pub(super) struct Executor {
     last_frozen: u64,
     /// A committed index that is not applied yet, and the time at which it could first have been.
     pursued: Option<(LogIndex, Instant)>,
+    /// The entries that this leader has searched for renewals, which need not wait.
+    pub(super) lookahead: Lookahead,
     /// Time before which this node does not tell its leader again that it is behind.
     tells_at: Instant,
 }
@@ -220,9 +222,10 @@ impl Executor {
         self.pursued.filter(|(index, _)| *index > cx.applied).map(|(_, since)| since)
     }
 
-    /// Returns whether committed entries wait for longer than an election takes.
+    /// Returns whether a new command would wait for long: behind other entries, or behind a call that has not returned.
     pub(super) fn is_behind(&self, cx: &Context) -> bool {
-        self.lag(cx) >= cx.election_timeout()
+        let is_slow = |running: &Running| running.since + cx.election_timeout() / 2 <= cx.now;
+        self.lag(cx) >= cx.election_timeout() || self.running.as_ref().is_some_and(is_slow)
     }
 
     /// Returns whether a call takes so long that it may never return.

@@ -8,7 +8,7 @@ use crate::state_machine::{ApplyError, Context, Frozen, QueryContext, RestoreErr
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The defect of a binary.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq)]
 enum Binary {
     #[default]
     Correct,
@@ -67,11 +67,11 @@ impl StateMachine for Text {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        match self.binary {
-            Binary::FailsToRestore if !snapshot.is_empty() => return Err(RestoreError("no room".to_owned())),
-            Binary::PanicsAtRestore if !snapshot.is_empty() => panic!("no room"),
-            _ => self.text = String::from_utf8_lossy(snapshot).into_owned(),
+        assert!(self.binary != Binary::PanicsAtRestore || snapshot.is_empty(), "no room");
+        if self.binary == Binary::FailsToRestore && !snapshot.is_empty() {
+            return Err(RestoreError("no room".to_owned()));
         }
+        self.text = String::from_utf8_lossy(snapshot).into_owned();
         Ok(())
     }
 }
@@ -114,10 +114,9 @@ fn command(text: &'static str) -> Request {
 }
 
 fn read(cluster: &mut Cluster<Text>, node: u64, query: &'static str) -> String {
-    match cluster.ask(node, Caller::Client, Request::Query { query: query.into() }) {
-        Reply::Answer { answer, .. } => String::from_utf8_lossy(&answer).into_owned(),
-        other => panic!("{other:?}"),
-    }
+    let reply = cluster.ask(node, Caller::Client, Request::Query { query: query.into() });
+    let Reply::Answer { answer, .. } = reply else { panic!("{reply:?}") };
+    String::from_utf8_lossy(&answer).into_owned()
 }
 
 fn count_replies(cluster: &Cluster<Text>, is_counted: impl Fn(&Reply) -> bool) -> usize {
@@ -153,6 +152,44 @@ fn a_leader_whose_state_machine_never_returns_transfers_its_leadership() {
         execute(&mut cluster, &others);
     }
     assert_ne!(cluster.leader(), leader);
+}
+
+#[test]
+fn renewals_are_answered_ahead_of_a_slow_state_machine_only_while_their_session_is_open() {
+    let mut cluster = hanging();
+    let leader = cluster.leader();
+    let [kept, ended, idle] = [(); 3].map(|()| {
+        send(&mut cluster, leader, Request::Propose(Proposal::Open { lifetime: 3 * SECOND }));
+        cluster.settle();
+        execute(&mut cluster, &[1, 2, 3]);
+        let Some((_, Reply::Opened { session })) = cluster.replies.pop() else { panic!("no session") };
+        session
+    });
+    let is_renewed = |cluster: &mut Cluster<Text>, session, number| {
+        let ticket = crate::session::Ticket { session, number, oldest: 0 };
+        send(cluster, leader, Request::Propose(Proposal::Once { ticket, command: Bytes::new() }));
+        cluster.pass(SECOND / 2);
+        matches!(cluster.replies.pop(), Some((_, Reply::Done { .. })))
+    };
+    send(&mut cluster, leader, command("x"));
+    assert!(!is_renewed(&mut cluster, ended, crate::session::Ticket::END));
+    assert!(!is_renewed(&mut cluster, ended, 0));
+    assert!((0..20).all(|_| is_renewed(&mut cluster, kept, 0)));
+    assert!(!is_renewed(&mut cluster, idle, 0));
+    execute(&mut cluster, &[1, 2, 3]);
+    assert_eq!(count_replies(&cluster, |reply| *reply == Reply::Expired), 2);
+    assert_eq!(cluster.nodes[&leader].sessions(), 1);
+}
+
+#[test]
+fn commands_behind_a_slow_query_stay_out_of_the_log() {
+    let mut cluster = hanging();
+    let leader = cluster.leader();
+    send(&mut cluster, leader, Request::QueryStale { query: Bytes::new() });
+    cluster.pass(SECOND);
+    send(&mut cluster, leader, command("x"));
+    cluster.pass(4 * SECOND);
+    assert!(matches!(cluster.replies[..], [(_, Reply::Rejected(Rejection::Busy))]), "{:?}", cluster.replies);
 }
 
 #[test]
@@ -280,6 +317,25 @@ fn queries_know_the_time_on_every_node_of_an_idle_cluster() {
         let passed = read(&mut cluster, node, "time").parse::<u64>().unwrap() - before;
         assert!((100..=102).contains(&passed), "{passed} s on node {node}");
     }
+}
+
+#[test]
+fn the_time_of_queries_survives_a_restart_and_a_command_in_flight() {
+    let mut cluster = Cluster::form((1..=3).map(|_| Text::default()).collect());
+    let (leader, follower) = (cluster.leader(), cluster.leader() % 3 + 1);
+    cluster.pass(100 * SECOND);
+    cluster.stop(follower);
+    cluster.start(follower, Text::default()).unwrap();
+    cluster.pass(100 * SECOND);
+    let time = |cluster: &Cluster<Text>| {
+        cluster.nodes[&follower].state.time_keeper.estimate(&cluster.nodes[&follower].cx)
+    };
+    let before = time(&cluster);
+    assert!(before.elapsed() > 200 * SECOND, "{before:?}");
+    cluster.nodes.values_mut().for_each(Node::defer_calls);
+    send(&mut cluster, leader, command("x"));
+    cluster.settle();
+    assert!(time(&cluster) >= before);
 }
 
 #[test]

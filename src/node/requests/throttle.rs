@@ -1,7 +1,7 @@
 //! Backpressure: keeps commands out of the log while the state machines cannot keep up.
 //!
-//! A command in the log must be applied, however long that takes and whether or not its caller still waits. Reads, lease
-//! renewals and a new leader all wait behind it. So the leader appends only as many commands as its state machine applies
+//! A command in the log must be applied, however long that takes and whether or not its caller still waits. Reads and a
+//! new leader wait behind it. So the leader appends only as many commands as its state machine applies
 //! in a fraction of an election timeout. The others wait here, in order, where they can still be rejected without effect.
 //!
 //! The limit is a *window*, as in TCP. It starts small, doubles while commands wait, and never exceeds what the measured

@@ -2,6 +2,8 @@
 
 use core::time::Duration;
 
+use bytes::Bytes;
+
 use crate::id::RequestId;
 use crate::knobs::Knob;
 use crate::node::executor::task::Task;
@@ -11,6 +13,7 @@ use crate::node::requests::origin::Origin;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::{BackgroundJob, Caller, Input, Node, Rejection};
 use crate::raft::{self, Entry};
+use crate::session::{Applied, SESSIONS_END};
 use crate::state_machine::StateMachine;
 
 /// Maximum number of entries in one task.
@@ -85,6 +88,7 @@ impl<S: StateMachine> Node<S> {
     /// Gives the executor its next order, if it is idle.
     pub(in crate::node) fn give_order(&mut self) {
         let has_entries = self.state.executor.note_backlog(&self.cx);
+        self.answer_renewals();
         if self.state.executor.order().is_some() {
             return;
         }
@@ -94,6 +98,22 @@ impl<S: StateMachine> Node<S> {
             .or_else(|| self.state.executor.choose(has_entries));
         if let Some(order) = order.filter(|_| self.halted.is_none()) {
             self.state.executor.begin(self.cx.now, order);
+        }
+    }
+
+    /// Answers the committed renewals that wait behind a slow state machine.
+    fn answer_renewals(&mut self) {
+        let Node { cx, state, .. } = self;
+        let is_slow = state.executor.lag(cx) >= cx.config.timing.heartbeat_interval;
+        let may = is_slow && cx.leads() && cx.metadata().feature_level() >= SESSIONS_END;
+        let Some(raft) = cx.raft.as_ref().filter(|_| may) else { return };
+        let lookahead = &mut state.executor.lookahead;
+        for entry in raft.applicable_after(lookahead.resume(cx.applied), ENTRIES_MAX, ENTRY_BYTES_MAX) {
+            let content = entry.command().map_or(&[][..], |content| content);
+            if lookahead.read(cx.cluster_state.session_table(), entry.at.index, content) {
+                let renewed = Applied::Answered { at: entry.at, answer: Bytes::new(), is_new: false };
+                state.proposals.answer_proposal(cx, entry.at, Some(renewed));
+            }
         }
     }
 

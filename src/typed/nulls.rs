@@ -1,0 +1,119 @@
+//! Finds the one value that CBOR changes without an error: `Some` of a value that is encoded as null, as `None` is.
+
+use serde::ser::{self, Serialize, Serializer};
+
+type Error = serde::de::value::Error;
+type Checked = Result<(), Error>;
+
+/// Checks that no `Some` in a value would be loaded as `None`.
+pub(super) fn check(value: &(impl Serialize + ?Sized)) -> Checked {
+    value.serialize(Nulls { is_in_some: false })
+}
+
+/// A serializer without output.
+struct Nulls {
+    /// Whether the value is the whole content of a `Some`.
+    is_in_some: bool,
+}
+
+/// Implements methods that accept their arguments, with this result.
+macro_rules! accept {
+    ($ok:ty, $result:expr; $($name:ident($($argument:ty),*))*) => {$(
+        fn $name(self, $(_: $argument),*) -> Result<$ok, Error> {
+            Ok($result)
+        }
+    )*};
+}
+
+impl Serializer for Nulls {
+    type Ok = ();
+    type Error = Error;
+    type SerializeSeq = Nulls;
+    type SerializeTuple = Nulls;
+    type SerializeTupleStruct = Nulls;
+    type SerializeTupleVariant = Nulls;
+    type SerializeMap = Nulls;
+    type SerializeStruct = Nulls;
+    type SerializeStructVariant = Nulls;
+
+    accept! { (), ();
+        serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
+        serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64) serialize_i128(i128)
+        serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64) serialize_u128(u128)
+        serialize_f32(f32) serialize_f64(f64) serialize_unit_variant(&'static str, u32, &'static str)
+    }
+
+    accept! { Nulls, Nulls { is_in_some: false };
+        serialize_seq(Option<usize>) serialize_tuple(usize) serialize_map(Option<usize>)
+        serialize_tuple_struct(&'static str, usize) serialize_struct(&'static str, usize)
+        serialize_tuple_variant(&'static str, u32, &'static str, usize)
+        serialize_struct_variant(&'static str, u32, &'static str, usize)
+    }
+
+    fn serialize_unit(self) -> Checked {
+        if self.is_in_some {
+            return Err(ser::Error::custom(
+                "`Some(None)`, `Some(())` or `Some(Value::Null)` would be loaded as `None`; use an enum instead",
+            ));
+        }
+        Ok(())
+    }
+
+    fn serialize_none(self) -> Checked {
+        self.serialize_unit()
+    }
+
+    fn serialize_unit_struct(self, _: &'static str) -> Checked {
+        self.serialize_unit()
+    }
+
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Checked {
+        value.serialize(Nulls { is_in_some: true })
+    }
+
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: &'static str, value: &T) -> Checked {
+        value.serialize(self)
+    }
+
+    fn serialize_newtype_variant<T: Serialize + ?Sized>(
+        self,
+        _: &'static str,
+        _: u32,
+        _: &'static str,
+        value: &T,
+    ) -> Checked {
+        check(value)
+    }
+
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+}
+
+/// Implements the traits of containers, whose methods check each part.
+macro_rules! containers {
+    ($($container:ident { $($name:ident($($key:ty)?))* })*) => {$(
+        impl ser::$container for Nulls {
+            type Ok = ();
+            type Error = Error;
+
+            $(fn $name<T: Serialize + ?Sized>(&mut self, $(_: $key,)? value: &T) -> Checked {
+                check(value)
+            })*
+
+            fn end(self) -> Checked {
+                Ok(())
+            }
+        }
+    )*};
+}
+
+containers! {
+    SerializeSeq { serialize_element() }
+    SerializeTuple { serialize_element() }
+    SerializeTupleStruct { serialize_field() }
+    SerializeTupleVariant { serialize_field() }
+    SerializeMap { serialize_key() serialize_value() }
+    SerializeStruct { serialize_field(&'static str) }
+    SerializeStructVariant { serialize_field(&'static str) }
+}
