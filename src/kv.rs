@@ -45,8 +45,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-#[cfg(feature = "driver-core")]
-pub(crate) use self::beside::OWN_QUERY as ALL_OWN_KEYS;
 pub use self::beside::{WithMap, own_command, own_query};
 pub(crate) use self::beside::{command_of_own, query_of_own};
 use self::key::Key;

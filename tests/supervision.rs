@@ -228,6 +228,8 @@ const CAUSES: &[(&str, &str, &str)] = &[
     ("RivvenDuplicateId", "rivven_duplicate_ids_total", "0+1x60"),
     ("RivvenStatesDiffer", "rivven_diverged", "1x60"),
     ("RivvenStateUnreadable", "rivven_state_unreadable", "1x60"),
+    ("RivvenStateNearLimit", "rivven_state_near_limit", "1x60"),
+    ("RivvenStateMachineBehind", "rivven_apply_lag_seconds", "9x60"),
     ("RivvenNodeDown", "up", "0x60"),
     ("RivvenNodeWithoutLeader", "rivven_has_leader", "0x60"),
     ("RivvenNodeRefused", "rivven_refused", "1x60"),

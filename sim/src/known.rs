@@ -1,7 +1,8 @@
 //! Known failures: violations whose cause is understood, and whose fix is planned.
 //!
 //! A run that reaches one of them ends there and does not fail. A sweep counts such runs, and `run --strict` reports a
-//! violation instead. Each entry has a seed that shows it, and a test fails when that seed no longer does. The entry must then be deleted.
+//! violation instead. Each entry has a scenario in `tests/simulator/known` that shows it, and a test fails when that
+//! scenario no longer does. The entry must then be deleted.
 
 use crate::checkers::{Rule, Violation};
 
@@ -12,8 +13,6 @@ pub struct KnownFailure {
     pub name: &'static str,
     /// What goes wrong.
     pub cause: &'static str,
-    /// A seed of the pure world that shows it.
-    pub seed: u64,
     rule: Rule,
     /// Words by which the description of the violation is recognized.
     words: &'static str,
@@ -24,35 +23,30 @@ pub const ALL: &[KnownFailure] = &[
     KnownFailure {
         name: "unasked-quarantine",
         cause: "a damaged record that shares its checksum with Raft entries or a deletion makes a start discard the whole store, whatever other nodes do",
-        seed: 720,
         rule: Rule::Rebuild,
         words: "for a record next to state of Raft",
     },
     KnownFailure {
         name: "copies-behind-copies",
         cause: "each late or repeated rejection or fetch makes a leader send its entries or records again, behind the copies that still wait on a slow link",
-        seed: 1380,
         rule: Rule::Efficiency,
         words: " while messages are out of order",
     },
     KnownFailure {
         name: "fetches-behind-fetches",
         cause: "a consumer with a backlog repeats a fetch whose answer still waits on a slow link",
-        seed: 7127,
         rule: Rule::Efficiency,
         words: " to the clients, ",
     },
     KnownFailure {
         name: "move-stalls-at-damage",
         cause: "a move never ends while its leader has a damaged batch and may not be rebuilt, because no batch is repaired in place",
-        seed: 13470,
         rule: Rule::Liveness,
         words: "the leader of a move has damaged records, and plan",
     },
     KnownFailure {
         name: "two-wrong-clocks",
         cause: "a timestamp in the future hides that a later one is far too early, so retention deletes those records early",
-        seed: 24885,
         rule: Rule::Records,
         words: "after two wrong clocks",
     },

@@ -347,6 +347,18 @@ mod tests {
     }
 
     #[test]
+    fn a_command_is_not_retried_at_a_busy_leader_shortly_before_its_deadline() {
+        let (mut call, mut nodes) = (command(), nodes());
+        call.begin(NOW, &mut nodes).unwrap();
+        let mut busy = |seconds| {
+            let reply = Reply::Rejected(Rejection::Busy);
+            call.answered(NOW + Duration::from_secs(seconds), &name(1), Ok(reply), &mut nodes)
+        };
+        assert_eq!(busy(25), Next::Pause);
+        assert!(matches!(busy(27), Next::Done(Err(ClientError::Unavailable(_)))));
+    }
+
+    #[test]
     fn redirect_to_the_same_node_is_ignored() {
         let (mut call, mut nodes) = (command(), nodes());
         assert_eq!(call.begin(NOW, &mut nodes), Ok(name(1)));

@@ -17,7 +17,6 @@ use bytes::Bytes;
 
 use crate::id::{LogIndex, RequestId};
 use crate::knobs::Knob;
-use crate::kv::ALL_OWN_KEYS;
 use crate::node::{Caller, Input, Node, Reply, Signal, extension};
 use crate::time::Instant;
 
@@ -142,13 +141,10 @@ impl HeldQueries {
         Some(waiting)
     }
 
-    /// Iterates over the queries that wait for a prefix of this key, or for one of the keys that it stands for.
+    /// Iterates over the queries that wait for a prefix of this key.
     fn waiting_for(&self, key: &Bytes) -> impl Iterator<Item = u64> {
         let prefixes = self.lengths.keys().filter_map(|length| key.get(..*length));
-        let waiting = prefixes.filter_map(|prefix| self.by_prefix.get(prefix));
-        let longer = (key[..] == *ALL_OWN_KEYS).then(|| self.by_prefix.range::<Bytes, _>(key..));
-        let longer = longer.into_iter().flatten().take_while(|(prefix, _)| prefix.starts_with(ALL_OWN_KEYS));
-        waiting.chain(longer.map(|(_, same)| same)).flatten().copied()
+        prefixes.filter_map(|prefix| self.by_prefix.get(prefix)).flatten().copied()
     }
 
     fn make_due(&mut self, numbers: BTreeSet<u64>, seen: LogIndex) {

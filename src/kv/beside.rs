@@ -14,8 +14,8 @@ use crate::state_machine::{
 const OWN_COMMAND: u8 = 0xfe;
 /// Prefix of a query for the user's state machine. Any other query is for the store.
 ///
-/// The keys of that state machine have the same prefix. As a changed key, the prefix alone stands for all of them.
-pub(crate) const OWN_QUERY: &[u8; 16] = b"\x00\xf1own query\x8d\x1b\x66\xa4\xf0";
+/// The keys of that state machine have the same prefix. If it does not report keys, the prefix is its only one.
+const OWN_QUERY: &[u8; 16] = b"\x00\xf1own query\x8d\x1b\x66\xa4\xf0";
 /// Prefix of a combined snapshot. No snapshot of the store alone begins with it.
 const BOTH: [u8; 2] = [0xff, OWN_COMMAND];
 /// Size of the field after that prefix, which holds the length of the store's part.
@@ -133,6 +133,11 @@ impl<S: StateMachine> WithMap<S> {
         version >= self.machine_since
     }
 
+    /// Returns whether the user's state machine can tell which keys have changed. Every history covers the future.
+    fn reports_keys(&self) -> bool {
+        self.machine.changed_keys(LogIndex::new(u64::MAX / 2)).is_some()
+    }
+
     /// Routes a command or a query. `own` is what follows the prefix, if the bytes have it.
     fn part<'a>(&self, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> For<'a> {
         match own {
@@ -231,7 +236,10 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
         match self.query_part(query) {
             For::Map(query) => self.map.waits_for(query),
-            For::Machine(query) => self.machine.waits_for(query).map(|prefix| own_query(&prefix)),
+            For::Machine(query) => {
+                let prefix = self.machine.waits_for(query)?;
+                Some(own_query(if self.reports_keys() { &prefix } else { &[] }))
+            }
         }
     }
 
@@ -240,6 +248,7 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         if self.last_own > after {
             match self.machine.changed_keys(after) {
                 Some(own) => keys.extend(own.iter().map(|key| own_query(key))),
+                None if self.reports_keys() => return None,
                 None => keys.push(Bytes::from_static(OWN_QUERY)),
             }
         }

@@ -368,7 +368,7 @@ fn a_watch_returns_the_later_changes_of_its_range_and_waits_while_there_are_none
     let watch = |after| Query::Watch { range: Range::prefix("a/"), after: LogIndex::new(after) };
     let waits_for = |log: &Log, after| log.map.waits_for(&watch(after).encode());
     assert_eq!(log.ask::<Changes>(&watch(1)), Err(Refusal::NoHistory));
-    assert_eq!((waits_for(&log, 1), log.map.changed_keys(LogIndex::new(1))), (None, None));
+    assert_eq!((waits_for(&log, 1), log.map.changed_keys(LogIndex::new(1))), (None, Some(Vec::new())));
 
     log.transact(&put("a/1", "1")).unwrap();
     log.put("b", "1");

@@ -144,12 +144,14 @@ async fn command_is_answered_and_shutdown_is_graceful() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_inside_the_node_halts_it_with_a_reason() {
+async fn a_panic_of_the_state_machine_halts_it_with_a_reason() {
     let (handle, task) = start().await;
     let reply = handle.request(Caller::Client, propose(Bytes::from_static(b"crash"))).await;
-    assert_eq!(reply, None, "the fate of the command is unknown");
-    let Err(DriverError::Panicked(reason)) = task.await.expect("contained") else { panic!("it went on") };
-    assert!(reason.contains("somebody's state machine"), "{reason}");
+    assert_eq!(reply, Some(Reply::Unknown));
+    let Err(DriverError::Halted(Halt::StateMachineFailed(failure))) = task.await.expect("contained") else {
+        panic!("it went on")
+    };
+    assert!(failure.message.contains("somebody's state machine"), "{failure}");
 }
 
 #[tokio::test(start_paused = true)]

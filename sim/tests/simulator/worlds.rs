@@ -197,11 +197,13 @@ fn unobserved_world_runs_identically() {
     assert_eq!(watched.history.operations(), unwatched.history.operations());
 }
 
-/// Once a known failure is fixed, its entry must be deleted. After a change of the worlds, it may need another seed.
+/// Once a known failure is fixed, its entry must be deleted. After a change of the worlds, its scenario may need
+/// another seed.
 #[test]
-fn each_known_failure_has_a_failing_seed() {
+fn each_known_failure_has_a_failing_scenario() {
     for known in rivven_sim::known::ALL {
-        let scenario = Scenario::draw(known.seed, WorldKind::Pure);
+        let path = format!("{}/tests/simulator/known/{}.json", env!("CARGO_MANIFEST_DIR"), known.name);
+        let scenario = Scenario::parse(&std::fs::read_to_string(path).unwrap()).unwrap();
         let [excused, strict] = [false, true]
             .map(|is_strict| rivven_sim::world::run(&scenario, Options { is_strict, ..Options::default() }));
         assert_eq!((excused.known_failure, excused.violation), (Some(known), None));

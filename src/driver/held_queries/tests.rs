@@ -147,7 +147,7 @@ fn many_watchers_are_answered_in_batches_without_missing_a_change() {
 fn queries_of_a_state_machine_next_to_the_store_wake_only_for_their_keys() {
     for mut world in [false, true].map(Watched::new) {
         let after = world.put("a");
-        world.watch("store", Range::all(), after);
+        world.watch("store", Range::key("a"), after);
         ["a", "b"].into_iter().for_each(|key| world.ask(key, Typed::<Touched>::query_of(&key.to_owned())));
         let woken = |world: &mut Watched| {
             world.answers_after(0).into_iter().map(|(name, _)| name).collect::<Vec<_>>()

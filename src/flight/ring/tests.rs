@@ -104,6 +104,8 @@ fn old_snapshots_count_towards_the_size_of_the_ring() {
             }
             assert!(cluster.observer.saved.len() >= 30);
             assert!(expected.contains(&most), "{most} old states of {length} bytes");
+            // The last step may have saved a snapshot, after which the ring is empty.
+            cluster.pass(Duration::from_millis(300));
             replayed(&mut cluster.observer.ring);
         }
     }

@@ -187,10 +187,13 @@ fn the_first_command_of_a_new_cluster_runs_under_the_latest_common_version() {
     let is_done = |cluster: &Cluster<List>| {
         cluster.replies.iter().any(|(_, reply)| matches!(reply, Reply::Done { .. }))
     };
-    while !is_done(&cluster) {
+    for node in (1..=3).cycle().take(2000) {
         let input = cluster.request(Caller::Client, Request::Propose(Proposal::Command("a".into())));
-        cluster.input(1, input);
-        cluster.pass(Duration::from_millis(5));
+        cluster.input(node, input);
+        cluster.pass(Duration::from_millis(2));
+        if is_done(&cluster) {
+            break;
+        }
     }
     let executed = &cluster.nodes[&cluster.leader()].state_machine().executed;
     assert_eq!(executed[..4], ["raised to 2", "raised to 3", "raised to 4", "a by 4"]);

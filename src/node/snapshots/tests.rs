@@ -11,6 +11,7 @@ use super::first_limit;
 use crate::id::{LogIndex, NodeId, RequestId, Term};
 use crate::kv::{self, KeyValue, Operation, Transaction};
 use crate::machine::Machine as _;
+use crate::node::extension::rejection;
 use crate::node::part::Part as _;
 use crate::node::{
     Caller, Config, Halt, Input, Limits, Message, Node, Output, Rejection, Reply, Request, SnapshotMessage,
@@ -163,7 +164,9 @@ fn node_with_full_disk_accepts_only_commands_that_shrink_state() {
     let mut node = on_full_disk();
     let put = kv::Command::Put { key: "k".into(), value: "v".into() }.encode();
     let delete = Transaction::new().then(Operation::delete("k")).encode();
-    assert_eq!(execute(&mut node, put.clone()), Some(Reply::Rejected(Rejection::DiskFull)));
+    // At this feature level, the rejection has the form that every release can decode.
+    assert_eq!(execute(&mut node, put.clone()), Some(Reply::Rejected(rejection::disk_full())));
+    assert_eq!(rejection::carried(rejection::disk_full()), Rejection::DiskFull);
     assert!(matches!(execute(&mut node, delete.clone()), Some(Reply::Done { .. })));
     assert_eq!(node.halted(), None, "it does without a snapshot that fails");
     assert!(node.state.snapshots.deadline(&node.cx).is_some(), "it tries again");

@@ -7,30 +7,54 @@
 use core::time::Duration;
 use std::sync::Arc;
 
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{sleep, timeout};
 
 /// Time for which a stopped node rejects requests. Clients before 0.1.3 ignore the goodbye, and move on in this time.
 const LINGER: Duration = Duration::from_millis(50);
 /// Maximum time for the callers to acknowledge their goodbyes.
 const TIMEOUT: Duration = Duration::from_millis(500);
+/// Number of permits for streams, which is no limit in practice.
+const STREAMS: u16 = u16::MAX;
 
 /// The signal to all request streams of a node.
-#[derive(Clone, Default)]
-pub(in crate::quic) struct Goodbye(Arc<watch::Sender<bool>>);
+///
+/// It uses semaphores, which wake their tasks in a fixed order. A watch channel does not, so it cannot be simulated.
+#[derive(Clone)]
+pub(in crate::quic) struct Goodbye {
+    /// It has no permits, and is closed when the streams are to end.
+    signal: Arc<Semaphore>,
+    /// One permit for each stream that has not ended.
+    streams: Arc<Semaphore>,
+}
+
+impl Default for Goodbye {
+    fn default() -> Goodbye {
+        Goodbye { signal: Arc::new(Semaphore::new(0)), streams: Arc::new(Semaphore::new(STREAMS.into())) }
+    }
+}
 
 impl Goodbye {
-    /// Registers a stream until the result is dropped. Its value becomes `true` when the stream is to end.
-    pub(super) fn subscribe(&self) -> watch::Receiver<bool> {
-        self.0.subscribe()
+    /// Registers a stream until the result is dropped.
+    pub(super) fn register(&self) -> Option<SemaphorePermit<'_>> {
+        self.streams.try_acquire().ok()
+    }
+
+    /// Waits until the streams are to end.
+    pub(super) async fn due(&self) {
+        let _ = self.signal.acquire().await;
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.signal.is_closed()
     }
 
     /// Ends all streams, and waits until their callers know it.
     pub(in crate::quic) async fn say(&self) {
-        if self.0.receiver_count() > 0 {
+        if self.streams.available_permits() < STREAMS.into() {
             sleep(LINGER).await;
         }
-        self.0.send_replace(true);
-        let _ = timeout(TIMEOUT, self.0.closed()).await;
+        self.signal.close();
+        let _ = timeout(TIMEOUT, self.streams.acquire_many(STREAMS.into())).await;
     }
 }

@@ -99,14 +99,13 @@ pub(in crate::workload) async fn send_poison(actor: Actor, window: Window) {
 pub(in crate::workload) async fn write_through_restarts(actor: Actor) {
     let client = actor.open(Caller::Client);
     actor.before(Phase::Quorum, core::future::pending::<()>()).await;
-    while actor.works_on(Traffic::Log) {
+    while actor.phase() == Phase::Quorum {
         if let Err(ClientError::Unknown(reason)) = client.propose(probe()).await
             && reason.contains("the node is shutting down")
-            && actor.phase() > Phase::Quorum
         {
             actor
                 .report(Act::Violated(Rule::Procedures, format!("a write has an unknown outcome: {reason}")));
         }
-        actor.pause(1, 10).await;
+        actor.pause(1, 30).await;
     }
 }
