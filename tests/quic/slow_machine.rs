@@ -10,7 +10,7 @@ use rivven_cluster::state_machine::Context;
 use rivven_cluster::{ClientError, Replicated, Typed};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::harness::{PATIENCE, free_addresses};
 
@@ -101,7 +101,8 @@ async fn a_command_that_blocks_causes_no_election() {
     let term = async || nodes[0].status().await.unwrap().raft.unwrap().term;
     let (before, count) = (term().await, nodes[0].client().typed::<Count>());
     let (answer, ()) = tokio::join!(count.apply(&Command::AddAfter(1)), async {
-        sleep(Duration::from_secs(3)).await;
+        // The node answers while its state machine has been blocked for longer than the longest election timeout.
+        while nodes[0].health().await.unwrap().apply_lag <= Duration::from_secs(2) {}
         open(1);
     });
     assert_eq!((answer, term().await), (Ok(1), before));
