@@ -17,6 +17,7 @@ mod file;
 mod folder;
 mod http;
 mod limits;
+mod offline;
 mod partitioning;
 mod paths;
 mod prepare;
@@ -42,6 +43,7 @@ use crate::swim;
 
 pub use self::file::{NodeFile, NodeFileError, RENEWAL_INTERVAL};
 pub use self::folder::{FolderError, FolderState, NodeFolder};
+pub use self::offline::OfflineError;
 pub use self::partitioning::PartitioningSettings;
 pub use self::prepare::prepare;
 pub use self::recorder::RecorderSettings;

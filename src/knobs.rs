@@ -60,6 +60,10 @@ pub enum Knob {
     GroupPositions,
     /// Milliseconds for which a member must be silent before a joining node replaces it.
     ReplacementMillis,
+    /// Bytes of calls in one transaction of a state on disk.
+    BatchBytes,
+    /// Bytes that are committed to a state on disk between two syncs.
+    UnsyncedBytes,
 }
 
 impl Knob {

@@ -46,7 +46,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::beside::{WithMap, own_command, own_query};
-pub(crate) use self::beside::{command_of_own, query_of_own};
+pub(crate) use self::beside::{command_of_own, query_of_own, refers_to_database};
 use self::key::Key;
 use self::last_changes::LastChanges;
 use self::oversized::Oversized;

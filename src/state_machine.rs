@@ -7,6 +7,7 @@
 //! |---|---|
 //! | define commands and queries as Rust types | [`Replicated`], wrapped in [`Typed`] |
 //! | choose your own encoding, or control snapshots | [`StateMachine`] |
+//! | keep the state in a database, so that it may be larger than memory | [`Database`], wrapped in [`Stored`] |
 //! | change the behavior in a rolling upgrade | [`Rules`] and [`Context::version`] |
 //! | use locks, elections and watches next to your state | [`WithMap`](crate::kv::WithMap) |
 //! | keep recent changes for clients that watch your state | [`History`] |
@@ -17,6 +18,7 @@
 mod apply_error;
 mod decoder;
 mod panics;
+pub(crate) mod stored;
 
 use core::time::Duration;
 
@@ -26,6 +28,7 @@ use serde::{Deserialize, Serialize};
 pub use self::apply_error::ApplyError;
 pub use self::decoder::{Decoded, Decoder};
 pub(crate) use self::panics::catch_panic;
+pub use self::stored::{Database, DatabaseError, DatabaseResult, JournalChange, StateGap, Stored, View};
 use crate::id::LogIndex;
 pub use crate::rules::{OtherRules, Rules, RulesInForce};
 #[doc(inline)]
@@ -403,6 +406,12 @@ pub trait StateMachine {
         None
     }
 
+    /// Returns the [`Stored`] state machine that this one wraps, if any. A wrapper must forward this method.
+    #[must_use]
+    fn stored(&self) -> Option<&Stored> {
+        None
+    }
+
     /// Returns the result of the next change in a flight recording. Only a replay implements this.
     #[doc(hidden)]
     fn recorded_change(&self) -> Option<Bytes> {
@@ -434,6 +443,7 @@ pub struct Frozen(Writer);
 enum Writer {
     Whole(Box<dyn FnOnce() -> Bytes + Send>),
     Appending(Box<AppendTo>),
+    Fallible(Box<dyn FnOnce() -> Result<Bytes, String> + Send>),
 }
 
 type AppendTo = dyn FnOnce(&mut Vec<u8>) + Send;
@@ -454,15 +464,28 @@ impl Frozen {
         Frozen(Writer::Appending(Box::new(write)))
     }
 
+    pub(crate) fn fallible(write: impl FnOnce() -> Result<Bytes, String> + Send + 'static) -> Frozen {
+        Frozen(Writer::Fallible(Box::new(write)))
+    }
+
     /// Encodes the state.
+    ///
+    /// # Panics
+    ///
+    /// Panics if this is a query of a [`Stored`] state machine, and its database fails.
     #[must_use]
     pub fn write(self) -> Bytes {
+        self.try_write().unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    pub(crate) fn try_write(self) -> Result<Bytes, String> {
         match self.0 {
-            Writer::Whole(write) => write(),
+            Writer::Whole(write) => Ok(write()),
+            Writer::Fallible(write) => write(),
             Writer::Appending(write) => {
                 let mut bytes = Vec::new();
                 write(&mut bytes);
-                bytes.into()
+                Ok(bytes.into())
             }
         }
     }
@@ -470,8 +493,8 @@ impl Frozen {
     /// Encodes the state and appends it to `bytes`.
     pub(crate) fn append_to(self, bytes: &mut Vec<u8>) {
         match self.0 {
-            Writer::Whole(write) => bytes.extend_from_slice(&write()),
             Writer::Appending(write) => write(bytes),
+            Writer::Whole(_) | Writer::Fallible(_) => bytes.extend_from_slice(&self.write()),
         }
     }
 }

@@ -25,11 +25,15 @@
 //!
 //! The checksum of each piece also covers the previous piece, so a missing, repeated or reordered piece is detected.
 //! The last piece marks the end, so truncation is detected too.
+//!
+//! The backup of a [state on disk](crate::state_machine::Stored) has format 2, and the database in further pieces.
 
+mod database;
 mod files;
 
 use std::io::{self, Read, Write};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -40,14 +44,21 @@ use crate::node::{Durable, ForcedRecovery, StartError, WriteBatch};
 use crate::partition::log::{self, Change, What};
 use crate::partition::replica::io::Batch;
 use crate::raft::{Entry, HardState, Snapshot};
+use crate::state_machine::stored::Replica;
+use crate::state_machine::{DatabaseError, StateMachine, Stored};
 use crate::time::WallSeconds;
 use crate::wire::codec;
 
-pub use self::files::{back_up_to, check_restored, check_vacant, write_file};
+pub use self::database::verify_database;
+#[cfg(feature = "config")]
+pub(crate) use self::files::place_of;
+pub use self::files::{back_up_to, back_up_with_database, check_restored, check_vacant, write_file};
 
 const MAGIC: [u8; 8] = *b"rivvenbk";
-/// Version of the backup format that this build reads and writes.
+/// Version of the backup format for a state in memory.
 pub const BACKUP_FORMAT: u32 = 1;
+/// Version of the format for a state on disk.
+const DATABASE_FORMAT: u32 = 2;
 /// Approximate size of the records that are read and written at a time, in bytes.
 const PART_BYTES: usize = 1024 * 1024;
 /// Maximum size of a piece, in bytes. A larger value means that the file is damaged.
@@ -70,6 +81,8 @@ enum Piece {
     Part(Vec<Change>),
     /// The end of the backup, with the number of parts before it.
     End(u64),
+    /// A part of the database of a state on disk.
+    Database(Bytes),
 }
 
 /// Summary of a backup.
@@ -103,7 +116,7 @@ pub enum BackupError {
     NoBackup,
     /// The backup has an unsupported format. Use the build that wrote it. Nothing was changed.
     #[error(
-        "the backup has format {found}, but this build reads only format {BACKUP_FORMAT}: use the build that wrote it"
+        "the backup has format {found}, but this build reads only formats {BACKUP_FORMAT} and {DATABASE_FORMAT}: use the build that wrote it"
     )]
     Format {
         /// Format of the backup.
@@ -131,6 +144,14 @@ pub enum BackupError {
         /// The node that tried to restore it.
         expected: Owner,
     },
+    /// The node keeps its state in a database, which only its own binary can read and write. Nothing was changed.
+    #[error(
+        "this node keeps its state in a database: use its own binary, which calls `NodeFile::back_up` and `NodeFile::restore`"
+    )]
+    NeedsDatabase,
+    /// The database has failed, or does not belong to the data directory.
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
 }
 
 /// Writes a backup of `storage` to `out`, without changing the storage.
@@ -145,17 +166,28 @@ pub fn back_up(
     owner: &Owner,
     out: &mut impl Write,
 ) -> Result<Contents, BackupError> {
+    write_pieces(storage, None, owner, out)
+}
+
+fn write_pieces(
+    storage: &mut impl Storage,
+    machine: Option<&mut dyn StateMachine>,
+    owner: &Owner,
+    out: &mut impl Write,
+) -> Result<Contents, BackupError> {
     let durable = storage.recover()?;
     if durable.standing.cluster().is_none() {
         return Err(StartError::NoMember.into());
     }
     durable.check(owner.node)?;
+    let replica = database::open(&durable, machine)?;
     let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;
     let snapshot = snapshot.ok_or(StartError::SnapshotMissing)?;
     let last = entries.last().map_or(snapshot.at.index, |entry| entry.at.index);
     out.write_all(&MAGIC)?;
-    out.write_all(&BACKUP_FORMAT.to_le_bytes())?;
-    let mut pieces = Pieces { out, checksum: 0 };
+    let format = if replica.is_some() { DATABASE_FORMAT } else { BACKUP_FORMAT };
+    out.write_all(&format.to_le_bytes())?;
+    let mut pieces = Pieces { out, checksum: seed_of(format) };
     pieces.put(&Piece::Head(Box::new(Head {
         owner: owner.clone(),
         snapshot,
@@ -185,9 +217,17 @@ pub fn back_up(
         pieces.put(&Piece::Part(part))?;
         parts += 1;
     }
+    if let Some(replica) = replica {
+        database::export(&replica, |part| pieces.put(&Piece::Database(part)))?;
+    }
     pieces.put(&Piece::End(parts))?;
     pieces.out.flush()?;
     Ok(Contents { owner: owner.clone(), last, partitions, record_bytes })
+}
+
+/// Returns the value with which the checksums begin, so that they cover the format.
+fn seed_of(format: u32) -> u64 {
+    (format - BACKUP_FORMAT).into()
 }
 
 /// Reads the next batches of a log. Returns none at its end.
@@ -209,6 +249,8 @@ pub struct Backup<R> {
     checksum: u64,
     head: Head,
     wall: WallSeconds,
+    has_database: bool,
+    replica: Option<Replica>,
 }
 
 impl<R: Read> Backup<R> {
@@ -225,17 +267,43 @@ impl<R: Read> Backup<R> {
             return Err(BackupError::NoBackup);
         }
         let found = format.iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte));
-        if found != BACKUP_FORMAT {
+        if found != BACKUP_FORMAT && found != DATABASE_FORMAT {
             return Err(BackupError::Format { found });
         }
-        let mut checksum = 0;
+        let mut checksum = seed_of(found);
         let Piece::Head(head) = take(&mut input, &mut checksum)? else {
             return Err(BackupError::Damaged("it does not begin with a header".to_owned()));
         };
         if head.owner != *owner {
             return Err(BackupError::OtherOwner { found: head.owner, expected: owner.clone() });
         }
-        Ok(Backup { input, checksum, head: *head, wall: TokioClock::start().wall() })
+        let (wall, has_database) = (TokioClock::start().wall(), found == DATABASE_FORMAT);
+        Ok(Backup { input, checksum, head: *head, wall, has_database, replica: None })
+    }
+
+    /// Sets the database into which a state on disk is restored. The restore replaces everything in it.
+    #[must_use]
+    pub fn with_database(self, stored: &Stored) -> Backup<R> {
+        Backup { replica: Some(stored.replica().clone()), ..self }
+    }
+
+    /// Reads the whole backup, and checks its checksums.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if it is damaged or cannot be read.
+    pub fn verify(mut self) -> Result<(), BackupError> {
+        while !matches!(take(&mut self.input, &mut self.checksum)?, Piece::End(_)) {}
+        Ok(())
+    }
+
+    /// Checks that a backup of a state on disk has a database to go to.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::NeedsDatabase`] if [`with_database`](Backup::with_database) is missing.
+    pub fn check_database(&self) -> Result<(), BackupError> {
+        if self.has_database && self.replica.is_none() { Err(BackupError::NeedsDatabase) } else { Ok(()) }
     }
 
     /// Sets the wall-clock time from which the new index and term are derived. The default is the system time.
@@ -265,6 +333,7 @@ impl<R: Read> Backup<R> {
     /// [`BackupError`] if the backup is damaged or incomplete, or the storage fails.
     pub fn restore(mut self, storage: &mut impl Storage) -> Result<Contents, BackupError> {
         let ForcedRecovery { batch, last, .. } = self.survivor()?;
+        self.check_database()?;
         storage.recover()?;
         let mut id = WriteId::default();
         let (mut partitions, mut record_bytes, mut parts) = (0, 0, 0);
@@ -289,6 +358,10 @@ impl<R: Read> Backup<R> {
                     id = id.next();
                     storage.write(&WriteBatch { id, logs, ..WriteBatch::default() })?;
                     parts += 1;
+                }
+                Piece::Database(part) => {
+                    let replica = self.replica.as_ref().ok_or(BackupError::NeedsDatabase)?;
+                    replica.import(&part).map_err(DatabaseError::Failed)?;
                 }
                 Piece::End(count) if count == parts => break,
                 Piece::End(count) => {

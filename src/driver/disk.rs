@@ -18,6 +18,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use super::executor::{ExecutorThread, in_context};
+use super::pool::Pool;
 use super::storage::{SnapshotSaver, Storage, StorageError};
 use crate::id::{ReadId, WriteId};
 use crate::node::{BackgroundJob, Input, WriteBatch};
@@ -175,6 +176,7 @@ pub struct ThreadDisk {
     room: Option<oneshot::Receiver<bool>>,
     /// Thread of the state machine, from its first job on.
     executor: Option<ExecutorThread>,
+    pool: Pool,
 }
 
 impl ThreadDisk {
@@ -207,13 +209,13 @@ impl ThreadDisk {
             in_flight: None,
             room: None,
             executor: None,
+            pool: Pool::default(),
         })
     }
 
     fn start_job(&mut self, job: BackgroundJob, outbox: oneshot::Sender<Input>) -> std::io::Result<()> {
         if !job.uses_state_machine() {
-            let work = in_context(move || drop(outbox.send(job.run())));
-            return std::thread::Builder::new().name("rivven job".to_owned()).spawn(work).map(drop);
+            return self.pool.run(Box::new(in_context(move || drop(outbox.send(job.run())))));
         }
         let executor = self.executor.take().map_or_else(ExecutorThread::start, Ok)?;
         self.executor.insert(executor).run(job, outbox);

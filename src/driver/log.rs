@@ -54,6 +54,13 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
             "the state machine has been in one call for {} s, after index {applied}; commands and queries wait for it",
             duration.as_secs()
         ),
+        Event::FetchingState(gap) => tracing::warn!("{gap}, so this node fetches the state from its leader"),
+        Event::StateFetched { bytes } => {
+            tracing::info!("the database has the state again, after {bytes} bytes")
+        }
+        Event::QueryFailed { reason } => {
+            tracing::error!(?reason, "a query was rejected, because the database failed")
+        }
         Event::Halted { reason } => tracing::error!("the node has halted: {reason}"),
         Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced) => {
             tracing::error!(?event, "another process uses this node's id and certificate; stop one of them");

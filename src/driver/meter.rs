@@ -121,6 +121,9 @@ fn export<S: StateMachine>(node: &Node<S>) {
     gauge!("rivven_state_unreadable").set(flag(health.unreadable_state.is_some()));
     gauge!("rivven_apply_lag_seconds").set(health.apply_lag.as_secs_f64());
     gauge!("rivven_state_bytes").set(large(health.state_bytes));
+    gauge!("rivven_state_fetching").set(flag(health.state_bytes_fetched.is_some()));
+    gauge!("rivven_state_fetched_bytes").set(large(health.state_bytes_fetched.unwrap_or_default()));
+    counter!("rivven_state_sent_bytes_total").absolute(health.state_bytes_sent);
     gauge!("rivven_state_near_limit").set(flag(health.is_state_near_limit));
     gauge!("rivven_disk_full").set(flag(node.accepts_only_deletions()));
     gauge!("rivven_sessions").set(float(node.sessions()));

@@ -23,6 +23,7 @@ mod folder;
 mod held_queries;
 mod log;
 pub mod meter;
+mod pool;
 mod quarantine;
 mod read_only;
 pub mod recorder;

@@ -20,6 +20,7 @@ use super::file::Chunks;
 use super::replay::Digester;
 use super::{Digest, Key, Payloads, Reason, Step};
 use crate::id::NodeId;
+use crate::node::extension::StateMessage;
 use crate::node::{Image, Input, Message, Node, Output, Said, SnapshotMessage};
 use crate::state_machine::StateMachine;
 use crate::time::Instant;
@@ -160,8 +161,7 @@ impl Ring {
 
     /// Records an input. Call this before the node handles it.
     pub fn input(&mut self, now: Instant, input: &Input) {
-        self.has_received |=
-            matches!(input, Input::Message { message: Message::Transfer(SnapshotMessage::Part { .. }), .. });
+        self.has_received |= matches!(input, Input::Message { message: Message::Transfer(part @ SnapshotMessage::Part { .. }), .. } if StateMessage::of(part).is_none());
         let Input::SnapshotBuilt(state) = input else {
             return self.push(&Kept::Input(now, Cow::Borrowed(input)));
         };

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes};
 use super::KeyValue;
 use crate::id::LogIndex;
 use crate::state_machine::{
-    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine,
+    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Stored,
 };
 
 /// First byte of a command for the user's state machine. No command of the store begins with it.
@@ -213,6 +213,10 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
         self.machine.runs_inline()
     }
 
+    fn stored(&self) -> Option<&Stored> {
+        self.machine.stored()
+    }
+
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
         self.last_own = context.index;
         self.each(
@@ -381,6 +385,11 @@ fn split(
     let mut restored = KeyValue::default();
     restored.restore(map)?;
     Ok((Some(restored), machine))
+}
+
+/// Returns whether a snapshot refers to a state on disk, of a [`Stored`] alone or inside a [`WithMap`].
+pub(crate) fn refers_to_database(snapshot: &[u8]) -> bool {
+    Stored::is_snapshot(both_parts(snapshot).map_or(snapshot, |(_, machine)| machine))
 }
 
 /// Splits a combined snapshot into the bytes of the store and those of the user's state machine.

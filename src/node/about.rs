@@ -26,7 +26,10 @@ impl<S: StateMachine> Node<S> {
                 NodeRequest::RoomIsBack
                 | NodeRequest::Executed { .. }
                 | NodeRequest::Audited(_)
-                | NodeRequest::NotRun,
+                | NodeRequest::NotRun
+                | NodeRequest::Tended(_)
+                | NodeRequest::Served(_)
+                | NodeRequest::DatabaseFailed,
             ) => self.cx.reject(Rejection::Forbidden),
             Some(_) if self.cx.raft.is_none() => self.cx.reject(Rejection::NotFormed),
             Some(NodeRequest::Applied(index)) => return self.await_index(id, index),
@@ -55,13 +58,17 @@ impl<S: StateMachine> Node<S> {
             Some(halt) => Err(NotReady::Halted(halt.clone())),
             None => self.state.readiness.check(&self.cx, &self.state.repair, self.accepts_only_deletions()),
         };
-        let refusal = self.state.snapshots.refusal().filter(|_| self.halted.is_none());
+        let fetching = self.state.fetch.progress().filter(|_| self.cx.raft.is_some());
+        let lacks = fetching.map(|(gap, bytes)| NotReady::FetchingState { gap, bytes });
+        let refusal = self.state.snapshots.refusal().or(lacks).filter(|_| self.halted.is_none());
         Health {
             ready: refusal.map_or(ready, Err),
             unreadable_state: self.state.snapshots.unreadable,
             apply_lag: self.state.executor.lag(&self.cx),
             state_bytes: self.state.audits.state_bytes(),
             is_state_near_limit: self.state.audits.is_near_limit(&self.cx),
+            state_bytes_fetched: fetching.map(|(_, bytes)| bytes),
+            state_bytes_sent: self.cx.state_bytes_sent,
         }
     }
 
@@ -95,8 +102,16 @@ impl Health {
     pub(crate) fn of_reply(reply: &Reply) -> Option<Health> {
         if *reply == Reply::Rejected(Rejection::NotFormed) {
             let (unreadable_state, apply_lag, state_bytes, is_state_near_limit) = Default::default();
-            let ready = Err(NotReady::NoCluster);
-            return Some(Health { ready, unreadable_state, apply_lag, state_bytes, is_state_near_limit });
+            let (ready, state_bytes_fetched, state_bytes_sent) = (Err(NotReady::NoCluster), None, 0);
+            return Some(Health {
+                ready,
+                unreadable_state,
+                apply_lag,
+                state_bytes,
+                is_state_near_limit,
+                state_bytes_fetched,
+                state_bytes_sent,
+            });
         }
         let Reply::Answer { answer, .. } = reply else { return None };
         let (_, fields): (MachineStatus, _) = extension::decode(answer)?;

@@ -24,6 +24,8 @@ use super::snapshots::read_back;
 use crate::id::{LogIndex, NodeId};
 use crate::raft;
 use crate::session::{Note, TIMERS};
+use crate::state_machine::RestoreError;
+use crate::state_machine::stored::RowHasher;
 use crate::time::Instant;
 
 /// Shortest time between two audits.
@@ -55,6 +57,8 @@ pub(super) struct Audits {
     is_wanted: bool,
     /// Length of the state when it was last encoded, and the bytes of the commands since then.
     size: (u64, u64),
+    /// Size of its rows on disk.
+    rows: u64,
 }
 
 /// Returns the size from which on a state is near the limit for snapshots.
@@ -81,9 +85,14 @@ impl Audits {
         }
     }
 
-    /// Returns the length of the state when it was last encoded.
+    /// Notes the estimated size of a database that was opened or fetched. That is no reason to read it all.
+    pub(super) fn note_rows(&mut self, cx: &Context, bytes: u64) {
+        (self.rows, self.began) = (bytes, self.began.or(Some(cx.now)));
+    }
+
+    /// Returns the size of the state when it was last measured.
     pub(super) fn state_bytes(&self) -> u64 {
-        self.size.0
+        self.size.0 + self.rows
     }
 
     pub(super) fn is_near_limit(&self, cx: &Context) -> bool {
@@ -99,13 +108,15 @@ impl Audits {
     }
 
     /// Begins the job that hashes a copy of the state at the last applied entry.
-    pub(super) fn begin(&mut self, cx: &mut Context, copy: calls::Copy) {
+    pub(super) fn begin(&mut self, cx: &mut Context, copy: calls::Copy, rows: Option<RowHasher>) {
         self.last = Some(Audit { at: cx.applied, is_running: true, ours: None, theirs: None });
         let version = cx.cluster_state.version();
         let hash = move || {
             let (frozen, verifier) = copy?;
             let state = read_back::encode(|| frozen.write())?;
-            read_back::verify(verifier, version, &state).map(|()| (xxh3_64(&state), state.len()))
+            read_back::verify(verifier, version, &state)?;
+            let (of_rows, size) = rows.map_or(Ok((0, 0)), |hash| hash()).map_err(RestoreError)?;
+            Ok::<_, RestoreError>((xxh3_64(&state) ^ of_rows, state.len(), size))
         };
         let failed = NodeRequest::Audited(None).into();
         let work = Work::once(failed, move |_| NodeRequest::Audited(hash().ok()).into());
@@ -113,11 +124,14 @@ impl Audits {
     }
 
     /// Notes the hash and the length of the state, if it could be read back. Returns the index of the audit.
-    pub(super) fn end(&mut self, cx: &mut Context, found: Option<(u64, usize)>) -> Option<LogIndex> {
+    pub(super) fn end(&mut self, cx: &mut Context, found: Option<(u64, usize, u64)>) -> Option<LogIndex> {
         let audit = self.last.as_mut().filter(|audit| audit.is_running)?;
-        (audit.is_running, audit.ours) = (false, found.map(|(hash, _)| hash));
+        (audit.is_running, audit.ours) = (false, found.map(|(hash, ..)| hash));
         let at = audit.at;
-        found.into_iter().for_each(|(_, length)| self.note_length(cx, length));
+        if let Some((_, length, rows)) = found {
+            self.rows = rows;
+            self.note_length(cx, length);
+        }
         Some(at)
     }
 
@@ -145,8 +159,11 @@ impl Part for Audits {
         let (measured, written) = self.size;
         let may_be_near = !self.is_near_limit(cx)
             && written >= (threshold(cx) - measured).max(cx.config.limits.snapshot_state_bytes_max / 16);
-        let pause =
-            if may_be_near { Duration::ZERO } else { Duration::from_secs(measured / BYTES_PER_SECOND) };
+        let pause = if may_be_near {
+            Duration::ZERO
+        } else {
+            Duration::from_secs(self.state_bytes() / BYTES_PER_SECOND)
+        };
         Some(self.began.map_or(cx.now, |began| began + pause.max(INTERVAL_MIN)))
     }
 

@@ -20,6 +20,7 @@
 //! | a field of a status | [`Health`](super::Health) | [`Fields`] after the answer to [`NodeRequest::Machine`] | ignores or omits it |
 //! | a rejection | [`Rejection`] | [`Rejection::NotRecorded`], by [`rejection`] | does not retry, and shows the text |
 //! | a message | [`Note`] | [`Message::Forwarded`], by [`message`] | drops it |
+//! | a message with user data | [`StateMessage`] | [`SnapshotMessage::Part`] at index 0 | counts it as malformed |
 //! | an input | [`NodeRequest`] | [`Input::Request`](super::Input::Request) from the node itself, which a method of the node returns | does not occur |
 //! | a property of a [`Caller`](super::Caller), such as its name | [`NodeRequest`] | a variant that wraps the caller's request, accepted only from the driver | does not occur |
 //! | an output that a driver may ignore | [`Event`](super::Event) | none | does not occur |
@@ -37,11 +38,12 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{CallId, Message, Rejection, Reply, Request};
+use super::{CallId, Message, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta};
 use crate::enrollment::Order;
-use crate::id::LogIndex;
-use crate::raft::{Content, Entry, Position};
+use crate::id::{LogIndex, NodeId, Term};
+use crate::raft::{Content, Entry, Membership, Position};
 use crate::session::{ClusterTime, Note};
+use crate::state_machine::stored::Report;
 use crate::wire::codec;
 
 /// First bytes of an extension in a query or an answer.
@@ -60,12 +62,18 @@ pub(crate) enum NodeRequest {
     RoomIsBack,
     /// The result of a job: the executor has carried out this many entries or inquiries of its order.
     Executed { count: usize },
-    /// The result of a job: the hash and the length of a state, if it can be read back.
-    Audited(Option<(u64, usize)>),
-    /// The result of a job: the driver could not run this query.
+    /// The result of a job: the hash and the length of a state, and the size of its rows on disk, if it can be read back.
+    Audited(Option<(u64, usize, u64)>),
+    /// The result of a job: this query has no answer. With data, that is the error of a database.
     NotRun,
     /// Answer as soon as this index is applied.
     Applied(LogIndex),
+    /// The result of a job: the report on the database if the job has run, with the next request as data.
+    Tended(Option<Report>),
+    /// The result of a job: the data is a piece of the database for this node.
+    Served(NodeId),
+    /// The result of a job: the data is the error of the database.
+    DatabaseFailed,
 }
 
 impl NodeRequest {
@@ -122,11 +130,66 @@ pub(super) fn query_again_in(request: &Request) -> Option<(LogIndex, Bytes)> {
     Some((LogIndex::new(u64::from_le_bytes(*seen)), query.slice(AGAIN_BYTES..)))
 }
 
+/// Byte after the mark of a result with user data. The length of the result follows, in one byte.
+const WITH_DATA: u8 = u8::MAX - 2;
+
+/// Returns the result of a job, followed by user data.
+pub(super) fn with_data(result: &NodeRequest, data: &[u8]) -> Request {
+    let result = codec::encode(result);
+    let length = u8::try_from(result.len()).expect("a result has only a few numbers");
+    Request::QueryStale { query: [&MARK[..], &[WITH_DATA, length], &result, data].concat().into() }
+}
+
+/// Returns the result and the data in such a request.
+pub(super) fn data_in(request: &Request) -> Option<(NodeRequest, Bytes)> {
+    let Request::QueryStale { query } = request else { return None };
+    let (result, data) = split(query);
+    let [WITH_DATA, _, result @ ..] = result.strip_prefix(MARK)? else { return None };
+    Some((codec::decode(result).ok()?, query.slice_ref(data)))
+}
+
+/// A message about a state on disk. Its carrier is a chunk of a snapshot at index 0, which no snapshot has.
+#[derive(Debug)]
+pub(crate) enum StateMessage {
+    /// A numbered request for the next piece.
+    Request(u64, Bytes),
+    /// The answer to the request with this number.
+    Piece(u64, Bytes),
+    /// The sender needs a snapshot at or after this index.
+    WantsSnapshot(LogIndex),
+}
+
+impl StateMessage {
+    pub(crate) fn of(message: &SnapshotMessage) -> Option<StateMessage> {
+        let SnapshotMessage::Part { parcel, offset, bytes } = message else { return None };
+        match (parcel.at == Position::default()).then_some(parcel.length)? {
+            1 => Some(StateMessage::Request(*offset, bytes.clone())),
+            2 => Some(StateMessage::Piece(*offset, bytes.clone())),
+            3 => Some(StateMessage::WantsSnapshot(LogIndex::new(*offset))),
+            _ => None,
+        }
+    }
+}
+
+impl From<StateMessage> for Message {
+    fn from(message: StateMessage) -> Message {
+        let (length, offset, bytes) = match message {
+            StateMessage::Request(number, request) => (1, number, request),
+            StateMessage::Piece(number, piece) => (2, number, piece),
+            StateMessage::WantsSnapshot(index) => (3, index.value(), Bytes::new()),
+        };
+        let (term, at, membership) = (Term::default(), Position::default(), Membership::default());
+        let parcel = SnapshotMeta { term, at, membership, length, checksum: 0 };
+        Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes })
+    }
+}
+
 /// Splits a query or an answer into the part that belongs to an extension, and the user data after it.
 pub(crate) fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
     bytes.split_at(match bytes.strip_prefix(MARK) {
         None => 0,
         Some([AGAIN, ..]) => AGAIN_BYTES.min(bytes.len()),
+        Some([WITH_DATA, length, ..]) => (MARK.len() + 2 + usize::from(*length)).min(bytes.len()),
         Some(_) => bytes.len(),
     })
 }

@@ -47,6 +47,7 @@
 //! | `partitions` | Controller heartbeats, the controller, the local replicas, and rebuilding a damaged node |
 //! | `background` | Jobs that the driver runs on another thread |
 //! | `executor` | Running the state machine on another thread |
+//! | `fetch` | Upkeep and transfer of a state on disk |
 //! | `features` | Feature levels for rolling upgrades |
 //! | `lease_timer` | Expiring sessions and firing timers in an idle cluster |
 //! | `leaving` | Graceful shutdown |
@@ -70,6 +71,7 @@ mod context;
 mod executor;
 pub(crate) mod extension;
 mod features;
+mod fetch;
 mod gate;
 mod gossip;
 mod inspect;
@@ -243,10 +245,12 @@ impl<S: StateMachine> Node<S> {
         }
         let formation = start_formation(&config, durable.standing, seed, now);
         let mut state = State::start(&config, &durable.logs, &durable.entries, state_machine.rules(), now);
+        let replica = state_machine.stored().map(|stored| stored.replica().clone());
         if formation.is_founding() && !config.peers.is_empty() {
             state.programs.note_initial_state(&state_machine)?;
         }
         let mut cx = Context::start(config, seed, boot, formation, now);
+        (cx.is_on_disk, cx.jobs.replica) = (replica.is_some(), replica);
         cx.applied_bytes = durable.logs.room().awaiting_snapshot;
         let mut node = Node { cx, state, host: Host::new(state_machine), halted: None };
         if is_damaged {
@@ -265,6 +269,7 @@ impl<S: StateMachine> Node<S> {
             node.start_raft(found)?;
             node.cx.raft.iter_mut().for_each(Raft::keep_earlier_promises);
         }
+        node.check_database()?;
         node.read_first_deadline()?;
         node.state.join.update_links_and_announcements(&mut node.cx);
         Ok(node)
@@ -389,7 +394,8 @@ impl<S: StateMachine> Machine for Node<S> {
         self.begin_turn();
         self.cx.formation.handle_timeout(now);
         let standing = self.cx.standing();
-        self.cx.raft.iter_mut().for_each(|raft| raft.handle_timeout(now));
+        let may_lead = !self.cx.lacks_state;
+        self.cx.raft.iter_mut().for_each(|raft| raft.advance_clock(now, may_lead));
         self.route_standing(standing);
         self.state.each(|part| part.handle_timeout(&mut self.cx));
         self.abandon_inquiries(false);
@@ -402,6 +408,10 @@ impl<S: StateMachine> Machine for Node<S> {
     }
 
     fn poll(&mut self) -> Option<Output> {
+        if self.cx.is_on_disk && !self.cx.is_offloaded && self.halted.is_none() {
+            let reason = "its driver must call `Node::offload`, and no wrapper may run inline".to_owned();
+            self.halt(Halt::DatabaseFailed { reason });
+        }
         if self.cx.outputs.is_empty() && self.halted.is_none() {
             self.route();
         }

@@ -44,7 +44,8 @@ use crate::partition::log::Logs;
 use crate::partition::metadata::{Holding, Metadata};
 use crate::raft::{BIRTH, Content, Entry, HardState, Membership, Position, Recovered, Snapshot};
 use crate::session::NO_RECORD;
-use crate::state_machine::{RestoreError, Rules, StateMachine, catch_panic};
+use crate::state_machine::stored::{Replica, Upkeep};
+use crate::state_machine::{DatabaseError, RestoreError, Rules, StateGap, StateMachine, catch_panic};
 use crate::time::WallSeconds;
 
 /// Upper limit on the entries per second that a log grows by, on average over its life.
@@ -112,6 +113,13 @@ impl Durable {
     pub fn metadata(&self) -> Result<Metadata, StartError> {
         let snapshot = self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?;
         Ok(replay(snapshot, &self.entries)?.metadata().clone())
+    }
+
+    /// Returns whether the snapshot only refers to a [state on disk](crate::state_machine::Stored), which is not part of this.
+    #[must_use]
+    pub fn refers_to_database(&self) -> bool {
+        let state = self.snapshot.as_ref().and_then(|snapshot| ClusterState::state_in(&snapshot.state).ok());
+        state.is_some_and(crate::kv::refers_to_database)
     }
 
     /// Checks that the state is consistent, that is, that a correct node with this ID could have written it.
@@ -300,12 +308,25 @@ pub(super) fn complete(
         Unrestored::Error(error) => StartError::Snapshot(error),
         Unrestored::Panic(message) => failure(snapshot.at.index, ledger.version(), true, message).into(),
     })?;
+    let replica = cx.jobs.replica.clone();
+    // The database has the calls of this recovery already if an earlier start was interrupted.
+    let upkeep = Upkeep { checkpoint: snapshot.at.index, checks: Some(index), piece: None };
+    let checked =
+        replica.as_ref().map(|replica| replica.tend(upkeep)).transpose().map_err(DatabaseError::Failed)?;
+    if let Some((report, _)) = checked {
+        let end = entries.last().map_or(snapshot.at.index, |last| last.at.index);
+        let is_ahead = report.head >= end && report.head != index;
+        if let Some(gap) = report.gap.or(is_ahead.then_some(StateGap::Ahead)) {
+            return Err(DatabaseError::Gap(gap).into());
+        }
+    }
     for (at, command) in commands(&entries) {
         let applied = catch_panic(|| ledger.apply_to(at, command, state_machine));
         applied.map_err(|message| failure(at.index, ledger.version(), false, message))?;
     }
     let recovered = catch_panic(|| ledger.keep_only(index, own, &cx.config.address, state_machine));
     recovered.map_err(|message| failure(index, ledger.version(), false, message))?;
+    replica.as_ref().map_or(Ok(()), Replica::sync).map_err(DatabaseError::Failed)?;
     let state = verified_snapshot(&ledger, calls::freeze(state_machine))()?;
     let at = Position { index, term: hard_state.term };
     let snapshot = Snapshot { at, membership: snapshot.membership, state };

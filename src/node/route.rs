@@ -10,7 +10,9 @@ mod jobs;
 mod membership;
 mod requests;
 mod snapshots;
+mod stored;
 
+use super::extension::StateMessage;
 use super::gate::OutboundMessage;
 use super::membership::join::is_to_us;
 use super::part::Part;
@@ -110,6 +112,9 @@ impl<S: StateMachine> Node<S> {
             raft::Output::Send { message, after } => {
                 if cx.is_stalled() {
                     cx.stats.stalled += 1;
+                    return;
+                }
+                if cx.lacks_state && matches!(message.body, raft::Body::AppendAccepted { .. }) {
                     return;
                 }
                 let to = Peer::Node(message.to);
@@ -285,7 +290,10 @@ impl<S: StateMachine> Node<S> {
             }
             Message::Forwarded { call, reply } if call.node == from => self.handle_notes(call, &reply),
             Message::Forwarded { call, reply } => state.forwards.handle_answer(cx, from, call, *reply),
-            Message::Transfer(message) => self.handle_transfer(from, message),
+            Message::Transfer(message) => match StateMessage::of(&message) {
+                Some(message) => self.handle_state_message(from, message),
+                None => self.handle_transfer(from, message),
+            },
             Message::ReadIndex(call) if is_probe(call) => answer_probe(cx, from, call),
             Message::ReadIndex(call) => state.reads.queue_for(cx, from, call),
             Message::ReadIndexAt { call, .. }
@@ -321,7 +329,9 @@ impl<S: StateMachine> Node<S> {
         } else {
             self.state.tracker.hear(&self.cx, from);
             self.state.time_keeper.hear_leader(&self.cx, from);
-            if !(self.is_replacing_state() && matches!(message.body, raft::Body::Append { .. })) {
+            let is_append = matches!(message.body, raft::Body::Append { .. });
+            let needs_state = is_append || message.body == raft::Body::TimeoutNow;
+            if !(self.is_replacing_state() && is_append || self.cx.lacks_state && needs_state) {
                 self.cx.handle_raft(raft::Input::Message { from, message });
             }
         }
@@ -351,6 +361,9 @@ impl<S: StateMachine> Node<S> {
         if released.standing {
             self.cx.formation.handle(self.cx.now, formation::Input::Recorded);
             self.begin_membership();
+        }
+        if released.snapshot {
+            self.state.fetch.note_checkpoint(&self.cx);
         }
     }
 

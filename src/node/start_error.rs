@@ -5,7 +5,7 @@ use core::time::Duration;
 use super::{Outdated, StateMachineFailure};
 use crate::partition::controller::SettingsError;
 use crate::raft::{FlowError, RecoveryError, TimingError};
-use crate::state_machine::{OtherRules, RestoreError};
+use crate::state_machine::{DatabaseError, OtherRules, RestoreError};
 use crate::swim;
 
 /// Shortest allowed interval of repeated work.
@@ -68,6 +68,9 @@ pub enum StartError {
     /// The state machine cannot encode its initial state. The value is the reason.
     #[error("the initial state cannot be saved: {0}")]
     InitialState(String),
+    /// The database of a state on disk cannot be used.
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
 }
 
 impl StartError {
@@ -87,6 +90,7 @@ impl StartError {
             | StartError::StateMachineFailed(_)
             | StartError::InitialState(_)
             | StartError::Snapshot(_) => true,
+            StartError::Database(error) => !matches!(error, DatabaseError::Failed(_)),
             StartError::Recovery(_) | StartError::SnapshotMissing => false,
         }
     }

@@ -9,6 +9,7 @@ use super::comparison::Comparison;
 use super::context::Context;
 use super::executor::Executor;
 use super::features::Registrations;
+use super::fetch::Fetch;
 use super::gossip::GossipState;
 use super::lease_timer::LeaseTimer;
 use super::leaving::Leaving;
@@ -56,6 +57,7 @@ pub(super) struct State {
     pub(super) audits: Audits,
     pub(super) executor: Executor,
     pub(super) snapshots: Snapshots,
+    pub(super) fetch: Fetch,
     pub(super) replica_host: ReplicaHost,
     pub(super) repair: Repair,
     pub(super) metadata_cache: MetadataCache,
@@ -68,7 +70,7 @@ macro_rules! for_each_part {
     ($part:ident in $state:expr => $body:expr) => {
         for_each_part!($part in $state => $body;
             time_keeper proposals reads forwards transfers join other_clusters tracker gossiping heartbeat
-            control watchers lease_timer registrations programs comparison audits executor snapshots
+            control watchers lease_timer registrations programs comparison audits executor snapshots fetch
             replica_host repair metadata_cache readiness leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{

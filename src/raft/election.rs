@@ -127,6 +127,15 @@ impl ElectionClock {
         }
     }
 
+    /// Restarts the election timeout without a leader, if the next tick would begin a campaign.
+    pub(super) fn abstain(&mut self, raw: &mut RawNode<Log>) {
+        if raw.raft.state != StateRole::Leader && ticks_until_event(raw) == Some(1) {
+            let term = raw.raft.term;
+            raw.raft.become_follower(term, raft::INVALID_ID);
+            self.draw(raw);
+        }
+    }
+
     /// Drops the ticks of a leader's pause, except those up to its next heartbeat, unless all followers have timed out.
     ///
     /// It has asked no follower meanwhile. So that time must not count towards the check for a majority (Raft thesis §6.2).

@@ -407,6 +407,21 @@ impl Raft {
         }
     }
 
+    /// Handles a timeout. A node that may not lead forgets its leader when it would campaign, so that it votes for another.
+    pub(crate) fn advance_clock(&mut self, now: Instant, may_lead: bool) {
+        self.note_time(now);
+        self.raw.mut_store().begin_step();
+        let has_more = core::mem::take(&mut self.has_more);
+        let may_campaign = may_lead && !has_more && !self.is_far_behind() && !self.promise.holds(now);
+        self.work = 0;
+        self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
+        if !may_lead {
+            self.clock.abstain(&mut self.raw);
+        }
+        self.note_standing();
+        self.announcement.announce(self.now, &mut self.raw.raft);
+    }
+
     /// Keeps the promises of an earlier process of this node. Must be called when a member has restarted.
     pub(crate) fn keep_earlier_promises(&mut self) {
         self.promise.renew(self.now);
@@ -445,14 +460,7 @@ impl Machine for Raft {
     }
 
     fn handle_timeout(&mut self, now: Instant) {
-        self.note_time(now);
-        self.raw.mut_store().begin_step();
-        let has_more = core::mem::take(&mut self.has_more);
-        let may_campaign = !has_more && !self.is_far_behind() && !self.promise.holds(now);
-        self.work = 0;
-        self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
-        self.note_standing();
-        self.announcement.announce(self.now, &mut self.raw.raft);
+        self.advance_clock(now, true);
     }
 
     fn poll(&mut self) -> Option<Output> {

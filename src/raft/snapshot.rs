@@ -74,6 +74,11 @@ impl Raft {
         self.raw.step(message).expect("raft-rs knows its leader");
     }
 
+    /// Commits the log up to the position of a leader's snapshot, which it contains.
+    pub(crate) fn commit_snapshot(&mut self, at: Position) {
+        self.raw.raft.raft_log.commit_to(at.index.value());
+    }
+
     /// Ends the transfer of a snapshot to `to`. raft-rs then continues with entries, or tries again.
     pub(super) fn handle_snapshot_sent(&mut self, to: NodeId, arrived: bool) {
         let status = if arrived { raft::SnapshotStatus::Finish } else { raft::SnapshotStatus::Failure };

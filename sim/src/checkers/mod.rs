@@ -22,6 +22,7 @@ mod conduct;
 mod controller;
 mod convergence;
 mod coordination;
+pub mod databases;
 mod disruption;
 mod durable_promise;
 mod election_safety;
@@ -69,7 +70,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rivven_cluster::id::{LogIndex, NodeId, PartitionId, Term};
 use rivven_cluster::kv::SYSTEM_KEYS;
 use rivven_cluster::ledger::ClusterState;
-use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Output, Peer, Reply, WriteBatch};
+use rivven_cluster::node::{Durable, Event, Halt, Input, Message, Node, Output, Peer, Reply, WriteBatch};
 use rivven_cluster::partition::metadata::Metadata;
 use rivven_cluster::partition::replicas::Replicas;
 use rivven_cluster::raft::{Entry, Indexes, Membership, Role, Snapshot, SoftState};
@@ -83,7 +84,7 @@ use crate::observe::coverage::Mark;
 use crate::scenario::Scenario;
 use crate::scenario::shape::{LEASE_DRIFT_MAX, Shape};
 use crate::storage::offline::Held;
-use crate::workload::app::{Application, Executed, SessionEnd};
+use crate::workload::app::{Application, Executed, Recorded, SessionEnd};
 use crate::workload::history::History;
 use crate::workload::ledger;
 
@@ -124,6 +125,7 @@ pub use self::watches::{Watched, Watches};
 use self::cluster_time::ClusterTime;
 use self::compaction::Compaction;
 use self::controller::Controller;
+use self::databases::{Contents, Databases};
 use self::disruption::Disruption;
 use self::forwards::Forwards;
 use self::groups::Groups;
@@ -179,6 +181,7 @@ pub struct Checkers {
     disruption: Disruption,
     steps: Steps,
     machines: Machines,
+    databases: Databases,
     /// Indexes at which a leader has appended the command that makes state machines fail.
     poisoned: BTreeSet<LogIndex>,
     compaction: Compaction,
@@ -298,6 +301,41 @@ impl Checkers {
         self.note(broken(rule, what));
     }
 
+    /// Records the calls that a node has made to a state on disk, and a snapshot that has replaced some.
+    pub(crate) fn changed<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
+        let changes = machine.state_machine().take_changes();
+        if !self.clusters.is_elsewhere(node) {
+            self.databases.changed(node, &changes);
+        }
+    }
+
+    /// Records that a node with a state on disk has restored a snapshot. It may keep its log, so no write shows that.
+    pub(crate) fn restored<M: StateMachine>(&mut self, node: u64, machine: &Node<Recorded<M>>) {
+        let recorded = machine.state_machine();
+        if recorded.stored().is_some() && machine.pending_order().is_none() && recorded.take_restored() {
+            self.databases.may_lack_state(node);
+            self.commands.started(node, Some(machine.machine_status().applied));
+        }
+    }
+
+    /// Records that the database of a node was replaced, or has failed.
+    pub fn database_changed(&mut self, node: u64) {
+        self.databases.may_lack_state(node);
+    }
+
+    /// Returns whether the cluster has continued with one node.
+    pub fn has_gone_on_alone(&self) -> bool {
+        self.commands.has_gone_on_alone()
+    }
+
+    /// Checks what a node has found in its database when it started.
+    pub fn found_database(&mut self, app: &impl Application, node: u64, found: &Contents) {
+        if self.has_reported_divergence.is_none() && !self.has_forgiven && !self.clusters.is_elsewhere(node) {
+            let verdict = self.databases.check(app, node, found);
+            self.note(verdict);
+        }
+    }
+
     /// Records that the state machine of a node begins to return wrong results.
     pub fn expect_divergence(&mut self) {
         self.has_reported_divergence = Some(false);
@@ -343,6 +381,7 @@ impl Checkers {
 
     /// Records that the disk of `node` was emptied. The node starts again from nothing.
     pub fn disk_emptied(&mut self, node: u64) {
+        self.databases.may_lack_state(node);
         self.forgetful.insert(node);
         self.set_aside.remove(&node);
         if !self.clusters.is_elsewhere(node) {
@@ -430,6 +469,7 @@ impl Checkers {
     /// Records that the cluster continues with `node` alone, after a forced recovery or a restore. `held` is what the
     /// operator's command read, and `durable` is the state on the disk after it.
     pub fn goes_on_alone(&mut self, node: u64, held: &Held, durable: &Durable) {
+        durable.snapshot.iter().for_each(|snapshot| self.databases.forget_after(snapshot.at.index));
         self.note(self.tokens.resumes_in(node, durable.hard_state.term, self.latest_leader.0));
         self.controller = Controller::default();
         let shared = self.committed.shared_with(&self.logs.prefixes_of(&held.durable));
@@ -691,6 +731,10 @@ impl Checkers {
             Output::Event(Event::StateUnreadable { .. }) if self.expects_unreadable_state => {}
             Output::Event(event @ (Event::QueryPanicked { .. } | Event::StateUnreadable { .. })) => {
                 self.broken(Rule::Invariant, format!("the state machine of node {node} fails: {event:?}"));
+            }
+            Output::Event(Event::FetchingState(gap)) if !self.suspects(node) => {
+                let verdict = self.databases.lacks_state(node, *gap);
+                self.note(verdict);
             }
             Output::Event(Event::RecordsUnreadable { .. }) => self.readiness.damaged(node),
             Output::SaveSnapshot(snapshot) => self.promises.save(node, snapshot.at),

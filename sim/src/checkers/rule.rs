@@ -94,6 +94,8 @@ rules! {
     Rebuild "rebuild",
     /// Nodes report it when their state machines diverge.
     Divergence "divergence",
+    /// After a crash, a state on disk has exactly the rows that its journal claims. It fails only if its disk does.
+    Database "database",
     /// Nodes send clients only where they can be served, and clients avoid nodes that fail. Invalid and forbidden requests
     /// fail.
     Clients "clients",

@@ -80,6 +80,9 @@ impl fmt::Display for Fault {
                 )
             }
             Fault::Poison => f.write_str("a command makes the state machine fail"),
+            Fault::WrongDatabase { node, by } => {
+                write!(f, "node {node} restarts with a database that is {}", format!("{by:?}").to_lowercase())
+            }
             Fault::FailingRestore { node } => write!(f, "node {node} cannot restore snapshots"),
             Fault::WrongFounder { node, has_other_program } => {
                 write!(

@@ -90,6 +90,7 @@ kinds! {
     SlowMachine "slow-machine",
     Poison "poison",
     FailingRestore "failing-restore",
+    WrongDatabase "wrong-database",
     WrongFounder "wrong-founder",
     RollingRestart "rolling-restart",
     RollingUpgrade "rolling-upgrade",

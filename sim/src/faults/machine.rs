@@ -51,7 +51,7 @@ pub fn add_machine(
 
 impl Plan<'_> {
     /// Draws a period of up to `longest` milliseconds, after the cluster has formed and before the faults end.
-    fn period(&mut self, longest: u64) -> (u64, u64) {
+    pub(super) fn period(&mut self, longest: u64) -> (u64, u64) {
         let begins = self.stream.between(FORMED, self.shape.faults_until - 1500);
         (begins, (begins + self.stream.between(1000, longest)).min(self.shape.faults_until - 1))
     }

@@ -4,6 +4,7 @@
 //! effect, such as a dropped message or a lost block. A sweep reports each planned kind of fault that never had an
 //! effect, because it tested nothing.
 
+mod database;
 mod description;
 mod draw;
 mod effects;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::storage::block_device::DiskFaults;
 
+pub use self::database::{Substitute, add_database};
 pub(crate) use self::draw::of_tape;
 pub use self::draw::{budget, bursts, damaged_nodes, lost_nodes, plan, voters_taken};
 pub use self::effects::Effects;
@@ -310,6 +312,13 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
+    /// At the end of the fault, a node restarts with another database, if all other nodes have their state.
+    WrongDatabase {
+        /// The node.
+        node: u64,
+        /// What replaces its database.
+        by: Substitute,
+    },
     /// A founder begins with another state or another program. It is corrected, and starts again on an empty disk.
     WrongFounder {
         /// The node.
@@ -382,6 +391,7 @@ impl Fault {
             | Fault::Divergence { node }
             | Fault::SlowMachine { node, .. }
             | Fault::FailingRestore { node }
+            | Fault::WrongDatabase { node, .. }
             | Fault::WrongFounder { node, .. }
             | Fault::ScaleDown { node }
             | Fault::Clone { node } => Some(*node),

@@ -28,6 +28,15 @@ pub enum Program {
     MapUpgrade,
 }
 
+/// The settings of a ledger whose state is on disk.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct OnDisk {
+    /// Size of the journal, in bytes.
+    pub journal_bytes: u64,
+    /// Limit on the rate of a transfer, in bytes per second.
+    pub transfer_rate: u64,
+}
+
 /// A period in which a part of the workload pauses while the other part continues.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Rest {

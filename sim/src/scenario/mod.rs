@@ -117,6 +117,7 @@ impl Scenario {
         let has_newcomer = matches!(kind, Kind::Short | Kind::Long) && shape.newcomers > 0;
         shape.adds_by_hand = has_newcomer && root.stream("by hand", 0).chance(1, 6);
         faults::add_machine(kind, &mut root.stream("state machine", 0), world, &mut shape, &mut faults);
+        faults::add_database(kind, &mut root.stream("database", 0), world, &mut shape, &mut faults);
         if shape.lease_reads {
             steady_clocks(&mut faults);
         }

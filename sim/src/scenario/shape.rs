@@ -20,7 +20,7 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::swim;
 use serde::{Deserialize, Serialize};
 
-use super::conditions::{Program, RecordLimits, Rest};
+use super::conditions::{OnDisk, Program, RecordLimits, Rest};
 use super::kind::{Kind, VARIANTS};
 
 /// Time in which a producer may repeat a batch. Simulated producers stop earlier, by any clock.
@@ -111,6 +111,9 @@ pub struct Shape {
     /// Whether the fault `divergence` changes the state instead of results.
     #[serde(default, skip_serializing_if = "is_default")]
     pub diverges_silently: bool,
+    /// Whether the ledger of the built-in application keeps its state on disk, and how.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub on_disk: Option<OnDisk>,
     /// Feature level of the nodes before their upgrade; 0 for the first level.
     #[serde(default, skip_serializing_if = "is_default")]
     pub old_level: u16,
@@ -491,6 +494,7 @@ impl Shape {
             offloads: false,
             sets_alarms: false,
             diverges_silently: false,
+            on_disk: None,
             old_level: 0,
             group_members: 0,
             stall_micros: 0,

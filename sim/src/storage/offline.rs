@@ -2,10 +2,11 @@
 //!
 //! It runs the production code on a store that no process has open.
 
-use rivven_cluster::driver::backup::{Backup, BackupError, Contents, back_up_to};
+use rivven_cluster::driver::backup::{Backup, BackupError, Contents, back_up_with_database};
 use rivven_cluster::driver::{FileBytes as _, Folder as _, Owner, SegmentStorage, Storage};
 use rivven_cluster::node::{Durable, Holdings};
 use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::state_machine::{StateMachine, Stored};
 use rivven_cluster::time::WallSeconds;
 
 use crate::storage::block_device::Cut;
@@ -62,9 +63,13 @@ pub fn power_loss() -> (Cut, Stream) {
 /// # Errors
 ///
 /// The error that the operator gets.
-pub fn copy(storage: &mut impl Storage, owner: &Owner, durable: Durable) -> Result<Copy, BackupError> {
+pub fn copy(
+    (storage, machine): (&mut impl Storage, &mut dyn StateMachine),
+    owner: &Owner,
+    durable: Durable,
+) -> Result<Copy, BackupError> {
     let folder = SimFolder::default();
-    back_up_to(storage, owner, &folder.attach(), NAME)?;
+    back_up_with_database(storage, machine, owner, &folder.attach(), NAME)?;
     folder.settle();
     let (cut, mut random) = power_loss();
     folder.cut(cut, &mut random);
@@ -81,12 +86,13 @@ pub fn copy(storage: &mut impl Storage, owner: &Owner, durable: Durable) -> Resu
 /// The error that the operator gets.
 pub fn restore(
     owner: &Owner,
-    copy: &Copy,
+    (copy, database): (&Copy, Option<&Stored>),
     wall: WallSeconds,
     write: impl FnOnce(Backup<&[u8]>) -> Result<Contents, BackupError>,
 ) -> Result<Held, BackupError> {
     reject_damaged_copies(owner, copy, wall);
-    let backup = Backup::open(&copy.file[..], owner)?.at(wall);
+    let backup =
+        database.into_iter().fold(Backup::open(&copy.file[..], owner)?.at(wall), Backup::with_database);
     let holdings = backup.survivor()?.holdings(owner.node);
     let holdings = holdings.map_err(rivven_cluster::node::StartError::from)?;
     write(backup)?;
@@ -101,8 +107,10 @@ fn reject_damaged_copies(owner: &Owner, copy: &Copy, wall: WallSeconds) {
         let place = choices.below(u64::try_from(file.len()).unwrap_or(u64::MAX));
         file[usize::try_from(place).unwrap_or_default()] ^= 1 << choices.below(8);
         let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
-        let restored = Backup::open(&file[..], owner)
-            .and_then(|backup| backup.at(wall).restore_to(&SimFolder::default().attach(), open));
+        let restored = Backup::open(&file[..], owner).and_then(|backup| match backup.check_database() {
+            Ok(()) => backup.at(wall).restore_to(&SimFolder::default().attach(), open).map(drop),
+            Err(_) => backup.verify(),
+        });
         assert!(restored.is_err(), "a backup with a flipped bit in byte {place} is restored");
     }
 }

@@ -6,11 +6,12 @@
 
 use bytes::Bytes;
 use rivven_cluster::rng::Stream;
-use rivven_cluster::state_machine::StateMachine;
+use rivven_cluster::state_machine::{DatabaseResult, StateMachine};
 
 use super::default_app::DefaultApp;
 pub use super::recorded::{Executed, Recorded, SessionEnd};
 pub use super::ticket::Ticket;
+use crate::storage::block_device::Device;
 
 /// Renamed to [`DefaultApp`].
 #[deprecated(note = "renamed to `DefaultApp`")]
@@ -39,6 +40,18 @@ pub trait Application: Clone {
     /// Each release should return different [`rules`](StateMachine::rules).
     fn machine_of(&self, _release: u16) -> Self::Machine {
         self.machine()
+    }
+
+    /// Opens the state machine of a node whose state is [on disk](rivven_cluster::state_machine::Stored).
+    ///
+    /// `disk` belongs to the node. It survives the process, and loses power and fails together with the node's log. It is
+    /// a redb `StorageBackend`. The default ignores it, and calls [`machine_of`](Application::machine_of).
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the database. That is a violation unless the disk has a fault.
+    fn machine_on(&self, release: u16, _disk: Device) -> DatabaseResult<Self::Machine> {
+        Ok(self.machine_of(release))
     }
 
     /// Generates a client's next call.

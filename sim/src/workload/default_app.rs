@@ -3,6 +3,7 @@
 //! The [`Program`] of a scenario selects its releases.
 
 mod binary;
+mod on_disk;
 
 use std::collections::BTreeMap;
 
@@ -10,13 +11,16 @@ use bytes::Bytes;
 use rivven_cluster::Typed;
 use rivven_cluster::kv::{Answer, Command, KeyValue, WithMap, own_query};
 use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{DatabaseResult, Stored};
 use rivven_cluster::wire::codec;
 
 pub use self::binary::{Binary, Impostor};
+use self::on_disk::LedgerOnDisk;
 use super::app::{Application, Call, RegisterAction, RegisterCall, Ticket};
 use super::ledger::{self, Ledger};
-use crate::scenario::conditions::Program;
+use crate::scenario::conditions::{OnDisk, Program};
 use crate::scenario::shape::Shape;
+use crate::storage::block_device::Device;
 
 /// The built-in application. Each client uses one private key, some shared keys, and the accounts of the ledger.
 #[derive(Clone, Debug)]
@@ -25,6 +29,7 @@ pub struct DefaultApp {
     shared_keys: u64,
     value_bytes_max: u64,
     sets_alarms: bool,
+    on_disk: Option<OnDisk>,
 }
 
 impl DefaultApp {
@@ -35,6 +40,7 @@ impl DefaultApp {
             shared_keys: shape.shared_keys,
             value_bytes_max: shape.value_bytes_max,
             sets_alarms: shape.sets_alarms,
+            on_disk: shape.on_disk,
         }
     }
 
@@ -70,6 +76,17 @@ impl Application for DefaultApp {
         }
     }
 
+    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Binary> {
+        let (stored, limits) = match (self.machine_of(release), self.on_disk) {
+            (Binary::First(_), Some(limits)) => (Stored::open(LedgerOnDisk::<1>::open(disk)?)?, limits),
+            (Binary::Second(_), Some(limits)) => (Stored::open(LedgerOnDisk::<2>::open(disk)?)?, limits),
+            (in_memory, _) => return Ok(in_memory),
+        };
+        let both =
+            WithMap::new(stored.journal_bytes(limits.journal_bytes).transfer_rate(limits.transfer_rate));
+        Ok(Binary::OnDisk(both.machine_since(if self.program == Program::MapUpgrade { 2 } else { 1 })))
+    }
+
     fn impostor(&self) -> Option<Binary> {
         Some(Binary::Other(Typed::default()))
     }
@@ -82,7 +99,8 @@ impl Application for DefaultApp {
         match machine {
             Binary::First(both) => both.machine().state().audit(),
             Binary::Second(both) => both.machine().state().audit(),
-            Binary::Map(_) | Binary::Other(_) => Ok(()),
+            // A ledger on disk audits itself.
+            Binary::Map(_) | Binary::OnDisk(_) | Binary::Other(_) => Ok(()),
         }
     }
 

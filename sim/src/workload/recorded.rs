@@ -5,9 +5,9 @@ use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::kv::Command;
+use rivven_cluster::kv::{Command, own_command};
 use rivven_cluster::state_machine::{
-    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine,
+    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Stored,
 };
 
 use super::marks::Marks;
@@ -28,6 +28,8 @@ pub(crate) struct Condition {
     pub(crate) is_on_task: bool,
     /// Whether the node's task has made a call that it must leave to the executor.
     has_blocked: bool,
+    /// Whether it has restored a snapshot since the checkers last asked.
+    has_restored: bool,
 }
 
 /// Returns the command at which a state machine fails during the fault `poison`.
@@ -41,6 +43,8 @@ pub struct Recorded<M> {
     /// Applied commands, or `None` if recording is off.
     executed: Option<RefCell<Vec<Executed>>>,
     ended: RefCell<Vec<SessionEnd>>,
+    /// All calls that have changed it, if the checkers compare databases with them.
+    changes: Option<RefCell<Vec<(Context, Change)>>>,
     /// Number of wrong results for the [`probe`], once the fault `divergence` has begun.
     wrong_results: Cell<Option<u64>>,
     /// Whether it behaves like a state machine that does not know its size.
@@ -69,6 +73,29 @@ pub struct Executed {
     pub answer: Bytes,
 }
 
+/// A call that changes a state machine.
+#[derive(Clone, Debug)]
+pub(crate) enum Change {
+    Command(Bytes),
+    SessionEnd(LogIndex),
+    Raise,
+    Timer,
+    Recovery,
+}
+
+impl Change {
+    /// Makes the call.
+    pub(crate) fn make(&self, context: &Context, machine: &mut impl StateMachine) {
+        match self {
+            Change::Command(command) => drop(machine.try_apply(context, command)),
+            Change::SessionEnd(session) => machine.session_ended(context, *session),
+            Change::Raise => machine.raised(context),
+            Change::Timer => machine.deadline_reached(context),
+            Change::Recovery => machine.recovered(context),
+        }
+    }
+}
+
 /// The end of a client session, as reported to a state machine.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub struct SessionEnd {
@@ -86,6 +113,7 @@ impl<M> Recorded<M> {
             machine,
             executed: is_watched.then(RefCell::default),
             ended,
+            changes: None,
             wrong_results,
             hides_size,
             marks,
@@ -108,6 +136,7 @@ impl<M> Recorded<M> {
             machine: self.machine,
             executed,
             ended,
+            changes: other.changes.clone(),
             wrong_results,
             hides_size: other.hides_size,
             marks,
@@ -119,6 +148,29 @@ impl<M> Recorded<M> {
     /// Sets whether it behaves like a state machine that does not know its size.
     pub(crate) fn hiding_size(self, hides_size: bool) -> Recorded<M> {
         Recorded { hides_size, ..self }
+    }
+
+    /// Sets whether it records all changes.
+    pub(crate) fn recording_changes(self, records: bool) -> Recorded<M> {
+        Recorded { changes: records.then(RefCell::default), ..self }
+    }
+
+    fn note_change(&self, context: &Context, change: impl FnOnce() -> Change) {
+        if let Some(changes) = &self.changes {
+            changes.borrow_mut().push((*context, change()));
+        }
+    }
+
+    /// Returns the changes since the last call.
+    pub(crate) fn take_changes(&self) -> Vec<(Context, Change)> {
+        self.changes.as_ref().map(RefCell::take).unwrap_or_default()
+    }
+
+    /// Returns whether it has restored a snapshot since the last call.
+    pub(crate) fn take_restored(&self) -> bool {
+        let has_restored = self.condition.get().has_restored;
+        self.update(|condition| condition.has_restored = false);
+        has_restored
     }
 
     /// Changes its faults, or the thread that calls it.
@@ -171,7 +223,12 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn raised(&mut self, context: &Context) {
+        self.note_change(context, || Change::Raise);
         self.machine.raised(context);
+    }
+
+    fn stored(&self) -> Option<&Stored> {
+        self.machine.stored()
     }
 
     fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
@@ -192,13 +249,19 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
             // Unlike `panic!`, this prints nothing.
             std::panic::resume_unwind(Box::new(INJECTED));
         }
-        let answer =
-            self.machine.try_apply(context, Ticket::unwrap(command).map_or(command, |(_, bare)| bare))?;
+        let bare = Ticket::unwrap(command).map_or(command, |(_, bare)| bare);
+        let answer = self.machine.try_apply(context, bare)?;
+        self.note_change(context, || Change::Command(Bytes::copy_from_slice(bare)));
         if let Some(executed) = &self.executed {
             let (index, version, command) = (context.index, context.version, Bytes::copy_from_slice(command));
             executed.borrow_mut().push(Executed { index, version, command, answer: answer.clone() });
         }
         let Some(count) = self.wrong_results.get().filter(|_| command == probe()) else { return Ok(answer) };
+        if let (Some(stored), Some(silent)) = (self.machine.stored(), self.silent.get_mut()) {
+            let silent = silent.strip_prefix(&own_command(&[])[..]).unwrap_or(silent);
+            self.wrong_results.set(Some(count + u64::from(stored.tamper(context, silent))));
+            return Ok(answer);
+        }
         self.wrong_results.set(Some(count + 1));
         match self.silent.get_mut() {
             Some(silent) => self.machine.try_apply(context, silent).map(|_| answer),
@@ -211,6 +274,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn deadline_reached(&mut self, context: &Context) {
+        self.note_change(context, || Change::Timer);
         self.machine.deadline_reached(context);
     }
 
@@ -228,6 +292,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {
+        self.note_change(context, || Change::SessionEnd(session));
         self.machine.session_ended(context, session);
         if self.executed.is_some() {
             self.ended.borrow_mut().push(SessionEnd { session, index: context.index });
@@ -235,6 +300,7 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     }
 
     fn recovered(&mut self, context: &Context) {
+        self.note_change(context, || Change::Recovery);
         self.machine.recovered(context);
     }
 
@@ -267,7 +333,8 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
         self.note_slow_call();
-        let is_larger = self.machine.is_larger_than(bytes).filter(|_| !self.hides_size);
+        let is_larger =
+            self.machine.is_larger_than(bytes).filter(|_| !self.hides_size || self.changes.is_some());
         self.marks.update(|marks| marks.asked(bytes, is_larger));
         is_larger
     }
@@ -298,7 +365,9 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
         if self.condition.get().fails_to_restore {
             return Err(RestoreError(INJECTED.to_owned()));
         }
-        self.machine.restore_as(version, snapshot)
+        self.machine.restore_as(version, snapshot)?;
+        self.update(|condition| condition.has_restored = true);
+        Ok(())
     }
 }
 

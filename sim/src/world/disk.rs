@@ -10,18 +10,27 @@ use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{self, StateMachine};
 use rivven_cluster::time::WallSeconds;
 
+use super::database::DatabaseDisk;
 use super::listing::Listing;
 use super::stored::{Image, Stored, StoredDisk};
 use crate::releases::protocol::Files;
 use crate::scenario::shape::Store;
 use crate::storage::block_device::{Cut, Device, DiskFaults};
+use crate::storage::content::Content;
 use crate::storage::folder::{self, SimFolder};
 use crate::storage::offline::{self, Copy, Held};
 
-/// The disk of a node. At most one write is in progress.
-pub(super) enum NodeDisk {
+/// The disk of a node. At most one write of its log is in progress.
+pub(super) struct NodeDisk {
+    log: LogDisk,
+    /// The file of a state on disk.
+    pub(super) database: DatabaseDisk,
+}
+
+enum LogDisk {
     /// Models the contract of a store: each batch is stored whole or not at all.
     Batches(Box<BatchDisk>),
     /// A production store, on a medium that tears, corrupts and misdirects writes.
@@ -56,18 +65,21 @@ pub(super) fn has_forgotten(found: &Durable) -> bool {
 
 impl NodeDisk {
     pub(super) fn new(store: Store) -> NodeDisk {
-        match store {
-            Store::Batches => NodeDisk::Batches(Box::default()),
-            Store::Redb => NodeDisk::Stored(Box::new(StoredDisk::<Device>::empty())),
-            Store::Segments => NodeDisk::Stored(Box::new(StoredDisk::<SimFolder>::empty())),
-        }
+        let log = match store {
+            Store::Batches => LogDisk::Batches(Box::default()),
+            Store::Redb => LogDisk::Stored(Box::new(StoredDisk::<Device>::empty())),
+            Store::Segments => LogDisk::Stored(Box::new(StoredDisk::<SimFolder>::empty())),
+        };
+        NodeDisk { log, database: DatabaseDisk::default() }
     }
 
-    /// Returns an independent copy. Returns `None` for a production store, which cannot be copied while it is open.
+    /// Returns an independent copy of the log. Returns `None` for a production store, which cannot be copied while it is open.
     pub(super) fn fork(&self) -> Option<NodeDisk> {
-        match self {
-            NodeDisk::Batches(disk) => Some(NodeDisk::Batches(disk.clone())),
-            NodeDisk::Stored(_) => None,
+        match &self.log {
+            LogDisk::Batches(disk) => {
+                Some(NodeDisk { log: LogDisk::Batches(disk.clone()), database: DatabaseDisk::default() })
+            }
+            LogDisk::Stored(_) => None,
         }
     }
 
@@ -84,28 +96,32 @@ impl NodeDisk {
     }
 
     fn open_once(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
-        match self {
-            NodeDisk::Batches(disk) => Ok(disk.durable.clone()),
-            NodeDisk::Stored(disk) => disk.open(owner),
+        match &mut self.log {
+            LogDisk::Batches(disk) => Ok(disk.durable.clone()),
+            LogDisk::Stored(disk) => disk.open(owner),
         }
     }
 
     /// Forces a recovery with this node alone. Its process must have ended.
     pub(super) fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
-        match self {
-            NodeDisk::Batches(disk) => offline::recover(disk.as_mut(), owner, wall),
-            NodeDisk::Stored(disk) => disk.recover(owner, wall),
+        match &mut self.log {
+            LogDisk::Batches(disk) => offline::recover(disk.as_mut(), owner, wall),
+            LogDisk::Stored(disk) => disk.recover(owner, wall),
         }
     }
 
     /// Backs the node up. Its process must have ended.
-    pub(super) fn back_up(&mut self, owner: &Owner) -> Result<Copy, BackupError> {
-        match self {
-            NodeDisk::Batches(disk) => {
+    pub(super) fn back_up(
+        &mut self,
+        owner: &Owner,
+        machine: &mut dyn StateMachine,
+    ) -> Result<Copy, BackupError> {
+        match &mut self.log {
+            LogDisk::Batches(disk) => {
                 let durable = disk.durable.clone();
-                offline::copy(disk.as_mut(), owner, durable)
+                offline::copy((disk.as_mut(), machine), owner, durable)
             }
-            NodeDisk::Stored(disk) => disk.back_up(owner),
+            LogDisk::Stored(disk) => disk.back_up(owner, machine),
         }
     }
 
@@ -115,104 +131,106 @@ impl NodeDisk {
         owner: &Owner,
         copy: &Copy,
         wall: WallSeconds,
+        database: Option<&state_machine::Stored>,
     ) -> Result<Held, BackupError> {
-        self.empty();
-        match self {
-            NodeDisk::Batches(disk) => {
-                offline::restore(owner, copy, wall, |backup| backup.restore(disk.as_mut()))
+        self.empty_log();
+        match &mut self.log {
+            LogDisk::Batches(disk) => {
+                offline::restore(owner, (copy, database), wall, |backup| backup.restore(disk.as_mut()))
             }
-            NodeDisk::Stored(disk) => disk.restore(owner, copy, wall),
+            LogDisk::Stored(disk) => disk.restore(owner, (copy, database), wall),
         }
     }
 
     /// Reads the durable state. The process must have ended.
     pub(super) fn read_all(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
-        match self {
-            NodeDisk::Batches(disk) => Ok(disk.durable.clone()),
-            NodeDisk::Stored(disk) => disk.read_all(owner),
+        match &mut self.log {
+            LogDisk::Batches(disk) => Ok(disk.durable.clone()),
+            LogDisk::Stored(disk) => disk.read_all(owner),
         }
     }
 
     /// Sets the store aside, as if it were damaged. A process that starts on the disk finds nothing.
     pub(super) fn set_aside(&mut self) -> Result<(), StorageError> {
-        match self {
-            NodeDisk::Batches(disk) => {
+        match &mut self.log {
+            LogDisk::Batches(disk) => {
                 disk.durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
                 disk.records = Logs::default();
                 Ok(())
             }
-            NodeDisk::Stored(disk) => disk.set_aside(),
+            LogDisk::Stored(disk) => disk.set_aside(),
         }
     }
 
     /// Starts a write. If the disk `is_late`, a snapshot that is saved meanwhile comes first.
     pub(super) fn submit(&mut self, batch: WriteBatch, is_late: bool) {
-        match self {
-            NodeDisk::Batches(disk) => disk.in_flight = Some(batch),
-            NodeDisk::Stored(disk) => disk.submit(batch, is_late),
+        match &mut self.log {
+            LogDisk::Batches(disk) => disk.in_flight = Some(batch),
+            LogDisk::Stored(disk) => disk.submit(batch, is_late),
         }
     }
 
     /// Reads batches of a partition.
     pub(super) fn read(&mut self, read: &Read) -> Result<Vec<Batch>, String> {
-        match self {
-            NodeDisk::Batches(disk) => Ok(disk.records.read(read)),
-            NodeDisk::Stored(disk) => disk.read(read).map_err(|error| error.to_string()),
+        match &mut self.log {
+            LogDisk::Batches(disk) => Ok(disk.records.read(read)),
+            LogDisk::Stored(disk) => disk.read(read).map_err(|error| error.to_string()),
         }
     }
 
-    /// Saves a snapshot. [`NodeDisk::Batches`] does nothing, since the batch that refers to the snapshot contains it.
+    /// Saves a snapshot. A list of batches does nothing, since the batch that refers to the snapshot contains it.
     pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), String> {
-        match self {
-            NodeDisk::Batches(_) => Ok(()),
-            NodeDisk::Stored(disk) => disk.save(snapshot).map_err(|error| error.to_string()),
+        match &mut self.log {
+            LogDisk::Batches(_) => Ok(()),
+            LogDisk::Stored(disk) => disk.save(snapshot).map_err(|error| error.to_string()),
         }
     }
 
     /// Completes the save of a snapshot.
     pub(super) fn complete_save(&mut self) {
-        if let NodeDisk::Stored(disk) = self {
+        if let LogDisk::Stored(disk) = &mut self.log {
             disk.settle();
         }
     }
 
     /// Completes the write in progress.
     pub(super) fn complete(&mut self) -> Result<(), String> {
-        match self {
-            NodeDisk::Batches(disk) => disk.complete(),
-            NodeDisk::Stored(disk) => disk.complete().map_err(|error| error.to_string()),
+        match &mut self.log {
+            LogDisk::Batches(disk) => disk.complete(),
+            LogDisk::Stored(disk) => disk.complete().map_err(|error| error.to_string()),
         }
     }
 
     /// Checks whether a write is in progress.
     pub(super) fn is_busy(&self) -> bool {
-        match self {
-            NodeDisk::Batches(disk) => disk.in_flight.is_some(),
-            NodeDisk::Stored(disk) => disk.is_busy(),
+        match &self.log {
+            LogDisk::Batches(disk) => disk.in_flight.is_some(),
+            LogDisk::Stored(disk) => disk.is_busy(),
         }
     }
 
     /// Checks whether the write in progress renames files.
     pub(super) fn is_renaming(&self) -> bool {
-        match self {
-            NodeDisk::Batches(_) => false,
-            NodeDisk::Stored(disk) => disk.is_renaming(),
+        match &self.log {
+            LogDisk::Batches(_) => false,
+            LogDisk::Stored(disk) => disk.is_renaming(),
         }
     }
 
     /// Ends the process, and decides what happens to the write in progress.
     pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> Ended {
-        match self {
-            NodeDisk::Batches(disk) => disk.cut(random),
-            NodeDisk::Stored(disk) => disk.cut(cut, random),
+        self.database.cut(cut, &mut random.clone());
+        match &mut self.log {
+            LogDisk::Batches(disk) => disk.cut(random),
+            LogDisk::Stored(disk) => disk.cut(cut, random),
         }
     }
 
     /// Returns a copy of the durable content.
     pub(super) fn image(&self) -> Image {
-        match self {
-            NodeDisk::Batches(disk) => Image::Durable(Box::new((disk.durable.clone(), disk.records.clone()))),
-            NodeDisk::Stored(disk) => disk.image(),
+        match &self.log {
+            LogDisk::Batches(disk) => Image::Durable(Box::new((disk.durable.clone(), disk.records.clone()))),
+            LogDisk::Stored(disk) => disk.image(),
         }
     }
 
@@ -220,10 +238,10 @@ impl NodeDisk {
     /// changed.
     pub(super) fn replace(&mut self, image: Image) -> bool {
         let changes = self.image() != image;
-        match (self, image) {
-            (NodeDisk::Batches(disk), Image::Durable(durable)) => (disk.durable, disk.records) = *durable,
-            (NodeDisk::Stored(disk), image) => disk.replace(image),
-            (NodeDisk::Batches(_), Image::Blocks(_) | Image::Files(_)) => {
+        match (&mut self.log, image) {
+            (LogDisk::Batches(disk), Image::Durable(durable)) => (disk.durable, disk.records) = *durable,
+            (LogDisk::Stored(disk), image) => disk.replace(image),
+            (LogDisk::Batches(_), Image::Blocks(_) | Image::Files(_)) => {
                 unreachable!("an image goes back to the disk that it was taken of")
             }
         }
@@ -252,23 +270,29 @@ impl NodeDisk {
 
     /// Empties the disk. The process must have ended. Returns `true` if the disk held anything.
     pub(super) fn empty(&mut self) -> bool {
+        self.database.replace(Content::default());
+        self.empty_log()
+    }
+
+    /// Empties the disk, except for the database.
+    pub(super) fn empty_log(&mut self) -> bool {
         let held = self.image();
         self.replace(held.emptied());
         !held.is_empty()
     }
 
-    /// Flips bits of the stored data and returns their number, which is 0 for [`NodeDisk::Batches`].
+    /// Flips bits of the stored data and returns their number, which is 0 for a list of batches.
     pub(super) fn rot(&mut self, random: &mut Stream) -> u64 {
-        match self {
-            NodeDisk::Batches(_) => 0,
-            NodeDisk::Stored(disk) => disk.rot(random),
+        match &mut self.log {
+            LogDisk::Batches(_) => 0,
+            LogDisk::Stored(disk) => disk.rot(random),
         }
     }
 
     fn stored(&mut self) -> Option<&mut dyn Stored> {
-        match self {
-            NodeDisk::Batches(_) => None,
-            NodeDisk::Stored(disk) => Some(disk.as_mut()),
+        match &mut self.log {
+            LogDisk::Batches(_) => None,
+            LogDisk::Stored(disk) => Some(disk.as_mut()),
         }
     }
 
@@ -304,9 +328,9 @@ impl NodeDisk {
 
     /// Returns the batches of records in a production store.
     pub(super) fn listing(&self) -> Option<&Listing> {
-        match self {
-            NodeDisk::Batches(_) => None,
-            NodeDisk::Stored(disk) => Some(disk.listing()),
+        match &self.log {
+            LogDisk::Batches(_) => None,
+            LogDisk::Stored(disk) => Some(disk.listing()),
         }
     }
 
@@ -325,17 +349,18 @@ impl NodeDisk {
 
     /// Returns the active disk faults.
     pub(super) fn disk_faults(&self) -> DiskFaults {
-        match self {
-            NodeDisk::Batches(disk) => disk.disk_faults,
-            NodeDisk::Stored(disk) => disk.disk_faults(),
+        match &self.log {
+            LogDisk::Batches(disk) => disk.disk_faults,
+            LogDisk::Stored(disk) => disk.disk_faults(),
         }
     }
 
     /// Sets the active disk faults.
     pub(super) fn set_disk_faults(&mut self, disk_faults: DiskFaults) {
-        match self {
-            NodeDisk::Batches(disk) => disk.disk_faults = disk_faults,
-            NodeDisk::Stored(disk) => disk.set_disk_faults(disk_faults),
+        self.database.set_faults(disk_faults);
+        match &mut self.log {
+            LogDisk::Batches(disk) => disk.disk_faults = disk_faults,
+            LogDisk::Stored(disk) => disk.set_disk_faults(disk_faults),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! runs the production driver, QUIC and TLS. [`run`] selects the world that the scenario names and returns a
 //! [`Report`].
 
+mod database;
 mod disk;
 pub(crate) mod identities;
 mod listing;

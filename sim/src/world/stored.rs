@@ -12,6 +12,7 @@ use rivven_cluster::partition::log::{Logs, Read, What};
 use rivven_cluster::partition::replica::io::Batch;
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{self, StateMachine};
 use rivven_cluster::time::WallSeconds;
 
 use super::disk::{Ended, has_forgotten};
@@ -52,9 +53,14 @@ pub(super) trait Stored: Send {
     /// Does the same as [`offline::recover`].
     fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError>;
     /// Does the same as [`offline::copy`].
-    fn back_up(&mut self, owner: &Owner) -> Result<Copy, BackupError>;
+    fn back_up(&mut self, owner: &Owner, machine: &mut dyn StateMachine) -> Result<Copy, BackupError>;
     /// Does the same as [`offline::restore`].
-    fn restore(&mut self, owner: &Owner, copy: &Copy, wall: WallSeconds) -> Result<Held, BackupError>;
+    fn restore(
+        &mut self,
+        owner: &Owner,
+        copy: (&Copy, Option<&state_machine::Stored>),
+        wall: WallSeconds,
+    ) -> Result<Held, BackupError>;
     /// Reads the durable state while no process runs.
     fn read_all(&mut self, owner: &Owner) -> Result<Durable, StorageError>;
     fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError>;
@@ -149,14 +155,19 @@ impl<M: Medium> Stored for StoredDisk<M> {
         held
     }
 
-    fn back_up(&mut self, owner: &Owner) -> Result<Copy, BackupError> {
+    fn back_up(&mut self, owner: &Owner, machine: &mut dyn StateMachine) -> Result<Copy, BackupError> {
         let durable = self.read_all(owner)?;
-        let copy = offline::copy(&mut self.medium.open_offline(owner)?, owner, durable);
+        let copy = offline::copy((&mut self.medium.open_offline(owner)?, machine), owner, durable);
         self.end_command();
         copy
     }
 
-    fn restore(&mut self, owner: &Owner, copy: &Copy, wall: WallSeconds) -> Result<Held, BackupError> {
+    fn restore(
+        &mut self,
+        owner: &Owner,
+        copy: (&Copy, Option<&state_machine::Stored>),
+        wall: WallSeconds,
+    ) -> Result<Held, BackupError> {
         let held = offline::restore(owner, copy, wall, |backup| self.medium.restore(owner, backup));
         self.end_command();
         held

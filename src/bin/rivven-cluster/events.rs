@@ -82,6 +82,9 @@ fn describe(event: &Event) -> String {
             format!("the state machine has been in one call for {} s", duration.as_secs())
         }
         Event::QueryPanicked { reason } => format!("a query panicked, and was rejected: {reason:?}"),
+        Event::FetchingState(gap) => format!("{gap}, so this node fetches the state from its leader"),
+        Event::StateFetched { bytes } => format!("the database has the state again, after {bytes} bytes"),
+        Event::QueryFailed { reason } => format!("the database failed on a query: {reason:?}"),
         Event::Gossip(event) => describe_gossip(*event),
         Event::ManySeemGone => {
             "many nodes seem to have failed at once: they are fenced one at a time".to_owned()

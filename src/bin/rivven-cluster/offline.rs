@@ -218,6 +218,9 @@ pub fn verify(options: &VerifyOptions) -> Result<(), Failure> {
             "{path} is damaged: flipped bits in records: {bits}; they are corrected when they are read, but check the disk"
         )));
     }
+    if durable.refers_to_database() {
+        println!("the state is in a database, which only the node's own binary can verify");
+    }
     println!(
         "no damage found: {} entries after a snapshot of {} bytes; {batches} batches of records, {bytes} bytes",
         durable.entries.len(),
@@ -283,6 +286,7 @@ pub fn restore(options: &RestoreOptions) -> Result<(), Failure> {
     let at = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", options.from.display()));
     let file = File::open(&options.from).map_err(|error| at(&error))?;
     let backup = Backup::open(BufReader::new(file), &owner).map_err(|error| at(&error))?;
+    backup.check_database()?;
     let data_dir = &runnable.data_dir;
     if data_dir.exists() {
         check_vacant(&SystemFolder::look(data_dir)?)?;

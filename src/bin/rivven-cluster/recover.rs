@@ -35,8 +35,15 @@ pub fn recover(options: &Options) -> Result<(), Failure> {
     check_whole(&folder)?;
     let salt = system_entropy()?.stream("segment salt", 0).draw();
     let mut storage = SegmentStorage::resume(folder, &owner, salt, |_| {})?;
-    let survivor = storage.recover()?.survive_at(settings.node_id, TokioClock::start().wall())?;
+    let durable = storage.recover()?;
+    let survivor = durable.survive_at(settings.node_id, TokioClock::start().wall())?;
     explain(&owner, &survivor, BEFORE_CONFIRMING)?;
+    if durable.refers_to_database() {
+        println!(
+            "The state is in a database. Verify it with the node's own binary first: a node that was still"
+        );
+        println!("fetching the state cannot continue alone.");
+    }
     if !options.yes && !is_confirmed("cluster", owner.cluster.as_str())? {
         return Err(Failure("nothing was changed".to_owned()));
     }

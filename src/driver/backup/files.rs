@@ -14,10 +14,11 @@
 use std::io::{self, BufWriter, Read, Write as _};
 use std::path::Path;
 
-use super::{Backup, BackupError, Contents, back_up};
+use super::{Backup, BackupError, Contents, write_pieces};
 use crate::driver::folder::{Bytes, Folder, SystemFolder, failed};
 use crate::driver::segments::{SegmentStorage, is_of_store};
 use crate::driver::storage::{Owner, Storage, StorageError};
+use crate::state_machine::StateMachine;
 
 /// Name of the marker file in a directory to which a backup is being restored.
 const BEGUN: &str = "restore.begun";
@@ -33,9 +34,15 @@ const BUFFER_BYTES: usize = 1024 * 1024;
 ///
 /// The same as for [`back_up_to`].
 pub fn write_file(storage: &mut impl Storage, owner: &Owner, path: &Path) -> Result<Contents, BackupError> {
+    let (folder, name) = place_of(path)?;
+    back_up_to(storage, owner, &folder, name)
+}
+
+/// Returns the directory and the name of a file.
+pub(crate) fn place_of(path: &Path) -> io::Result<(SystemFolder, &str)> {
     let named = path.file_name().and_then(|name| Some((path.parent()?, name.to_str()?)));
-    let (folder, name) = named.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidFilename))?;
-    back_up_to(storage, owner, &SystemFolder::of_others(folder), name)
+    let (folder, name) = named.ok_or(io::ErrorKind::InvalidFilename)?;
+    Ok((SystemFolder::of_others(folder), name))
 }
 
 /// Writes a backup of `storage` to a new file in `folder`. The file gets its final name only when it is durable.
@@ -49,14 +56,41 @@ pub fn back_up_to(
     folder: &impl Folder,
     name: &str,
 ) -> Result<Contents, BackupError> {
+    write_in(storage, None, owner, folder, name)
+}
+
+/// Like [`back_up_to`], but includes the database of a [state on disk](crate::state_machine::Stored).
+///
+/// Pass the state machine with which the node would start.
+///
+/// # Errors
+///
+/// Those of [`back_up_to`], and [`BackupError::Database`] if the database does not have the node's state.
+pub fn back_up_with_database(
+    storage: &mut impl Storage,
+    machine: &mut dyn StateMachine,
+    owner: &Owner,
+    folder: &impl Folder,
+    name: &str,
+) -> Result<Contents, BackupError> {
+    write_in(storage, Some(machine), owner, folder, name)
+}
+
+fn write_in(
+    storage: &mut impl Storage,
+    machine: Option<&mut dyn StateMachine>,
+    owner: &Owner,
+    folder: &impl Folder,
+    name: &str,
+) -> Result<Contents, BackupError> {
     if !folder.open(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
         return Err(BackupError::Exists(format!("{}/{name}", folder.place())));
     }
     let beside = format!("{name}.unfinished");
-    let mut write = || {
+    let write = || {
         let out = FileWriter { file: folder.create(&beside)?, end: 0 };
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
-        let contents = back_up(storage, owner, &mut out)?;
+        let contents = write_pieces(storage, machine, owner, &mut out)?;
         out.flush()?;
         out.get_mut().file.sync()?;
         folder.rename(&beside, name)?;
@@ -132,6 +166,7 @@ impl<R: Read> Backup<R> {
         folder: &F,
         open: impl FnOnce(F) -> Result<SegmentStorage<F>, StorageError>,
     ) -> Result<Contents, BackupError> {
+        self.check_database()?;
         check_vacant(folder)?;
         begin(folder).map_err(|error| failed(folder, &error))?;
         let restored = open(folder.share())

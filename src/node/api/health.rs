@@ -30,13 +30,18 @@ pub struct Health {
     /// Whether that size is at least three quarters of
     /// [`Limits::snapshot_state_bytes_max`](crate::node::Limits::snapshot_state_bytes_max).
     pub is_state_near_limit: bool,
+    /// While the node fetches a [state on disk](crate::state_machine::Stored), the bytes that it has received.
+    pub state_bytes_fetched: Option<u64>,
+    /// The bytes of such a state that the node has sent to other nodes since it started.
+    pub state_bytes_sent: u64,
 }
 
 impl Health {
     pub(crate) fn to_fields(&self) -> Fields {
         let as_text = self.ready.as_ref().map_err(ToString::to_string);
         let fields = Fields::default().with(&self.ready).with(&as_text).with(&self.unreadable_state);
-        fields.with(&self.apply_lag).with(&self.state_bytes).with(&self.is_state_near_limit)
+        let fields = fields.with(&self.apply_lag).with(&self.state_bytes).with(&self.is_state_near_limit);
+        fields.with(&self.state_bytes_fetched).with(&self.state_bytes_sent)
     }
 
     #[cfg(any(test, feature = "quic-core"))]
@@ -48,6 +53,8 @@ impl Health {
             apply_lag: fields.field(3).unwrap_or_default(),
             state_bytes: fields.field(4).unwrap_or_default(),
             is_state_near_limit: fields.field(5).unwrap_or_default(),
+            state_bytes_fetched: fields.field(6).unwrap_or_default(),
+            state_bytes_sent: fields.field(7).unwrap_or_default(),
         })
     }
 }
@@ -64,6 +71,8 @@ mod tests {
             apply_lag: Duration::from_secs(2),
             state_bytes: 9,
             is_state_near_limit: true,
+            state_bytes_fetched: Some(5),
+            state_bytes_sent: 6,
         };
         assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
         let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));

@@ -300,4 +300,17 @@ pub enum Event {
         /// Time since the call began.
         duration: Duration,
     },
+    /// The node's [database](crate::state_machine::Stored) lacks the state, so it begins to fetch that from the leader.
+    FetchingState(crate::state_machine::StateGap),
+    /// The node's database has the state again.
+    StateFetched {
+        /// Bytes that the node has received.
+        bytes: u64,
+    },
+    /// The node's database has failed on a query. The query was rejected as busy, so that its client tries another node.
+    QueryFailed {
+        /// Error of the database.
+        #[serde(serialize_with = "payload::text")]
+        reason: String,
+    },
 }

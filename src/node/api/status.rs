@@ -9,7 +9,7 @@ use crate::formation;
 use crate::id::{BootId, LogIndex, NodeId, PeerName, Term, WriteId};
 use crate::node::stats::Stats;
 use crate::raft::{self, Indexes};
-use crate::state_machine::OtherRules;
+use crate::state_machine::{OtherRules, StateGap};
 use crate::swim;
 
 /// The status of a node, as returned by [`Node::status`](crate::node::Node::status).
@@ -101,6 +101,14 @@ pub enum NotReady {
         bytes: u64,
         /// This node's [`Limits::snapshot_state_bytes_max`](crate::node::Limits::snapshot_state_bytes_max).
         limit: u64,
+    },
+    /// The node's [database](crate::state_machine::Stored) lacks the state, so it fetches that from the leader.
+    #[error("{gap}, so the node is fetching the state from a leader; it has received {bytes} bytes")]
+    FetchingState {
+        /// What is wrong with the database now.
+        gap: StateGap,
+        /// Bytes received so far.
+        bytes: u64,
     },
 }
 
@@ -282,6 +290,13 @@ pub enum Halt {
     /// The state machine has panicked, or has returned an [`ApplyError`](crate::state_machine::ApplyError).
     #[error(transparent)]
     StateMachineFailed(#[from] StateMachineFailure),
+    /// The [database](crate::state_machine::Database) of the state machine has failed outside a command.
+    #[error("the state machine's database has failed: {reason}; check its disk, and restart the node")]
+    DatabaseFailed {
+        /// Error that the database reported.
+        #[serde(serialize_with = "crate::payload::text")]
+        reason: String,
+    },
 }
 
 /// The state machine has panicked or returned an error while it changed its state.
@@ -312,7 +327,10 @@ impl Halt {
     pub fn needs_correction(&self) -> bool {
         match self {
             Halt::Removed | Halt::Outdated(_) | Halt::OtherRules(_) | Halt::StateMachineFailed(_) => true,
-            Halt::SnapshotFailed { .. } | Halt::ReadFailed { .. } | Halt::WriteFailed { .. } => false,
+            Halt::SnapshotFailed { .. }
+            | Halt::ReadFailed { .. }
+            | Halt::WriteFailed { .. }
+            | Halt::DatabaseFailed { .. } => false,
         }
     }
 }

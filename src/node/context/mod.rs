@@ -60,6 +60,11 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) transferred_in: Option<Term>,
     /// Whether the executor calls the state machine.
     pub(super) is_offloaded: bool,
+    /// Whether the state is in a database, and whether that is not known to contain it.
+    pub(super) is_on_disk: bool,
+    pub(super) lacks_state: bool,
+    /// Bytes of that state which were sent to other nodes.
+    pub(super) state_bytes_sent: u64,
     /// Next deadline of the state machine.
     pub(super) timer: Option<ClusterTime>,
     pub(super) gate: Gate,
@@ -93,6 +98,9 @@ impl<R, J> Context<R, J> {
             leads_since: self.leads_since,
             transferred_in: self.transferred_in,
             is_offloaded: self.is_offloaded,
+            is_on_disk: self.is_on_disk,
+            lacks_state: self.lacks_state,
+            state_bytes_sent: self.state_bytes_sent,
             timer: self.timer,
             gate: self.gate.clone(),
             links: self.links.clone(),
@@ -130,6 +138,9 @@ impl Context {
             leads_since: None,
             transferred_in: None,
             is_offloaded: false,
+            is_on_disk: false,
+            lacks_state: false,
+            state_bytes_sent: 0,
             timer: None,
             gate: Gate::start(boot),
             links,
@@ -178,6 +189,11 @@ impl Context {
 
     pub(super) fn last_index(&self) -> LogIndex {
         self.indexes().map_or(LogIndex::default(), |indexes| indexes.last)
+    }
+
+    /// Returns whether this node needs a snapshot at this index although its log may contain it: see [`fetch`](super::fetch).
+    pub(super) fn skips_to(&self, index: LogIndex) -> bool {
+        self.lacks_state && self.applied < index
     }
 
     /// Checks that the directory holds all decisions of operators about which members vote.

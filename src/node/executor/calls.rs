@@ -20,7 +20,10 @@ pub(in crate::node) fn change(
     effect: Effect<'_>,
 ) -> Result<Bytes, String> {
     let perform = || machine.recorded_change().map_or_else(|| effect.perform(context, machine), Ok);
-    catch_panic(perform)?.map_err(ApplyError::into_message)
+    let answer = catch_panic(perform)?.map_err(ApplyError::into_message)?;
+    // Only a command can return the error of a database.
+    let stored = machine.stored().filter(|_| !matches!(effect, Effect::Command(_)));
+    stored.map_or(Ok(()), |stored| stored.replica().check_failure()).map(|()| answer)
 }
 
 /// What has changed in a state machine while it applied some entries.

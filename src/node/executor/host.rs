@@ -18,6 +18,7 @@ use crate::ledger::{ClusterState, Effect};
 use crate::node::background::Work;
 use crate::node::extension::encode;
 use crate::node::observed::{Said, StateMachineTap};
+use crate::state_machine::stored::RowHasher;
 use crate::state_machine::{Context, Decoded, Hashes, QueryContext, StateMachine, catch_panic};
 
 /// What a driver that holds back waiting queries has to know. No output of the node depends on it.
@@ -198,6 +199,11 @@ impl<S: StateMachine> Host<S> {
 
     pub(in crate::node) fn freeze(&mut self) -> calls::Copy {
         self.results.copy.take().unwrap_or_else(|| calls::freeze(self.get()))
+    }
+
+    /// Takes the function that hashes the rows on disk, as they were at the last audit.
+    pub(in crate::node) fn take_row_hasher(&mut self) -> Option<RowHasher> {
+        self.results.rows.take()
     }
 
     /// Returns the first state of a new cluster.

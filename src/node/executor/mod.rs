@@ -153,12 +153,13 @@ impl Executor {
         self.next.is_none() && matches!(self.order(), None | Some(Order::Inquire(_)))
     }
 
-    /// Chooses between commands and inquiries, so that each get half of the time if both wait.
-    pub(super) fn choose(&mut self, has_entries: bool) -> Option<Order> {
-        if has_entries && (self.inquiries.is_empty() || !self.debt.is_zero()) {
+    /// Chooses between commands and inquiries, so that each get half of the time if both wait. An order
+    /// has at most `room` inquiries.
+    pub(super) fn choose(&mut self, has_entries: bool, room: usize) -> Option<Order> {
+        if has_entries && (self.inquiries.is_empty() || room == 0 || !self.debt.is_zero()) {
             return Some(Order::Apply);
         }
-        let queued: Vec<Queued> = core::iter::from_fn(|| self.pop()).take(INQUIRIES_MAX).collect();
+        let queued: Vec<Queued> = core::iter::from_fn(|| self.pop()).take(room.min(INQUIRIES_MAX)).collect();
         (!queued.is_empty()).then_some(Order::Inquire(queued))
     }
 
@@ -188,6 +189,11 @@ impl Executor {
     /// Returns the number of inquiries that wait, and the bytes of their queries.
     pub(super) fn waiting(&self) -> (usize, usize) {
         (self.inquiries.len(), self.inquiry_bytes)
+    }
+
+    /// Returns the number of further queries that may run on frozen copies now.
+    pub(super) fn room_for_frozen(&self) -> usize {
+        FROZEN_MAX.saturating_sub(self.frozen.len())
     }
 
     /// Registers a query on a frozen copy. Returns the number of its job, unless too many are running.

@@ -9,6 +9,7 @@ use super::calls::{self, Examination, Examined, Found, Progress, Services, Unres
 use crate::id::LogIndex;
 use crate::ledger::{ClusterState, Rehearsal};
 use crate::raft::Entry;
+use crate::state_machine::stored::RowHasher;
 use crate::state_machine::{QueryContext, StateMachine};
 
 /// Number of calls after which a task applies no further entry. The node applies all of its entries in one step.
@@ -24,6 +25,8 @@ pub(in crate::node) enum Task {
     Examine(Examination),
     /// Copies the state.
     Freeze,
+    /// Copies the state, including its rows on disk.
+    Audit,
     /// Restores this snapshot.
     Restore(Bytes),
 }
@@ -37,6 +40,7 @@ pub(in crate::node) struct Results {
     pub(super) grows: VecDeque<bool>,
     pub(super) examined: Option<Examined>,
     pub(super) copy: Option<calls::Copy>,
+    pub(super) rows: Option<RowHasher>,
     pub(super) restored: Option<Result<ClusterState, Unrestored>>,
 }
 
@@ -72,6 +76,10 @@ impl Task {
             }
             Task::Examine(examination) => results.examined = Some(calls::examine(machine, examination)),
             Task::Freeze => results.copy = Some(calls::freeze(machine)),
+            Task::Audit => {
+                results.copy = Some(calls::freeze(machine));
+                results.rows = machine.stored().map(|stored| stored.replica().row_hasher());
+            }
             Task::Restore(snapshot) => {
                 let restored = results.restored.insert(restore(machine, &snapshot, false));
                 results.progress = restored.is_ok().then(|| calls::progress(machine, None));

@@ -6,7 +6,7 @@ use crate::id::{LogIndex, RequestId};
 use crate::node::background::Work;
 use crate::node::executor::Inquiry;
 use crate::node::executor::calls::Found;
-use crate::node::extension::NodeRequest;
+use crate::node::extension::{self, NodeRequest};
 use crate::node::requests::origin::Origin;
 use crate::node::requests::replies::Question;
 use crate::node::state::State;
@@ -48,7 +48,10 @@ impl<S: StateMachine> Node<S> {
         if self.cx.raft.is_none() && !matches!(question, Question::Status) {
             return Err(Rejection::NotFormed);
         }
-        let State { reads, metadata_cache, executor, .. } = &self.state;
+        let State { reads, metadata_cache, executor, fetch, .. } = &self.state;
+        if fetch.progress().is_some() && matches!(question, Question::State(..)) {
+            return Err(Rejection::Busy);
+        }
         let (inquiries, bytes) = executor.waiting();
         let elsewhere =
             (reads.waiting() + metadata_cache.readers.len() + inquiries, reads.waiting_bytes() + bytes);
@@ -138,8 +141,9 @@ impl<S: StateMachine> Node<S> {
         let Some(number) = self.state.executor.begin_frozen(id, self.cx.applied) else {
             return self.cx.refuse_request(id, Rejection::Busy);
         };
-        let work = Work::once(NodeRequest::NotRun.into(), |_| match catch_panic(|| frozen.write()) {
-            Ok(answer) => Request::Query { query: answer },
+        let work = Work::once(NodeRequest::NotRun.into(), |_| match catch_panic(|| frozen.try_write()) {
+            Ok(Ok(answer)) => Request::Query { query: answer },
+            Ok(Err(error)) => extension::with_data(&NodeRequest::NotRun, error.as_bytes()),
             Err(message) => Request::Propose(Proposal::Command(message.into())),
         });
         self.cx.jobs.background.push_back(BackgroundJob::new(

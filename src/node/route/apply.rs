@@ -165,7 +165,7 @@ impl<S: StateMachine> Node<S> {
             Note::Timer => state.comparison.note_timer(cx),
             Note::Mark { .. } => self.order_next(Order::Examine),
             Note::Audit => {
-                if state.audits.note_audit(cx) && state.control.has_helper {
+                if state.audits.note_audit(cx) && state.control.has_helper && state.fetch.is_current(cx) {
                     self.order_next(Order::Audit);
                 }
             }
@@ -201,11 +201,11 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Continues with the hash and the length of a large state. If it could not be read back, a snapshot finds out why.
-    pub(super) fn handle_audited(&mut self, found: Option<(u64, usize)>) {
+    pub(super) fn handle_audited(&mut self, found: Option<(u64, usize, u64)>) {
         let Node { cx, state, .. } = self;
         let Some(at) = state.audits.end(cx, found) else { return };
         match found {
-            Some((hash, _)) => {
+            Some((hash, ..)) => {
                 let hashes = Hashes { answers: None, state: Some(hash) };
                 crate::node::comparison::publish(cx, &state.programs, at, hashes);
                 self.report_audit();

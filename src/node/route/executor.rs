@@ -87,17 +87,27 @@ impl<S: StateMachine> Node<S> {
 
     /// Gives the executor its next order, if it is idle.
     pub(in crate::node) fn give_order(&mut self) {
-        let has_entries = self.state.executor.note_backlog(&self.cx);
+        let has_entries = !self.cx.lacks_state && self.state.executor.note_backlog(&self.cx);
         self.answer_renewals();
         if self.state.executor.order().is_some() {
             return;
         }
+        let room = self.room_for_inquiries();
         let order = (self.state.executor.next.take())
             .or_else(|| self.may_restore().then_some(Order::Restore))
             .or_else(|| self.state.snapshots.is_due(&self.cx).then_some(Order::Freeze))
-            .or_else(|| self.state.executor.choose(has_entries));
+            .or_else(|| self.state.executor.choose(has_entries, room));
         if let Some(order) = order.filter(|_| self.halted.is_none()) {
             self.state.executor.begin(self.cx.now, order);
+        }
+    }
+
+    /// Returns the number of inquiries that the next order may have. Those for a database wait instead of being rejected.
+    fn room_for_inquiries(&self) -> usize {
+        match (self.cx.is_on_disk, self.state.fetch.is_current(&self.cx)) {
+            (false, _) => usize::MAX,
+            (true, false) => 0,
+            (true, true) => self.state.executor.room_for_frozen(),
         }
     }
 
@@ -120,7 +130,7 @@ impl<S: StateMachine> Node<S> {
     /// Applies the next entry if it means nothing to the state machine, so that it need not wait for a slow query. Returns
     /// whether it did.
     pub(super) fn bypass_executor(&mut self) -> bool {
-        let may = self.cx.is_offloaded && self.state.executor.allows_bypass();
+        let may = self.cx.is_offloaded && !self.cx.lacks_state && self.state.executor.allows_bypass();
         if !may || self.cx.raft.as_ref().is_none_or(raft::Raft::is_step_full) {
             return false;
         }
@@ -152,7 +162,8 @@ impl<S: StateMachine> Node<S> {
                 bytes_max: self.cx.config.limits.answer_bytes_per_turn,
             },
             Order::Examine => Task::Examine(self.state.comparison.examination(&self.cx)),
-            Order::Audit | Order::Freeze => Task::Freeze,
+            Order::Audit => Task::Audit,
+            Order::Freeze => Task::Freeze,
             Order::Restore => match self.state.snapshots.task.as_ref()? {
                 SnapshotTask::Restoring(.., snapshot) => Task::Restore(snapshot.state.clone()),
                 SnapshotTask::Building(..)
@@ -191,8 +202,8 @@ impl<S: StateMachine> Node<S> {
             }
             Order::Examine => self.examine_state(),
             Order::Audit => {
-                let copy = self.host.freeze();
-                self.state.audits.begin(&mut self.cx, copy);
+                let (copy, rows) = (self.host.freeze(), self.host.take_row_hasher());
+                self.state.audits.begin(&mut self.cx, copy, rows);
             }
             Order::Freeze => self.build_snapshot_if_due(),
             Order::Restore => self.restore_received(None),

@@ -56,6 +56,9 @@ impl<S: StateMachine> Node<S> {
 
     /// Passes the result of work on another thread to the part that waits for it.
     pub(super) fn handle_result(&mut self, id: RequestId, result: Request) {
+        if let Some((result, data)) = extension::data_in(&result) {
+            return self.handle_database_result(id, &result, data);
+        }
         let Node { cx, state, .. } = self;
         match (NodeRequest::of(&result).flatten(), result) {
             (Some(NodeRequest::RoomIsBack), _) => state.each(|part| part.handle_room(cx)),

@@ -82,7 +82,9 @@ impl<S: StateMachine> Node<S> {
         let (cx, snapshots) = (&mut self.cx, &mut self.state.snapshots);
         match snapshots.task.take() {
             Some(SnapshotTask::Building(at, membership)) => {
-                if !state.is_empty() {
+                if state.is_empty() {
+                    self.state.fetch.tend_soon(cx);
+                } else {
                     self.state.audits.note_length(cx, state.len());
                 }
                 snapshots.save_own(cx, Snapshot { at, membership, state })
@@ -157,8 +159,15 @@ impl<S: StateMachine> Node<S> {
         let Some(SnapshotTask::Restoring(from, term, snapshot)) = &self.state.snapshots.task else {
             return false;
         };
-        let ((from, term), admitted) = self.admit_received((*from, *term), snapshot);
+        let ((from, term), mut admitted) = self.admit_received((*from, *term), snapshot);
         let snapshot = snapshot.clone();
+        if admitted == Err(Refusal::SnapshotBehind) && self.cx.skips_to(snapshot.at.index) {
+            self.cx.raft.iter_mut().for_each(|raft| raft.commit_snapshot(snapshot.at));
+            if !self.has_durable_entry(snapshot.at) {
+                return false;
+            }
+            admitted = Ok(());
+        }
         match admitted.map(|()| self.state.programs.check_snapshot(&snapshot)) {
             Ok(Ok(())) => return true,
             Ok(Err(other)) => self.halt(Halt::OtherRules(other)),
@@ -168,6 +177,11 @@ impl<S: StateMachine> Node<S> {
         self.state.snapshots.task = None;
         self.cx.discard(snapshot.state.len(), snapshot);
         false
+    }
+
+    /// Returns whether the log has this entry, committed and durable.
+    fn has_durable_entry(&self, at: Position) -> bool {
+        self.cx.raft.as_ref().is_some_and(|raft| raft.applicable() >= at.index)
     }
 
     /// Returns whether the state is being replaced, or is ahead of the log. The log must not grow then: Raft would no
@@ -231,6 +245,15 @@ impl<S: StateMachine> Node<S> {
     /// On a node that joins a cluster, consensus starts when the record that names the snapshot is durable.
     pub(super) fn install_restored(&mut self) {
         let Some(SnapshotTask::Installing(from, term, snapshot)) = &self.state.snapshots.task else { return };
+        if self.has_durable_entry(snapshot.at) {
+            // This node may have acknowledged later entries, so it keeps them.
+            let (from, term, snapshot) = (*from, *term, snapshot.clone());
+            transfer_done(&mut self.cx, from, term, &snapshot);
+            self.cx.handle_raft(raft::Input::Applied(snapshot.at.index));
+            self.state.snapshots.task = None;
+            self.state.snapshots.keep_own(&mut self.cx, snapshot, &BTreeMap::new());
+            return self.state.reads.serve(&mut self.cx);
+        }
         let ((from, term), Ok(())) = self.admit_received((*from, *term), snapshot) else { return };
         let snapshot = snapshot.clone();
         self.state.snapshots.note_installed(&mut self.cx, snapshot.clone());

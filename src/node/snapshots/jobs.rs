@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::effort;
 use crate::ledger::ClusterState;
 use crate::node::background::BackgroundJob;
+use crate::state_machine::stored::Replica;
 use crate::state_machine::{Decoded, Decoder, Frozen, RestoreError, Rules, catch_panic};
 
 /// Bytes that are hashed, and bytes that are decoded, in one unit of effort.
@@ -28,6 +29,8 @@ pub(in crate::node) struct Jobs {
     pub(in crate::node) waiting: Option<Frozen>,
     /// Jobs on copies of the state that wait for the driver.
     pub(in crate::node) background: VecDeque<BackgroundJob>,
+    /// The database of a state on disk.
+    pub(in crate::node) replica: Option<Replica>,
     /// Checksums of the snapshot in progress, and of the latest one.
     next_checksum: Arc<OnceLock<u64>>,
     checksum: Option<u64>,
@@ -50,15 +53,19 @@ impl Jobs {
         }));
     }
 
-    /// Begins a job that encodes a state. It returns no bytes if the state cannot be read back.
+    /// Begins a job that encodes a state. It returns no bytes if the state cannot be read back, or its database
+    /// cannot be synced.
     pub(in crate::node) fn begin_to_build(
         &mut self,
         encode: impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static,
     ) {
         (self.next_checksum, self.failure) = Default::default();
         let (checksum, failure) = (Arc::clone(&self.next_checksum), Arc::clone(&self.failure));
+        let replica = self.replica.clone();
         self.begin(move || {
-            let state = encode().map_err(|error| failure.set(error.0)).unwrap_or_default();
+            let synced = replica.as_ref().map_or(Ok(()), Replica::sync).map_err(RestoreError);
+            let state =
+                synced.and_then(|()| encode()).map_err(|error| failure.set(error.0)).unwrap_or_default();
             checksum.get_or_init(|| xxh3_64(&state));
             state
         });

@@ -227,8 +227,11 @@ impl Snapshots {
     /// Saves a snapshot that this node has built. It has no state if it could not be read back.
     pub(super) fn save_own(&mut self, cx: &mut Context, snapshot: Snapshot) {
         if snapshot.state.is_empty() {
-            let reason = cx.jobs.failure();
-            self.note_unreadable(cx, snapshot.at.index, reason);
+            // The next round of upkeep reports the error of a database.
+            if !cx.is_on_disk {
+                let reason = cx.jobs.failure();
+                self.note_unreadable(cx, snapshot.at.index, reason);
+            }
             return self.postpone_snapshot(cx);
         }
         self.note_readable(snapshot.at.index);

@@ -331,7 +331,8 @@ impl Transfers {
     ) -> Option<(NodeId, SnapshotMeta, Vec<Bytes>)> {
         let Incoming { from, parcel, state, .. } = self.incoming.as_ref()?;
         if state.length < parcel.length {
-            if cx.indexes().is_some_and(|indexes| parcel.at.index <= indexes.commit) {
+            let is_passed = cx.indexes().is_some_and(|indexes| parcel.at.index <= indexes.commit);
+            if is_passed && !cx.skips_to(parcel.at.index) {
                 self.discard_incoming(cx);
             }
             return None;
@@ -442,7 +443,10 @@ fn admit_parcel(
 ) -> Result<(), Refusal> {
     let SnapshotMeta { term, at, membership, .. } = parcel;
     if let Some(raft) = &cx.raft {
-        return raft.admit_snapshot(from, *term, *at, membership);
+        return match raft.admit_snapshot(from, *term, *at, membership) {
+            Err(Refusal::SnapshotBehind) if cx.skips_to(at.index) => Ok(()),
+            admitted => admitted,
+        };
     }
     let is_joining = matches!(cx.formation.standing(), FormationState::Joining { .. });
     if !is_joining || !join.is_host(from, at.index) || snapshots.first.is_some() {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{KeyValue, WithMap};
 use rivven_cluster::state_machine::{
-    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine,
+    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Stored,
 };
 use rivven_cluster::{Replicated, Typed};
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,8 @@ pub enum Binary {
     First(WithMap<Typed<Ledger<1>>>),
     /// The store next to the second release.
     Second(WithMap<Typed<Ledger<2>>>),
+    /// The store next to a ledger whose state is on disk.
+    OnDisk(WithMap<Stored>),
     /// Another application.
     Other(Typed<Impostor>),
 }
@@ -54,6 +56,7 @@ macro_rules! each {
             Binary::Map($machine) => $call,
             Binary::First($machine) => $call,
             Binary::Second($machine) => $call,
+            Binary::OnDisk($machine) => $call,
             Binary::Other($machine) => $call,
         }
     };
@@ -62,6 +65,10 @@ macro_rules! each {
 impl StateMachine for Binary {
     fn rules(&self) -> Rules {
         each!(self, machine => machine.rules())
+    }
+
+    fn stored(&self) -> Option<&Stored> {
+        each!(self, machine => machine.stored())
     }
 
     fn raised(&mut self, context: &Context) {

@@ -1,7 +1,7 @@
 //! The disk operations of the nodes of the pure world: how long they take, and why they fail.
 
 use rivven_cluster::id::{ReadId, WriteId};
-use rivven_cluster::node::{Input, WriteBatch};
+use rivven_cluster::node::{Input, Request, WriteBatch};
 use rivven_cluster::partition::log::Read;
 use rivven_cluster::raft::Snapshot;
 
@@ -123,6 +123,12 @@ impl<A: Application> World<A> {
     pub(super) fn input_arrives(&mut self, node: u64, input: Input) {
         if input == Input::SnapshotSaved {
             self.host(node).disk.complete_save();
+        }
+        if matches!(
+            input,
+            Input::SnapshotBuilt(_) | Input::Request { request: Request::QueryStale { .. }, .. }
+        ) {
+            self.host(node).disk.database.settle();
         }
         self.deliver(node, input);
     }

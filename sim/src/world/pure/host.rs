@@ -10,6 +10,7 @@ use super::process::Process;
 use crate::runtime::clock::Skew;
 use crate::scenario::shape::Store;
 use crate::storage::block_device::DiskFaults;
+use crate::storage::content::Content;
 use crate::workload::app::Application;
 use crate::world::disk::NodeDisk;
 use crate::world::names::Address;
@@ -59,6 +60,8 @@ pub(super) struct Host<M> {
     pub(super) drifting: Option<usize>,
     /// Old copies of the disk, by the index of the fault that will put them back.
     pub(super) images: BTreeMap<usize, Image>,
+    /// An old copy of the database.
+    pub(super) old_database: Content,
 }
 
 impl<M: StateMachine> Host<M> {
@@ -86,6 +89,7 @@ impl<M: StateMachine> Host<M> {
             slow: None,
             drifting: None,
             images: BTreeMap::new(),
+            old_database: Content::default(),
         }
     }
 
@@ -118,6 +122,7 @@ impl<M: StateMachine> Host<M> {
             slow: self.slow,
             drifting: self.drifting,
             images: self.images.clone(),
+            old_database: self.old_database.clone(),
         })
     }
 

@@ -71,6 +71,7 @@ impl<A: Application> World<A> {
         let Some(process) = &mut host.process else { return };
         let executed = process.take_executed();
         self.checkers.executed(&self.app, id, &executed);
+        process.node().into_iter().for_each(|machine| self.checkers.restored(id, machine));
         if let (Some(machine), false) = (process.node(), executed.is_empty()) {
             self.checkers.holds(&self.app, id, machine.state_machine().machine());
         }

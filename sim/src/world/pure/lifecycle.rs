@@ -2,13 +2,14 @@
 
 use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::{Durable, Halt, StartError};
-use rivven_cluster::state_machine::OtherRules;
+use rivven_cluster::state_machine::{DatabaseError, OtherRules};
 
 use super::addresses::{WILDCARD, address};
 use super::event::Event;
 use super::process::{Process, Start};
 use super::{MILLISECOND, World, link_key};
 use crate::checkers::Rule;
+use crate::checkers::databases::Contents;
 use crate::faults::FaultKind;
 use crate::observe::coverage::Mark;
 use crate::observe::trace::Record;
@@ -52,7 +53,12 @@ impl<A: Application> World<A> {
         let config = self.roster.config(installed, features, self.names, gossips_at);
         let peers = config.peers.iter().map(Address::of).collect();
         let seed = self.seed.child("node", node * 10_000 + number);
-        let machine = self.new_machine(node, release);
+        let machine = match self.new_machine(node, release) {
+            Ok(machine) => machine,
+            Err(error) => return self.cannot_open_database(node, &error),
+        };
+        let found = Contents::of(&machine)
+            .filter(|_| self.is_watched && !self.host(node).disk.database.may_be_foreign);
         let host = self.host(node);
         host.clock.restart(now);
         host.features = features;
@@ -66,7 +72,13 @@ impl<A: Application> World<A> {
             Ok(mut process) => {
                 // The only survivor of a forced recovery or a restore applies its log while it starts.
                 self.checkers.executed(&self.app, self.roster.id(node), &process.take_executed());
+                process.node().into_iter().for_each(|node| _ = node.state_machine().take_restored());
                 self.host(node).process = Some(process);
+                self.host(node).disk.database.settle();
+                self.note_changes(node);
+                found
+                    .iter()
+                    .for_each(|found| self.checkers.found_database(&self.app, self.roster.id(node), found));
                 self.update_machines();
                 self.has_started(node, peers);
             }
@@ -74,10 +86,21 @@ impl<A: Application> World<A> {
             Err(StartError::Snapshot(_)) if may_guess => self.rejects_impostor(node),
             Err(StartError::OtherRules(_)) if is_impostor => self.rejects_impostor(node),
             Err(StartError::OtherRules(error)) => self.lacks_rules(node, &error),
+            Err(
+                error @ (StartError::Database(DatabaseError::Failed(_)) | StartError::StateMachineFailed(_)),
+            ) if self.is_on_disk => {
+                self.cannot_open_database(node, &error.to_string());
+            }
             Err(StartError::Removed) => self.roster.retire(node),
             Err(StartError::Outdated(_)) => self.outdated(node),
             Err(error) => self.refuses_to_start(node, &error.to_string()),
         }
+    }
+
+    fn cannot_open_database(&mut self, node: u64, error: &str) {
+        self.database_has_failed(node, error);
+        self.end_process(node, Cut::Killed);
+        self.start_within(node, 300, 700);
     }
 
     /// Opens the disk of a node, and passes the durable state to the checkers.
@@ -185,6 +208,7 @@ impl<A: Application> World<A> {
             Halt::Removed => self.roster.retire(node),
             Halt::OtherRules(_) if self.host(node).is_impostor => self.rejects_impostor(node),
             Halt::OtherRules(error) => self.lacks_rules(node, error),
+            Halt::DatabaseFailed { reason } => self.database_has_failed(node, reason),
             Halt::StateMachineFailed(failure) => self.machine_has_failed(node, failure),
             _ => {}
         }

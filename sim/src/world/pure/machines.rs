@@ -42,20 +42,22 @@ impl<A: Application> World<A> {
     }
 
     /// Creates the state machine with which a node starts.
-    pub(super) fn new_machine(&mut self, node: u64, release: u16) -> Recorded<A::Machine> {
+    pub(super) fn new_machine(&mut self, node: u64, release: u16) -> Result<Recorded<A::Machine>, String> {
         let wrong = self.wrong_founder(node);
         let is_impostor = self.host(node).is_impostor || wrong == Some(true);
-        let machine = is_impostor.then(|| self.app.impostor()).flatten();
-        let machine = machine.map(|impostor| Recorded::new(impostor, false)).unwrap_or_else(|| {
-            let mut machine = self.app.machine_of(release);
+        let machine = if let Some(impostor) = is_impostor.then(|| self.app.impostor()).flatten() {
+            Recorded::new(impostor, false)
+        } else {
+            let mut machine = self.hosts[super::place(node)].disk.database.open(&self.app, release)?;
             if wrong.is_some() {
                 let import = Command::Put { key: "imported".into(), value: "before the start".into() };
                 machine.apply_in(&Context::default(), &import.encode());
             }
-            Recorded::new(machine, self.is_watched).hiding_size(self.scenario.seed.is_multiple_of(3))
-        });
+            let machine = Recorded::new(machine, self.is_watched).recording_changes(self.is_on_disk);
+            machine.hiding_size(self.scenario.seed.is_multiple_of(3))
+        };
         machine.update(|condition| condition.is_offloaded = self.scenario.shape.offloads);
-        machine
+        Ok(machine)
     }
 
     /// Sets the faults of all state machines that run.
@@ -96,6 +98,9 @@ impl<A: Application> World<A> {
 
     /// Checks that only the poison halts a node, and that an operator learns what to do.
     pub(super) fn machine_has_failed(&mut self, node: u64, failure: &StateMachineFailure) {
+        if self.is_on_disk && failure.message != INJECTED {
+            return self.database_has_failed(node, &failure.to_string());
+        }
         let is_explained = failure.message == INJECTED && self.checkers.is_poison(failure.index);
         if !is_explained || !Halt::StateMachineFailed(failure.clone()).needs_correction() {
             self.checkers
@@ -123,9 +128,17 @@ impl<A: Application> World<A> {
         self.queue.push(self.now + takes, Event::Executed { node, process: process.number, count });
     }
 
+    /// Passes the calls that a node has made to a state on disk to the checkers.
+    pub(super) fn note_changes(&mut self, node: u64) {
+        if let Some(machine) = self.hosts[super::place(node)].process.as_ref().and_then(Process::node) {
+            self.checkers.changed(self.roster.id(node), machine);
+        }
+    }
+
     /// Makes the calls of an order, for at most `count` entries or queries, and passes the result to the node.
     pub(super) fn execute(&mut self, node: u64, count: u64) {
         if let Some(result) = self.host(node).process.as_mut().and_then(|process| process.execute(count)) {
+            self.note_changes(node);
             self.deliver(node, result);
         }
     }

@@ -24,6 +24,7 @@
 
 mod addresses;
 mod clients;
+mod databases;
 mod decay;
 mod disks;
 mod event;
@@ -76,6 +77,7 @@ use crate::storage::offline::Copy;
 use crate::workload::app::Application;
 use crate::workload::history::History;
 use crate::workload::stage::Stage;
+use crate::world::database::is_on_disk;
 
 /// One second in nanoseconds.
 const SECOND: u64 = 1000 * MILLISECOND;
@@ -147,12 +149,16 @@ pub struct World<A: Application> {
     /// Whether the checkers, the trace and the coverage marks are on.
     is_watched: bool,
     is_over: bool,
+    /// Whether the application keeps its state on disk.
+    is_on_disk: bool,
     undecided: bool,
 }
 
 impl<A: Application> World<A> {
     /// Creates a world at the start of a scenario.
-    pub fn new(scenario: Scenario, app: A, options: Options) -> World<A> {
+    pub fn new(mut scenario: Scenario, app: A, options: Options) -> World<A> {
+        let is_on_disk = is_on_disk(&app);
+        scenario.shape.offloads |= is_on_disk;
         let seed = scenario.root();
         let shape = &scenario.shape;
         let (low, high) = shape.message_micros;
@@ -194,6 +200,7 @@ impl<A: Application> World<A> {
             restarts: 0,
             flooded: 0,
             is_watched: true,
+            is_on_disk,
             is_over: false,
             undecided: false,
             release: options.release,
@@ -215,7 +222,7 @@ impl<A: Application> World<A> {
     /// programs run, which cannot be copied, or if a node has just halted.
     #[must_use]
     pub fn fork(&self) -> Option<World<A>> {
-        if self.programs.is_some() {
+        if self.programs.is_some() || self.is_on_disk {
             return None;
         }
         let _knobs = self.knobs.enter();
@@ -228,6 +235,7 @@ impl<A: Application> World<A> {
             app: self.app.clone(),
             roster: self.roster.clone(),
             knobs: self.knobs,
+            is_on_disk: self.is_on_disk,
             phases: self.phases,
             programs: None,
             stage: self.stage.clone(),

@@ -73,7 +73,11 @@ impl<A: Application> World<A> {
         match &window.fault {
             Fault::Recovery { node } if self.asked.contains(&place) => {
                 self.end_process(*node, Cut::Killed);
-                let wall = self.wall();
+                let (wall, release) = (self.wall(), self.installed_release(*node));
+                if !self.hosts[super::place(*node)].disk.has_state((&self.app, release), &owner(*node)) {
+                    self.is_over = true;
+                    return;
+                }
                 let held = self.host(*node).disk.recover(&owner(*node), wall);
                 self.go_on_alone(*node, window, held);
             }
@@ -83,14 +87,16 @@ impl<A: Application> World<A> {
                     self.lose(other);
                 }
                 self.end_process(*node, Cut::Killed);
-                let wall = self.wall();
-                let held = self.host(*node).disk.restore(&owner(*node), &copy, wall);
+                let (wall, binary) = (self.wall(), (&self.app, self.installed_release(*node)));
+                let held =
+                    self.hosts[super::place(*node)].disk.restore_as(binary, (&owner(*node), &copy), wall);
                 self.go_on_alone(*node, window, held);
             }
             Fault::Clone { .. } => {
                 self.end_process(self.roster.spare(), Cut::Killed);
                 self.roster.stop(self.roster.spare());
             }
+            Fault::WrongDatabase { node, by } => self.replace_database(*node, *by, window),
             Fault::WrongFounder { node, .. } => self.correct_founder(*node, window),
             Fault::SplitBrain { .. } => self.is_over = self.effects.had(window.id),
             Fault::TwoNames => self.names.are_two = false,
@@ -116,9 +122,11 @@ impl<A: Application> World<A> {
         match &window.fault {
             Fault::Restore { node } => {
                 self.end_process(*node, Cut::Killed);
-                match self.host(*node).disk.back_up(&owner(*node)) {
-                    Ok(copy) => _ = self.backups.insert(place, copy),
-                    Err(error) => self.is_refused(*node, &error),
+                let binary = (&self.app, self.installed_release(*node));
+                match self.hosts[super::place(*node)].disk.back_up_as(binary, &owner(*node)) {
+                    Some(Ok(copy)) => _ = self.backups.insert(place, copy),
+                    Some(Err(error)) => self.is_refused(*node, &error),
+                    None => {}
                 }
                 self.start_soon(*node);
             }
@@ -133,6 +141,10 @@ impl<A: Application> World<A> {
             Fault::WrongFounder { node, .. } => self.restart_wrong_founder(*node),
             _ => {}
         }
+    }
+
+    fn installed_release(&self, node: u64) -> u16 {
+        self.roster.release(node, self.now / MILLISECOND)
     }
 
     fn wall(&self) -> WallSeconds {
@@ -183,7 +195,7 @@ impl<A: Application> World<A> {
 
     /// Checks that all other nodes run and that each of them counts all nodes as voters, so that a majority remains
     /// without this node.
-    fn can_spare(&self, node: u64) -> bool {
+    pub(super) fn can_spare(&self, node: u64) -> bool {
         let members = (1..=self.scenario.shape.nodes).filter(|other| *other != node);
         let all: Option<Vec<_>> = members.map(|other| self.members_of(other)).collect();
         all.is_some_and(|all| {
@@ -224,8 +236,10 @@ impl<A: Application> World<A> {
         self.end_process(node, Cut::Killed);
         let copy = self.roster.spare();
         let (image, started) = (self.host(node).disk.image(), self.host(node).started);
+        let database = self.host(node).disk.database.image();
         let host = self.host(copy);
         host.disk.replace(image);
+        host.disk.database.replace(database);
         host.started = started;
         self.roster.start(copy);
         self.cloned = Some(node);

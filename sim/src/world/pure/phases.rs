@@ -6,6 +6,7 @@ use super::clients::Client;
 use super::event::Event;
 use super::process::Process;
 use super::{MILLISECOND, World};
+use crate::checkers::databases::Contents;
 use crate::observe::coverage::Mark;
 use crate::workload::app::Application;
 use crate::world::phases::{INTERVAL, Service};
@@ -100,7 +101,14 @@ impl<A: Application> World<A> {
             let machine = process.node()?;
             Some((
                 node,
-                (process.indexes()?.applied, (machine.state_machine().snapshot(), machine.cluster_state())),
+                (
+                    process.indexes()?.applied,
+                    (
+                        machine.state_machine().snapshot(),
+                        Contents::of(machine.state_machine()),
+                        machine.cluster_state(),
+                    ),
+                ),
             ))
         });
         self.checkers.compare_states(&states.collect());

@@ -424,10 +424,11 @@ impl<M: StateMachine> Process<M> {
     }
 }
 
-/// Brings a new state machine into the state of the one in `node`, unless that is of another application.
+/// Brings a new state machine into the state of the one in `node`, unless that is on disk or of another application.
 fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M, is_watched: bool) -> Option<Recorded<M>> {
-    let mut machine =
-        (new.rules() == node.state_machine().rules()).then(|| Recorded::new(new, is_watched))?;
+    let is_in_memory = node.state_machine().stored().is_none();
+    let mut machine = (is_in_memory && new.rules() == node.state_machine().rules())
+        .then(|| Recorded::new(new, is_watched))?;
     let state = node.state_machine().snapshot();
     let version = node.rules_in_force().map_or(1, |rules| rules.version);
     machine.restore_as(version, &state).expect("a state machine reads what it has written");

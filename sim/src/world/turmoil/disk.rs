@@ -105,6 +105,7 @@ impl Disk for SimDisk {
 
     fn build(&mut self, job: Frozen) {
         self.finish_later(Work::Other(Completion::Built(job.write())));
+        lock(&self.disk).database.settle();
     }
 
     fn run(&mut self, job: BackgroundJob) -> PendingInput {
@@ -112,6 +113,7 @@ impl Disk for SimDisk {
             // The probe waits for the state machine after each step, on the same thread. So only the result is delayed.
             let mut further = 1..self.latency.between(1, 100);
             let (result, takes) = (job.run_while(|| further.next().is_some()), self.latency.below(2000));
+            lock(&self.disk).database.settle();
             return Box::pin(async move {
                 sleep(Duration::from_micros(takes)).await;
                 result

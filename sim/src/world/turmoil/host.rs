@@ -26,6 +26,7 @@ use super::pause::Turnstile;
 use super::plan::NodeFaults;
 use super::probe::Probe;
 use super::renewal::Renewals;
+use crate::checkers::databases::Contents;
 use crate::checkers::{Checkers, Rule};
 use crate::faults::{FaultKind, Host};
 use crate::observe::coverage::Coverage;
@@ -53,6 +54,8 @@ pub(super) struct Shared<A> {
     pub(super) seed: Seed,
     pub(super) shape: Shape,
     pub(super) app: A,
+    /// Whether the application keeps its state on disk.
+    pub(super) is_on_disk: bool,
     pub(super) roster: Arc<Mutex<Roster>>,
     pub(super) stage: Stage,
     pub(super) wires: Wires,
@@ -187,13 +190,13 @@ where
     let bind = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
     let builder = NodeBuilder::new(config, bind, PathBuf::new(), credentials);
     let release = lock(&shared.roster).release(host, sim_nanos() / 1_000_000);
-    let (machine, probe) =
-        (Recorded::new(shared.app.machine_of(release), true), Probe::new(host, shared.clone(), recording));
-    machine.update(|condition| condition.is_offloaded = shared.shape.offloads);
+    let machine = open_machine(&shared, &hardware, (host, release))?;
+    let probe = Probe::new(host, shared.clone(), recording);
     let turnstile = hardware.turnstile.clone();
     let spawn = move |driver| tokio::spawn(turnstile.guard(driver));
     let node = RaftNode::start_simulated(builder, (parts, own_client), spawn, machine, probe).await;
-    let mut node = node.map_err(|error| exit_of(&shared, host, error))?;
+    lock(&hardware.disk).database.settle();
+    let mut node = node.map_err(|error| exit_of(&shared, (host, &hardware), error))?;
     let (stop, renewal) =
         (Arc::new(Notify::new()), shared.renewals.follow(caller, node.certificate_reloader().clone(), seed));
     *lock(&hardware.stop) = Arc::downgrade(&stop);
@@ -213,9 +216,30 @@ where
     };
     check_end(&shared.checkers, host, watched).await;
     Ok(match ended {
-        Some(ended) => ended.map_or_else(|error| exit_of(&shared, host, error), |()| Exit::ShutDown),
+        Some(ended) => {
+            ended.map_or_else(|error| exit_of(&shared, (host, &hardware), error), |()| Exit::ShutDown)
+        }
         None => Exit::Failed("its owner has dropped it".to_owned()),
     })
+}
+
+/// Opens the state machine of a release on the disk of a host.
+fn open_machine<A: Application>(
+    shared: &Shared<A>,
+    hardware: &Hardware,
+    (host, release): (u64, u16),
+) -> Result<Recorded<A::Machine>, Exit> {
+    let database = &mut lock(&hardware.disk).database;
+    let opened = database.open(&shared.app, release);
+    let machine = opened.map_err(if database.may_fail { Exit::Failed } else { Exit::Refused })?;
+    let (node, mut checkers) = (lock(&shared.roster).id(host), lock(&shared.checkers));
+    // The survivor of a forced recovery has yet to repeat its calls.
+    if let Some(found) = Contents::of(&machine).filter(|_| !checkers.has_gone_on_alone()) {
+        checkers.found_database(&shared.app, node, &found);
+    }
+    let machine = Recorded::new(machine, true).recording_changes(shared.is_on_disk);
+    machine.update(|condition| condition.is_offloaded = shared.shape.offloads);
+    Ok(machine)
 }
 
 /// Checks that a node without an owner stops, and no longer shows a fencing token.
@@ -233,7 +257,8 @@ async fn check_end(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadersh
 
 /// Passes the error that has ended a process, or kept it from starting, to the checkers.
 #[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
-fn exit_of<A>(shared: &Shared<A>, host: u64, error: RaftNodeError) -> Exit {
+fn exit_of<A>(shared: &Shared<A>, (host, hardware): (u64, &Hardware), error: RaftNodeError) -> Exit {
+    let database_may_fail = shared.is_on_disk && lock(&hardware.disk).database.may_fail;
     let (roster, mut checkers, text) = (lock(&shared.roster), lock(&shared.checkers), error.to_string());
     match error {
         RaftNodeError::Launch(LaunchError::Start(error)) => match error {
@@ -243,10 +268,13 @@ fn exit_of<A>(shared: &Shared<A>, host: u64, error: RaftNodeError) -> Exit {
             StartError::OtherRules(_) => {
                 checkers.lacks_rules(roster.id(host), roster.went_back(host, sim_nanos() / 1_000_000), &text)
             }
+            StartError::Database(_) | StartError::StateMachineFailed(_) if database_may_fail => {}
             _ => return Exit::Refused(text),
         },
         RaftNodeError::Driver(DriverError::Halted(Halt::Removed)) => return Exit::Removed,
-        RaftNodeError::Driver(DriverError::Halted(halt)) if !matches!(halt, Halt::StateMachineFailed(_)) => {}
+        RaftNodeError::Driver(DriverError::Halted(halt))
+            if database_may_fail
+                || !matches!(halt, Halt::StateMachineFailed(_) | Halt::DatabaseFailed { .. }) => {}
         _ => checkers.broken(Rule::Invariant, format!("node {}: {text}", roster.id(host))),
     }
     Exit::Failed(text)

@@ -64,10 +64,11 @@ where
             }
             Fault::Restore { node } if lock(&self.shared.checkers).is_member(*node) => {
                 self.crash(sim, *node, Cut::Killed);
-                let copy = lock(&self.hardware(*node).disk).back_up(&owner(*node));
+                let copy = lock(&self.hardware(*node).disk).back_up_as(self.binary(*node), &owner(*node));
                 match copy {
-                    Ok(copy) => self.operation.backup = Some(copy),
-                    Err(error) => self.is_refused(*node, &error),
+                    Some(Ok(copy)) => self.operation.backup = Some(copy),
+                    Some(Err(error)) => self.is_refused(*node, &error),
+                    None => {}
                 }
                 self.return_soon(*node);
             }
@@ -89,6 +90,9 @@ where
         match &window.fault {
             Fault::Recovery { node } if self.operation.has_begun => {
                 self.crash(sim, *node, Cut::Killed);
+                if !lock(&self.hardware(*node).disk).has_state(self.binary(*node), &owner(*node)) {
+                    return lock(&self.shared.checkers).forgive();
+                }
                 let held = lock(&self.hardware(*node).disk).recover(&owner(*node), self.wall());
                 self.go_on_alone(*node, window, held);
             }
@@ -96,7 +100,11 @@ where
                 let Some(copy) = self.operation.backup.take() else { return };
                 self.lose_all_but(sim, *node);
                 self.crash(sim, *node, Cut::Killed);
-                let held = lock(&self.hardware(*node).disk).restore(&owner(*node), &copy, self.wall());
+                let held = lock(&self.hardware(*node).disk).restore_as(
+                    self.binary(*node),
+                    (&owner(*node), &copy),
+                    self.wall(),
+                );
                 self.go_on_alone(*node, window, held);
             }
             Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } => self.operation.founder = None,
@@ -135,6 +143,11 @@ where
         }
         lock(&self.shared.node_faults).count_operation(window.fault.kind());
         self.return_soon(node);
+    }
+
+    /// Returns the application, and the release that is installed on a host.
+    fn binary(&self, host: u64) -> (&A, u16) {
+        (&self.shared.app, lock(&self.shared.roster).release(host, self.now))
     }
 
     fn wall(&self) -> WallSeconds {

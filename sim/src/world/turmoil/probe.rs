@@ -99,6 +99,8 @@ impl<A: Application> Observer<Recorded<A::Machine>> for Probe<A> {
         checkers.note_time_of_leases(sim_nanos());
         let executed = node.state_machine().take_executed();
         checkers.executed(&self.shared.app, self.node, &executed);
+        checkers.changed(self.node, node);
+        checkers.restored(self.node, node);
         self.first.take().iter().flatten().for_each(|output| checkers.output(self.node, output));
         if !executed.is_empty() {
             checkers.holds(&self.shared.app, self.node, node.state_machine().machine());

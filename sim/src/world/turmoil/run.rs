@@ -25,12 +25,13 @@ use crate::quic::entropy;
 use crate::reachable;
 use crate::runtime::lock::lock;
 use crate::scenario::Scenario;
-use crate::scenario::shape::Store;
+use crate::scenario::shape::{Shape, Store};
 use crate::storage::block_device::{Cut, DiskFaults};
 use crate::workload::app::Application;
 use crate::workload::default_app::DefaultApp;
 use crate::workload::history::{History, Outcome};
 use crate::workload::stage::Stage;
+use crate::world::database::is_on_disk;
 use crate::world::disk::{Ended, NodeDisk};
 use crate::world::phases::Phases;
 use crate::world::roster::Roster;
@@ -125,12 +126,14 @@ where
         let hardware = hardware.collect();
         let roster = Roster::new(scenario, &app);
         let version_changes = roster.version_changes();
+        let is_on_disk = is_on_disk(&app);
         let shared = Shared {
             seed,
             roster: Arc::new(Mutex::new(roster)),
             stage: Stage::new(&shape, &scenario.faults),
             enrolled: Arc::default(),
-            shape,
+            is_on_disk,
+            shape: Shape { offloads: shape.offloads || is_on_disk, ..shape },
             app,
             wires,
             renewals,

@@ -1,0 +1,94 @@
+//! A replicated key-value store whose data is in redb, and may be larger than memory.
+//!
+//! Create a directory for each node with `rivven-cluster init` or `join`, and then:
+//!
+//! ```text
+//! disk_store DIR run                                  runs the node
+//! disk_store DIR put KEY VALUE | add KEY N | get KEY  asks its cluster
+//! disk_store DIR backup FILE | restore FILE | verify  while the node is stopped
+//! ```
+
+mod store;
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::config::NodeFile;
+use rivven_cluster::driver::redb;
+use rivven_cluster::quic::Environment;
+use rivven_cluster::state_machine::{DatabaseResult, Stored};
+use rivven_cluster::wire::codec;
+use rivven_cluster::{Client, ClientConfig};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::store::{Command, Store};
+
+const USAGE: &str =
+    "usage: disk_store DIR run | put KEY VALUE | add KEY N | get KEY | backup FILE | restore FILE | verify";
+
+fn open(directory: &Path) -> DatabaseResult<Stored> {
+    let path = directory.join("state.redb");
+    let database = redb::Builder::new().set_cache_size(64 << 20).create(&path);
+    let database = database.map_err(|error| format!("{}: {error}", path.display()))?;
+    Ok(Stored::open(Store::new(database)?)?)
+}
+
+async fn run(file: NodeFile, state: Stored) -> DatabaseResult<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut node = file.start(state, ()).await?;
+    Ok(tokio::select! {
+        stopped = node.stopped() => stopped,
+        _ = terminate.recv() => node.shutdown().await,
+    }?)
+}
+
+fn client(file: &NodeFile) -> DatabaseResult<Client> {
+    let credentials = file.settings.credentials(&file.path, &file.runnable.tls.files())?;
+    let addresses = [file.runnable.advertise_address.clone()].into_iter().chain(file.settings.peers.clone());
+    let config = ClientConfig { addresses: addresses.collect(), timeout: Duration::from_secs(10) };
+    Ok(Client::open(&Environment::for_client()?, &credentials, config)?)
+}
+
+/// Applies a command exactly once, because the client repeats it within a session.
+async fn write(file: &NodeFile, command: &Command) -> DatabaseResult<Bytes> {
+    let session = client(file)?.open_session(Duration::from_secs(60)).await?;
+    Ok(session.propose(codec::encode(command).into()).await?.answer)
+}
+
+async fn carry_out(arguments: &[&str]) -> DatabaseResult<Bytes> {
+    let [directory, action @ ..] = arguments else { return Err(USAGE.into()) };
+    let (directory, bytes) = (Path::new(directory), |text: &str| Bytes::from(text.to_owned()));
+    let file = NodeFile::read(&directory.join("node.yaml"))?;
+    Ok(match action {
+        ["run"] => run(file, open(directory)?).await.map(|()| "stopped".into())?,
+        ["put", key, value] => write(&file, &Command::Put(bytes(key), bytes(value))).await?,
+        ["add", key, amount] => write(&file, &Command::Add(bytes(key), amount.parse()?)).await?,
+        ["get", key] => client(&file)?.query(bytes(key)).await?.answer,
+        ["backup", to] => {
+            format!("saved up to index {}", file.back_up(open(directory)?, to.as_ref())?.last).into()
+        }
+        ["restore", from] => {
+            format!("restored up to index {}", file.restore(open(directory)?, from.as_ref())?.last).into()
+        }
+        ["verify"] => {
+            format!("no damage found in {} bytes of rows", file.verify_database(open(directory)?)?).into()
+        }
+        _ => return Err(USAGE.into()),
+    })
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match carry_out(&arguments.iter().map(String::as_str).collect::<Vec<_>>()).await {
+        Ok(answer) => println!("{}", String::from_utf8_lossy(&answer)),
+        Err(error) => {
+            eprintln!("error: {error}");
+            return ExitCode::FAILURE;
+        }
+    }
+    ExitCode::SUCCESS
+}

@@ -1,0 +1,77 @@
+//! The faults of a state on disk in the pure world.
+
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::state_machine::{Context, StateMachine};
+
+use super::World;
+use super::process::Process;
+use crate::checkers::Rule;
+use crate::faults::{FaultKind, Substitute, Window};
+use crate::runtime::choice::Draw;
+use crate::storage::block_device::Cut;
+use crate::storage::content::Content;
+use crate::workload::app::{Application, Call, Ticket};
+use crate::world::database::DatabaseDisk;
+
+/// Number of calls that clients have made in another cluster.
+const FOREIGN_CALLS: u64 = 60;
+
+impl<A: Application> World<A> {
+    /// Restarts a node with another database, if the cluster can do without its state.
+    pub(super) fn replace_database(&mut self, node: u64, by: Substitute, window: &Window) {
+        let nodes = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node());
+        let all_have_state = nodes.into_iter().all(|node| node.health().state_bytes_fetched.is_none());
+        let has_database = |process: &Process<A::Machine>| {
+            process.node().is_some_and(|node| node.state_machine().stored().is_some())
+        };
+        if !all_have_state
+            || !self.can_spare(node)
+            || !self.host(node).process.as_ref().is_some_and(has_database)
+        {
+            return;
+        }
+        let image = match by {
+            Substitute::Empty => Content::default(),
+            Substitute::Stale => self.host(node).old_database.clone(),
+            Substitute::Foreign => self.foreign_database(window),
+        };
+        self.end_process(node, Cut::Killed);
+        let database = &mut self.host(node).disk.database;
+        database.replace(image);
+        database.may_be_foreign |= by == Substitute::Foreign;
+        self.checkers.database_changed(self.roster.id(node));
+        self.effects.count(window.id, FaultKind::WrongDatabase);
+        self.start_within(node, 10, 300);
+    }
+
+    /// Returns the database of a cluster with the same application and other commands.
+    fn foreign_database(&mut self, window: &Window) -> Content {
+        let (mut disk, mut memory) = (DatabaseDisk::default(), A::Memory::default());
+        let Ok(mut machine) = disk.open(&self.app, 1) else { return Content::default() };
+        let choices = self.choices.stream(Draw::Fault, window.id * 10_000);
+        let stride = *crate::scenario::shape::pick(choices, &[1, 1000]);
+        for operation in 2..FOREIGN_CALLS {
+            if let Call::Command(command) =
+                self.app.call(&mut memory, Ticket { client: 1, operation }, choices)
+            {
+                machine.apply_in(&Context::new(LogIndex::new(operation * stride), FEATURE_LEVEL), &command);
+            }
+        }
+        drop(machine);
+        disk.settle();
+        disk.image()
+    }
+
+    /// Checks that a fault explains an error of a node's database.
+    pub(super) fn database_has_failed(&mut self, node: u64, error: &str) {
+        let database = &self.host(node).disk.database;
+        if database.may_be_foreign && error.contains("another cluster") {
+            self.checkers.database_changed(self.roster.id(node));
+        } else if !database.may_fail {
+            let what =
+                format!("node {} cannot use its database, on a sound disk: {error}", self.roster.id(node));
+            self.checkers.broken(Rule::Database, what);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Backup, restore and verification of a stopped node by its own binary, which alone can open its database.
+
+use std::io::{self, BufReader};
+use std::path::Path;
+
+use super::file::{NodeFile, NodeFileError};
+use crate::driver::backup::{
+    Backup, BackupError, Contents, back_up_with_database, check_restored, place_of, verify_database,
+};
+use crate::driver::{
+    Owner, ReadOnly, SegmentStorage, Storage as _, StorageError, SystemFolder, is_being_quarantined,
+};
+use crate::quic::system_entropy;
+use crate::state_machine::StateMachine;
+
+/// The reason why an operation on a stopped node has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OfflineError {
+    /// The node's certificate cannot be read.
+    #[error(transparent)]
+    File(#[from] NodeFileError),
+    /// The data directory cannot be opened, for example because the node is running.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The backup or the database cannot be used.
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+}
+
+/// These methods block. Pass the state machine with which the node would start.
+impl NodeFile {
+    /// Does what `rivven-cluster backup` does, and includes a [state on disk](crate::state_machine::Stored).
+    ///
+    /// # Errors
+    ///
+    /// [`OfflineError`] if the node is running, if `out` exists, or if the database does not have the node's state.
+    pub fn back_up(&self, mut machine: impl StateMachine, out: &Path) -> Result<Contents, OfflineError> {
+        let (folder, name) = place_of(out).map_err(BackupError::from)?;
+        let (mut storage, owner) = self.look()?;
+        let written = back_up_with_database(&mut storage, &mut machine, &owner, &folder, name);
+        Ok(written
+            .map_err(|error| if let BackupError::Io(error) = error { at(out, &error) } else { error })?)
+    }
+
+    /// Does what `rivven-cluster restore --unsafe --yes` does, and replaces everything in the database of a state on disk.
+    ///
+    /// The node becomes the only voter, and writes after the backup are lost. The other members must never run again.
+    ///
+    /// # Errors
+    ///
+    /// [`OfflineError`] if the data directory is not empty, or if the backup is damaged. Nothing was changed then.
+    #[expect(clippy::disallowed_types, reason = "this reads the backup")]
+    pub fn restore(&self, machine: impl StateMachine, from: &Path) -> Result<Contents, OfflineError> {
+        let owner = self.owner()?;
+        let open = || {
+            Backup::open(BufReader::new(std::fs::File::open(from).map_err(|error| at(from, &error))?), &owner)
+        };
+        open()?.verify()?;
+        let backup = machine.stored().into_iter().fold(open()?, Backup::with_database);
+        let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
+        let folder = SystemFolder::claim(&self.runnable.data_dir)?;
+        Ok(backup.restore_to(&folder, |folder| SegmentStorage::open(folder, &owner, salt))?)
+    }
+
+    /// Checks that the database of a state on disk belongs to the data directory, and reads all of its rows. Returns their
+    /// size in bytes.
+    ///
+    /// # Errors
+    ///
+    /// [`OfflineError`] if the node is running, if the database cannot be read, or if the node would have to fetch its state.
+    pub fn verify_database(&self, mut machine: impl StateMachine) -> Result<u64, OfflineError> {
+        Ok(verify_database(&self.look()?.0.recover()?, &mut machine)?)
+    }
+
+    fn owner(&self) -> Result<Owner, NodeFileError> {
+        let credentials = self.settings.credentials(&self.path, &self.runnable.tls.files())?;
+        Ok(Owner { cluster: credentials.identity().cluster.clone(), node: self.settings.node_id })
+    }
+
+    fn look(&self) -> Result<(SegmentStorage<ReadOnly<SystemFolder>>, Owner), OfflineError> {
+        let (owner, folder) = (self.owner()?, SystemFolder::look(&self.runnable.data_dir)?);
+        if is_being_quarantined(&folder)? {
+            let reason = "its quarantine is unfinished; start the node to finish it".to_owned();
+            return Err(
+                StorageError::Open { place: self.runnable.data_dir.display().to_string(), reason }.into()
+            );
+        }
+        check_restored(&folder)?;
+        Ok((SegmentStorage::open(folder, &owner, 0)?, owner))
+    }
+}
+
+/// Adds the path of the backup to an error.
+fn at(path: &Path, error: &io::Error) -> BackupError {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display())).into()
+}

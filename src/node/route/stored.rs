@@ -1,0 +1,91 @@
+//! Connects a state on disk to the start of the node, to the results of its jobs, and to other nodes.
+
+use bytes::Bytes;
+
+use crate::id::{LogIndex, NodeId, RequestId};
+use crate::node::extension::{NodeRequest, StateMessage};
+use crate::node::{Event, Halt, Node, Rejection, StartError};
+use crate::session::ClusterTime;
+use crate::state_machine::stored::Report;
+use crate::state_machine::{DatabaseError, StateMachine};
+
+impl<S: StateMachine> Node<S> {
+    /// Checks the database of a node that starts. It may lack the state only if there is a node to fetch it from.
+    pub(in crate::node) fn check_database(&mut self) -> Result<(), StartError> {
+        let Some(replica) = self.cx.jobs.replica.clone() else { return Ok(()) };
+        self.cx.lacks_state = true;
+        self.state.fetch.note_checkpoint(&self.cx);
+        let upkeep = self.state.fetch.begin_round(&self.cx);
+        let (report, request) = replica.tend(upkeep).map_err(DatabaseError::Failed)?;
+        let is_alone = match self.cx.membership() {
+            Some(members) => members.members().eq([self.cx.config.id]),
+            None => self.cx.formation.is_founding() && self.cx.config.peers.is_empty(),
+        };
+        if let Some(gap) = report.gap.filter(|_| is_alone) {
+            return Err(DatabaseError::Gap(gap).into());
+        }
+        self.handle_tended(Some((&report, request)));
+        Ok(())
+    }
+
+    /// Message -> fetch or transfers.
+    pub(super) fn handle_state_message(&mut self, from: NodeId, message: StateMessage) {
+        let Node { cx, state, .. } = self;
+        match message {
+            StateMessage::Request(number, request) => state.fetch.handle_request(cx, from, number, request),
+            StateMessage::Piece(number, piece) => state.fetch.handle_piece(cx, from, number, piece),
+            StateMessage::WantsSnapshot(index) => self.send_snapshot_from(from, index),
+        }
+    }
+
+    /// Sends a member a snapshot at or after an index, or builds one for its next request.
+    fn send_snapshot_from(&mut self, to: NodeId, index: LogIndex) {
+        let Node { cx, state, .. } = self;
+        let is_member = cx.membership().is_some_and(|members| members.contains(to));
+        if !cx.leads()
+            || !is_member
+            || cx.applied < index
+            || state.transfers.receivers().any(|(node, _)| node == to)
+        {
+            return;
+        }
+        let is_recent = cx.snapshot.as_ref().is_some_and(|latest| latest.at.index >= index);
+        if !is_recent || !state.transfers.begin(cx, to) {
+            self.want_snapshot();
+        }
+    }
+
+    /// Continues with the result of a job on the database.
+    pub(super) fn handle_database_result(&mut self, id: RequestId, result: &NodeRequest, data: Bytes) {
+        let text = || String::from_utf8_lossy(&data).into_owned();
+        match result {
+            NodeRequest::Tended(report) => self.handle_tended(report.as_ref().map(|report| (report, data))),
+            NodeRequest::Served(to) => self.state.fetch.handle_served(&mut self.cx, *to, data),
+            NodeRequest::DatabaseFailed => self.halt(Halt::DatabaseFailed { reason: text() }),
+            NodeRequest::NotRun => {
+                self.cx.event(Event::QueryFailed { reason: text() });
+                self.end_frozen_query(id, None);
+            }
+            NodeRequest::Machine
+            | NodeRequest::Snapshot
+            | NodeRequest::Enroll(_)
+            | NodeRequest::RoomIsBack
+            | NodeRequest::Executed { .. }
+            | NodeRequest::Audited(_)
+            | NodeRequest::Applied(_) => self.cx.refuse_request(id, Rejection::Forbidden),
+        }
+    }
+
+    fn handle_tended(&mut self, report: Option<(&Report, Bytes)>) {
+        let found = report.as_ref().map(|(report, _)| (*report).clone()).unwrap_or_default();
+        // The report may be about the snapshot before the one that is being restored.
+        let report = report.filter(|_| !self.is_replacing_state());
+        if self.state.fetch.end_round(&mut self.cx, report) {
+            self.cx.timer = self.cx.timer.into_iter().chain(found.deadline.map(ClusterTime::reaching)).min();
+            self.state.audits.note_rows(&self.cx, found.size);
+        }
+        if found.wants_snapshot && self.state.snapshots.task.is_none() {
+            self.want_snapshot();
+        }
+    }
+}
