@@ -28,7 +28,7 @@ use bytes::Bytes;
 use clap::Parser;
 use rivven_cluster::config::NodeFile;
 use rivven_cluster::driver::{Observer, redb};
-use rivven_cluster::id::{LogIndex, NodeId, PeerName};
+use rivven_cluster::id::{NodeId, PeerName};
 use rivven_cluster::node::{Health, Input, Node};
 use rivven_cluster::quic::{Credentials, Environment};
 use rivven_cluster::raft::Step;
@@ -241,17 +241,13 @@ async fn large(mib: u64) -> Result<()> {
     let half = cluster.wait_until(4, |health| health.state_bytes_fetched > Some(mib << 19)).await?;
     cluster.kill(4)?;
     cluster.run(4)?;
-    let resumed = cluster.wait_until(4, |health| health.state_bytes_fetched.is_some()).await?;
-    let [half, resumed] = [half, resumed].map(|health| health.state_bytes_fetched.unwrap_or_default() >> 20);
-    println!("node 4 was killed at {half} MiB, and resumes at {resumed} MiB");
+    println!("node 4 is restarted after {} MiB", half.state_bytes_fetched.unwrap_or_default() >> 20);
     cluster.wait_until(4, |health| health.ready.is_ok()).await?;
     let sent = cluster.wait_until(leader, |_| true).await?.state_bytes_sent >> 20;
     println!("node 4 is a voter after {:.0?}, and the leader has sent {sent} MiB", began.elapsed());
 
     let only = connect(&cluster.nodes, &[4])?;
-    let last = only
-        .query_local(LogIndex::default(), format!("large {:06}", (mib << 20) / LARGE_BYTES - 1).into())
-        .await?;
+    let last = only.query(format!("large {:06}", (mib << 20) / LARGE_BYTES - 1).into()).await?;
     assert_eq!(u64::try_from(last.answer.len()), Ok(LARGE_BYTES));
     let [done, failed] = [0, 1].map(|place| counts[place].load(Relaxed));
     println!(

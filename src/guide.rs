@@ -2,7 +2,7 @@
 //!
 //! | Topic | Chapters |
 //! |---|---|
-//! | Use | [setting up a cluster](joining), [keys, locks and leases](coordination), [your own state machine](state_machine), [topics and partitions](partitions), [examples] |
+//! | Use | [setting up a cluster](joining), [keys, locks and leases](coordination), [your own state machine](state_machine), [a state on disk](state_on_disk), [topics and partitions](partitions), [examples] |
 //! | Operate | [operations](operating), [configuration], [metrics], [upgrades](upgrading), [disk damage](damage), [limits], [performance] |
 //! | Test | [simulation](simulating), [fuzzing], [bugs that the simulator found](found) |
 //! | Internals | [architecture](idea), [drivers](driving), [the durability gate](gate), [consensus], [membership] |
@@ -11,7 +11,7 @@
 //!
 //! Some links in the guide lead here, because their targets are not part of this crate's documentation. Run
 //! `cargo doc --open -p rivven-sim` for the reference, tutorial and examples of the simulator. The deployment files
-//! (`examples/deploy`), fuzz targets (`fuzz`), tests and changelog are in the repository.
+//! (`examples/deploy`), the store on redb (`examples/disk_store`), fuzz targets (`fuzz`), tests and changelog are in the repository.
 
 /// Includes Markdown pages as modules.
 ///
@@ -26,7 +26,7 @@ macro_rules! chapters {
     )*};
 }
 
-chapters!(joining coordination state_machine partitions);
+chapters!(joining coordination state_machine state_on_disk partitions);
 chapters!(operating configuration metrics upgrading damage limits performance);
 chapters!(simulating fuzzing found);
 chapters!(idea driving gate consensus membership);

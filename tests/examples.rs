@@ -131,6 +131,58 @@ fn jobs_retries_a_failed_job_with_a_timer() {
     assert!(output.status.success() && text.contains("after 1s, it takes job"), "{output:?}");
 }
 
+#[test]
+fn disk_store_survives_sigkill_a_lost_database_and_the_loss_of_all_nodes() {
+    let mut nodes = Processes::new("disk_store");
+    let root = nodes.directory.path().to_owned();
+    let directory = |node: u64| root.join(node.to_string()).display().to_string();
+    let run = |program: &Path, arguments: &[&str]| {
+        let output = Command::new(program).args(arguments).output().expect("it is built");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        if output.status.success() { Ok(text.trim().to_owned()) } else { Err(text) }
+    };
+    let example = Path::new(BINARY).with_file_name("examples/disk_store");
+    let store = |node, arguments: &[&str]| run(&example, &[&[directory(node).as_str()], arguments].concat());
+    let stock = |arguments: &[&str]| run(Path::new(BINARY), arguments);
+    let config = |node| format!("{}/node.yaml", directory(node));
+    let start = |nodes: &mut Processes, node| {
+        nodes.start(node, [directory(node), "run".to_owned()]);
+        while let Err(reason) = stock(&["status", "--config", &config(node), "--ready"]) {
+            assert!(Instant::now() < nodes.deadline, "{reason}");
+        }
+    };
+    let first = nodes.address(1);
+    let made = stock(&["init", "--cluster", "prod", "--address", &first, "--folder", &directory(1)])
+        .expect("a new cluster");
+    let token = made.split_whitespace().skip_while(|word| *word != "--token").nth(1).expect("a token");
+    start(&mut nodes, 1);
+    assert_eq!(store(1, &["add", "cups", "2"]), Ok("2".to_owned()));
+    for node in 2..=3 {
+        let address = nodes.address(node);
+        stock(&["join", &first, "--token", token, "--address", &address, "--folder", &directory(node)])
+            .expect("it joins");
+        start(&mut nodes, node);
+    }
+    nodes.kill(3);
+    fs::remove_file(root.join("3/state.redb")).expect("a database");
+    assert!(store(3, &["verify"]).is_err_and(|error| error.contains("the database is empty")));
+    start(&mut nodes, 3);
+    nodes.kill(1);
+    assert_eq!(store(3, &["add", "cups", "3"]), Ok("5".to_owned()));
+
+    let backup = root.join("backup").display().to_string();
+    let refused = stock(&["backup", "--config", &config(1), "--out", &backup]);
+    assert!(refused.is_err_and(|error| error.contains("keeps its state in a database")));
+    store(1, &["backup", &backup]).expect("a backup");
+    start(&mut nodes, 1);
+    assert_eq!(store(1, &["get", "cups"]), Ok("5".to_owned()));
+    nodes.kill_all();
+    fs::remove_dir_all(root.join("1/data")).expect("a data directory");
+    store(1, &["restore", &backup]).expect("a restore");
+    start(&mut nodes, 1);
+    assert_eq!(store(1, &["get", "cups"]), Ok("2".to_owned()));
+}
+
 /// The ID of a process, and a line that it has printed.
 type Line = (u64, String);
 

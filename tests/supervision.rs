@@ -230,6 +230,7 @@ const CAUSES: &[(&str, &str, &str)] = &[
     ("RivvenStateUnreadable", "rivven_state_unreadable", "1x60"),
     ("RivvenStateNearLimit", "rivven_state_near_limit", "1x60"),
     ("RivvenStateMachineBehind", "rivven_apply_lag_seconds", "9x60"),
+    ("RivvenStateTransferSlow", "rivven_state_fetching", "1x60"),
     ("RivvenNodeDown", "up", "0x60"),
     ("RivvenNodeWithoutLeader", "rivven_has_leader", "0x60"),
     ("RivvenNodeRefused", "rivven_refused", "1x60"),

@@ -13,6 +13,7 @@ use rivven_cluster::partition::log::What;
 use rivven_cluster::partition::metadata::{FenceReason, Metadata, NodeState, Why};
 use rivven_cluster::partition::replicas::io::Answer;
 use rivven_cluster::raft::{BIRTH, Body, Membership, Role};
+use rivven_cluster::state_machine::StateGap;
 use rivven_cluster::swim;
 use serde::{Deserialize, Serialize};
 
@@ -102,6 +103,9 @@ marks! {
     WatchCompacted "a watch fell behind the history",
     LockBroken "a holder noticed that its key was deleted",
     BarrierPassed "all participants passed a barrier",
+    StateFetched "a database fetched a state that it lacked",
+    CopyResumed "the copy of a database was resumed after a restart",
+    SnapshotAsked "a database was newer than its snapshot, and its node asked for another",
     QueryPanicked "a query panicked, and was rejected",
     VersionRaised "the version of the state machine was raised in a rolling upgrade",
     StateUnreadable "a node found that it cannot decode its own state",
@@ -233,8 +237,15 @@ impl Coverage {
             Output::Send { message: Message::Meet { .. }, .. } => reachable!(self, Introduced),
             Output::Event(Event::Gossip(swim::Event::Dead(_))) => reachable!(self, HeldDead),
             Output::Event(Event::Gossip(swim::Event::Rejoined(_))) => reachable!(self, BackByGossip),
-            Output::Send { message: Message::Transfer(SnapshotMessage::Part { .. }), .. } => {
-                reachable!(self, SnapshotSent);
+            Output::Event(Event::StateFetched { .. }) => reachable!(self, StateFetched),
+            Output::Event(Event::FetchingState(StateGap::Incomplete)) => reachable!(self, CopyResumed),
+            // The messages about a state on disk are at index 0, and have their kind as the length.
+            Output::Send { message: Message::Transfer(SnapshotMessage::Part { parcel, .. }), .. } => {
+                match (parcel.at.index.value(), parcel.length) {
+                    (0, 3) => reachable!(self, SnapshotAsked),
+                    (0, _) => {}
+                    (_, _) => reachable!(self, SnapshotSent),
+                }
             }
             Output::Send { message: Message::Dismissed { .. }, .. } => reachable!(self, ToldToGo),
             Output::Send { message: Message::Forward { .. }, .. } => reachable!(self, Forwarded),

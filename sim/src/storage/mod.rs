@@ -3,6 +3,7 @@
 pub mod block_device;
 pub mod busy_disk;
 pub mod content;
+pub mod database_suite;
 pub mod folder;
 pub mod offline;
 pub mod page_cache;

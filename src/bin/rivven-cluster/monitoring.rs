@@ -141,6 +141,12 @@ const ALERTS: &[Alert] = &[
         "Look for a slow or hanging `apply` or `query`, and run long queries on a frozen copy.",
     ),
     warning(
+        "RivvenStateTransferSlow",
+        ("rivven_state_fetching == 1", "30m"),
+        "The node has been fetching its state on disk for half an hour, and does not count towards a quorum.",
+        "Check that `rivven_state_fetched_bytes` grows, and faster than clients write.",
+    ),
+    warning(
         "RivvenNodeDown",
         ("up{job=\"JOB\"} == 0", "1m"),
         "Prometheus cannot scrape the node.",

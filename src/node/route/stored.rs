@@ -28,6 +28,13 @@ impl<S: StateMachine> Node<S> {
         Ok(())
     }
 
+    /// Returns whether the node ignores appends, because its database is not known to have the state.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn lacks_state(&self) -> bool {
+        self.cx.lacks_state
+    }
+
     /// Message -> fetch or transfers.
     pub(super) fn handle_state_message(&mut self, from: NodeId, message: StateMessage) {
         let Node { cx, state, .. } = self;

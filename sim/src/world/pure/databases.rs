@@ -20,8 +20,8 @@ const FOREIGN_CALLS: u64 = 60;
 impl<A: Application> World<A> {
     /// Restarts a node with another database, if the cluster can do without its state.
     pub(super) fn replace_database(&mut self, node: u64, by: Substitute, window: &Window) {
-        let nodes = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node());
-        let all_have_state = nodes.into_iter().all(|node| node.health().state_bytes_fetched.is_none());
+        let mut nodes = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node());
+        let all_have_state = nodes.all(|node| !node.lacks_state());
         let has_database = |process: &Process<A::Machine>| {
             process.node().is_some_and(|node| node.state_machine().stored().is_some())
         };

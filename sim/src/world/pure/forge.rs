@@ -44,7 +44,9 @@ impl<A: Application> World<A> {
         let mut choices = self.choices.stream(Draw::Fault, window.id * 10_000).clone();
         let victim = choices.between(1, self.scenario.shape.nodes + 1);
         let pause = choices.between(2, 20);
-        if victim != forger && self.host(victim).waiting.is_none() {
+        let is_deaf =
+            self.host(victim).process.as_ref().and_then(Process::node).is_some_and(|node| node.lacks_state());
+        if victim != forger && self.host(victim).waiting.is_none() && !is_deaf {
             let before = self.refused_and_stalled(victim);
             let told = self.lie(forger, victim, &mut choices);
             let after = self.refused_and_stalled(victim);
