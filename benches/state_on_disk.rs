@@ -49,6 +49,9 @@ const SMALL: (u64, usize) = (100_000, 256);
 const LARGE_BYTES: u64 = 16_000;
 const POLL: Duration = Duration::from_millis(20);
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 #[derive(Parser)]
 enum Mode {
     /// Prints the rate of writes as JSON.
@@ -97,7 +100,7 @@ impl Observer<Stored> for Steps {
 }
 
 async fn run_node(config: &Path) -> Result<()> {
-    let database = redb::Builder::new().set_cache_size(64 << 20).create(config.with_extension("redb"))?;
+    let database = redb::Builder::new().set_cache_size(128 << 20).create(config.with_extension("redb"))?;
     let steps = Steps { began: None, longest: Duration::ZERO, file: config.with_extension("step") };
     let mut node = NodeFile::read(config)?.start(Stored::open(Store::new(database)?)?, steps).await?;
     Ok(node.stopped().await?)
@@ -167,7 +170,10 @@ impl Cluster {
                 loop {
                     choices.fill(&mut value);
                     let put = put(format!("small {:06}", choices.below(SMALL.0)), value.clone().into());
-                    counts[usize::from(client.propose(put).await.is_err())].fetch_add(1, Relaxed);
+                    counts[usize::from(
+                        client.propose(put).await.inspect_err(|error| eprintln!("{error}")).is_err(),
+                    )]
+                    .fetch_add(1, Relaxed);
                     if !pause.is_zero() {
                         next += pause;
                         tokio::time::sleep_until(next).await;

@@ -165,6 +165,7 @@ const SHORT_COMMAND: usize = 1024;
 /// | change the behavior in a rolling upgrade | [`rules`], [`raised`], [`restore_as`] |
 /// | keep a large state from stalling commands | [`freeze`], [`decoder`], [`exchange`], [`is_larger_than`] |
 /// | check each snapshot before the log is compacted | [`verifier`] |
+/// | wrap a state on disk | [`stored`] |
 /// | choose which commands are rejected when the disk is full | [`grows`] |
 ///
 /// [The guide](crate::guide::state_machine#the-byte-level-trait) has an example with sessions and watches.
@@ -189,6 +190,7 @@ const SHORT_COMMAND: usize = 1024;
 /// [`exchange`]: StateMachine::exchange
 /// [`is_larger_than`]: StateMachine::is_larger_than
 /// [`verifier`]: StateMachine::verifier
+/// [`stored`]: StateMachine::stored
 /// [`grows`]: StateMachine::grows
 pub trait StateMachine {
     /// Returns the name of the state machine and the versions that this binary supports.

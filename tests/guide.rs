@@ -91,7 +91,11 @@ fn readme_and_rustdoc_list_every_chapter_and_example() {
     let mut complaints = Vec::new();
     // A chapter is both included and listed in the table of contents.
     for (directory, extension, mentions) in [("src/guide", "md", 2), ("examples", "rs", 1)] {
-        for path in files(&root().join(directory), extension) {
+        let directory_path = root().join(directory);
+        for path in files(&directory_path, extension)
+            .into_iter()
+            .filter(|path| path.parent() == Some(&directory_path))
+        {
             let name = path.file_stem().and_then(|name| name.to_str()).expect("a file name");
             if !readme.contains(&format!("({directory}/{name}.{extension}"))
                 || words(&index).filter(|word| *word == name).count() < mentions

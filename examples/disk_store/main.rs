@@ -25,12 +25,15 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use self::store::{Command, Store};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const USAGE: &str =
     "usage: disk_store DIR run | put KEY VALUE | add KEY N | get KEY | backup FILE | restore FILE | verify";
 
 fn open(directory: &Path) -> DatabaseResult<Stored> {
     let path = directory.join("state.redb");
-    let database = redb::Builder::new().set_cache_size(64 << 20).create(&path);
+    let database = redb::Builder::new().set_cache_size(128 << 20).create(&path);
     let database = database.map_err(|error| format!("{}: {error}", path.display()))?;
     Ok(Stored::open(Store::new(database)?)?)
 }

@@ -1,16 +1,17 @@
 //! A key-value store on redb. The program beside this file and the simulator run the same code.
 
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+
 use bytes::Bytes;
 use rivven_cluster::driver::redb::{
-    self, Durability, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition,
-    WriteTransaction,
+    self, Durability, ReadTransaction, ReadableDatabase as _, TableDefinition,
 };
 use rivven_cluster::state_machine::{
     Context, Database, DatabaseResult, JournalChange, QueryContext, Rules, View,
 };
 use rivven_cluster::wire::codec;
 use serde::{Deserialize, Serialize};
-use std::ops::Bound::{Excluded, Unbounded};
 
 /// The state.
 const ROWS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows");
@@ -26,25 +27,24 @@ pub enum Command {
     Add(Bytes, i64),
 }
 
-/// The database, and its open transaction.
+/// The database, and its open transaction. That stays in memory until it is committed, so redb gets the keys in order.
 pub struct Store {
-    // Declared first, so that it is dropped before the database.
-    open: Option<WriteTransaction>,
     database: redb::Database,
+    changes: BTreeMap<Bytes, Bytes>,
+    is_cleared: bool,
 }
 
 impl Store {
     /// Creates the tables, unless they exist.
     pub fn new(database: redb::Database) -> DatabaseResult<Store> {
-        let mut store = Store { open: None, database };
-        store.transaction()?.open_table(ROWS)?;
+        let mut store = Store { database, changes: BTreeMap::new(), is_cleared: false };
         store.commit(&[], false)?;
         Ok(store)
     }
 
-    fn transaction(&mut self) -> DatabaseResult<&WriteTransaction> {
-        let open = self.open.take().map_or_else(|| self.database.begin_write(), Ok)?;
-        Ok(self.open.insert(open))
+    fn get(&self, key: &[u8]) -> DatabaseResult<Bytes> {
+        let committed = || self.view()?.query(&QueryContext::default(), key);
+        self.changes.get(key).cloned().map_or_else(committed, Ok)
     }
 }
 
@@ -56,37 +56,41 @@ impl Database for Store {
     fn apply(&mut self, _context: &Context, command: &[u8]) -> DatabaseResult<Bytes> {
         // An error would halt the node, so an invalid command gets an answer.
         let Ok(command) = codec::decode(command) else { return Ok("not a command".into()) };
-        let mut rows = self.transaction()?.open_table(ROWS)?;
-        match command {
-            Command::Put(key, value) if value.is_empty() => drop(rows.remove(&key[..])?),
-            Command::Put(key, value) => drop(rows.insert(&key[..], &value[..])?),
+        let (key, value, answer) = match command {
+            Command::Put(key, value) => (key, value, Bytes::new()),
             Command::Add(key, amount) => {
-                let number = |value: &[u8]| str::from_utf8(value).ok()?.parse::<i64>().ok();
-                let found = rows.get(&key[..])?.map_or(Some(0), |value| number(value.value()));
-                let Some(found) = found else { return Ok("not a number".into()) };
-                let sum = found.saturating_add(amount).to_string();
-                rows.insert(&key[..], sum.as_bytes())?;
-                return Ok(sum.into());
+                let found = self.get(&key)?;
+                let found =
+                    if found.is_empty() { Ok(0) } else { String::from_utf8_lossy(&found).parse::<i64>() };
+                let Ok(found) = found else { return Ok("not a number".into()) };
+                let sum = Bytes::from(found.saturating_add(amount).to_string());
+                (key, sum.clone(), sum)
             }
-        }
-        Ok(Bytes::new())
+        };
+        self.changes.insert(key, value);
+        Ok(answer)
     }
 
     fn insert(&mut self, key: &[u8], value: &[u8]) -> DatabaseResult<()> {
-        self.transaction()?.open_table(ROWS)?.insert(key, value)?;
+        self.changes.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         Ok(())
     }
 
     fn clear(&mut self) -> DatabaseResult<()> {
-        let transaction = self.transaction()?;
-        transaction.delete_table(JOURNAL)?;
-        transaction.delete_table(ROWS)?;
-        transaction.open_table(ROWS)?;
+        (self.changes, self.is_cleared) = (BTreeMap::new(), true);
         Ok(())
     }
 
     fn commit(&mut self, journal: &[JournalChange], sync: bool) -> DatabaseResult<()> {
-        let mut transaction = self.open.take().map_or_else(|| self.database.begin_write(), Ok)?;
+        let mut transaction = self.database.begin_write()?;
+        if std::mem::take(&mut self.is_cleared) {
+            transaction.delete_table(ROWS)?;
+            transaction.delete_table(JOURNAL)?;
+        }
+        let mut rows = transaction.open_table(ROWS)?;
+        for (key, value) in std::mem::take(&mut self.changes) {
+            if value.is_empty() { rows.remove(&key[..]) } else { rows.insert(&key[..], &value[..]) }?;
+        }
         let mut records = transaction.open_table(JOURNAL)?;
         for (number, record) in journal {
             match record {
@@ -94,7 +98,7 @@ impl Database for Store {
                 None => records.remove(number)?,
             };
         }
-        drop(records);
+        drop((rows, records));
         transaction.set_durability(if sync { Durability::Immediate } else { Durability::None })?;
         // Otherwise redb reads the whole file after a crash.
         transaction.set_quick_repair(sync);

@@ -74,6 +74,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let ready = readiness(&status, &health);
     let health = health.ok().flatten();
     let unreadable_state = health.as_ref().and_then(|health| health.unreadable_state);
+    let state_bytes_fetched = health.as_ref().and_then(|health| health.state_bytes_fetched);
     let state_near_limit =
         health.filter(|health| health.is_state_near_limit).map(|health| health.state_bytes);
     if options.json {
@@ -85,6 +86,7 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             not_ready,
             unreadable_state,
             state_near_limit,
+            state_bytes_fetched,
         })?;
     } else {
         print(&status);
@@ -147,6 +149,8 @@ struct Everything<'a> {
     /// Size of the state in bytes, if it is near the limit for snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     state_near_limit: Option<u64>,
+    /// Progress of the transfer of a state on disk.
+    state_bytes_fetched: Option<u64>,
 }
 
 fn print_machine(machine: &MachineStatus) {

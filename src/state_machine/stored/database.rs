@@ -37,7 +37,8 @@ pub trait Database: Send + 'static {
 
     /// Adds a row from [`View::rows`] of another node or of a backup, in the open transaction.
     ///
-    /// Rows arrive in their order, after [`clear`](Database::clear). Commits and restarts can come between them.
+    /// Rows arrive in their order, after [`clear`](Database::clear). Commits and restarts can come between them, but no
+    /// command does.
     fn insert(&mut self, key: &[u8], value: &[u8]) -> DatabaseResult<()>;
 
     /// Deletes all rows and the whole journal, in the open transaction.

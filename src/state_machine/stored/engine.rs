@@ -13,10 +13,11 @@ use crate::knobs::Knob;
 use crate::state_machine::catch_panic;
 use crate::state_machine::panics::shortened;
 
-/// Size of the calls after which the open transaction is committed, in bytes.
-const BATCH_BYTES: usize = 1024 * 1024;
+/// Size of the calls after which the open transaction is committed, in bytes. Some engines round a record up to a power of
+/// two, so it is a little less than one.
+const BATCH_BYTES: usize = 960 * 1024;
 /// Size of the commits after which one is synced, in bytes. It bounds the stall of a sync, and what a crash loses.
-const UNSYNCED_BYTES: usize = 16 * 1024 * 1024;
+const UNSYNCED_BYTES: usize = 64 * 1024 * 1024;
 /// Default size of the journal, in bytes.
 const JOURNAL_BYTES: u64 = 1024 * 1024 * 1024;
 /// Default rate of a transfer, in bytes per second.
