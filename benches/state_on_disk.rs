@@ -100,7 +100,7 @@ impl Observer<Stored> for Steps {
 }
 
 async fn run_node(config: &Path) -> Result<()> {
-    let database = redb::Builder::new().set_cache_size(128 << 20).create(config.with_extension("redb"))?;
+    let database = redb::Builder::new().set_cache_size(64 << 20).create(config.with_extension("redb"))?;
     let steps = Steps { began: None, longest: Duration::ZERO, file: config.with_extension("step") };
     let mut node = NodeFile::read(config)?.start(Stored::open(Store::new(database)?)?, steps).await?;
     Ok(node.stopped().await?)
@@ -108,6 +108,8 @@ async fn run_node(config: &Path) -> Result<()> {
 
 struct Cluster {
     nodes: Nodes,
+    /// One client for the load, and one that asks single nodes.
+    writer: Client,
     client: Client,
 }
 
@@ -115,7 +117,7 @@ impl Cluster {
     async fn start() -> Result<Cluster> {
         let nodes = Nodes::prepare("");
         let client = connect(&nodes, &[1, 2, 3])?;
-        let mut cluster = Cluster { nodes, client };
+        let mut cluster = Cluster { writer: connect(&nodes, &[1, 2, 3])?, nodes, client };
         for node in 1..=3 {
             cluster.nodes.configure(node, &(1..=3).filter(|peer| *peer != node).collect::<Vec<u64>>());
             cluster.run(node)?;
@@ -163,7 +165,7 @@ impl Cluster {
     fn write(&self, clients: u64, pause: Duration) -> (JoinSet<()>, Arc<[AtomicU64; 2]>) {
         let (mut tasks, counts) = (JoinSet::new(), Arc::<[AtomicU64; 2]>::default());
         for number in 0..clients {
-            let (client, counts) = (self.client.clone(), Arc::clone(&counts));
+            let (client, counts) = (self.writer.clone(), Arc::clone(&counts));
             tasks.spawn(async move {
                 let (mut choices, mut value) = (Seed::new(number).stream("writes", 0), vec![0; SMALL.1]);
                 let mut next = tokio::time::Instant::now();
@@ -187,7 +189,7 @@ impl Cluster {
     async fn fill(&self, keys: u64, value_bytes: usize, prefix: &'static str) -> Result<()> {
         let (mut tasks, next) = (JoinSet::new(), Arc::new(AtomicU64::new(0)));
         for _ in 0..64 {
-            let (client, next, mut value) = (self.client.clone(), Arc::clone(&next), vec![0; value_bytes]);
+            let (client, next, mut value) = (self.writer.clone(), Arc::clone(&next), vec![0; value_bytes]);
             tasks.spawn(async move {
                 while let Some(key) = Some(next.fetch_add(1, Relaxed)).filter(|key| *key < keys) {
                     Seed::new(key).stream("values", 0).fill(&mut value[..SMALL.1]);

@@ -1,7 +1,6 @@
 //! Clusters in one thread whose state is in the example store, on redb.
 #![cfg(feature = "driver")]
 
-#[expect(dead_code, reason = "other tests use the rest")]
 #[path = "support/cluster.rs"]
 mod cluster;
 #[path = "../examples/disk_store/store.rs"]
@@ -73,6 +72,14 @@ impl Nodes {
         let put = Request::Propose(Proposal::Command(codec::encode(&put).into()));
         let reply = self.cluster.ask(self.cluster.leader(), Caller::Client, put);
         assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
+    }
+
+    /// Leaves a node with one command in its snapshot, and one after it.
+    fn put_after_the_snapshot(&mut self, node: u64) {
+        self.put(1, 10);
+        self.cluster.pass(10 * SECOND);
+        self.cluster.ask(node, Caller::Operator, Request::snapshot());
+        self.put(2, 20);
     }
 
     /// Returns the length of a value at one node.
@@ -161,6 +168,80 @@ fn newcomer_is_promoted_only_when_it_has_the_state() {
     assert!(nodes.fetched(2) > Some(0) && !is_voter(&nodes));
     nodes.cluster.pass(30 * SECOND);
     assert!(nodes.fetched(2).is_none() && is_voter(&nodes));
+}
+
+#[test]
+fn empty_database_gets_the_rows_and_not_their_history() {
+    let mut nodes = Nodes::form(3, u64::MAX);
+    (0..30).for_each(|_| nodes.put(1, VALUE_BYTES));
+    let [follower, _] = nodes.followers();
+    drop(nodes.cluster.stop(follower));
+    nodes.start(follower, "empty").unwrap();
+    nodes.cluster.pass(10 * SECOND);
+    assert_eq!(nodes.length_at(follower, 1), Ok(VALUE_BYTES));
+    assert!(nodes.sent() < 2000, "{} bytes", nodes.sent());
+}
+
+/// Flips a bit in the first or the last record of a journal.
+fn corrupt(nodes: &Nodes, database: &str, is_last: bool) {
+    let mut store = store(&nodes.folder, database);
+    let view = store.view().unwrap();
+    let mut records =
+        std::iter::successors(view.journal(1).unwrap(), |(number, _)| view.journal(number + 1).unwrap());
+    let (number, mut record) = if is_last { records.last() } else { records.next() }.unwrap();
+    record[20] ^= 1;
+    store.commit(&[(number, Some(record))], true).unwrap();
+}
+
+#[test]
+fn follower_with_a_corrupt_journal_gets_a_copy() {
+    let mut nodes = Nodes::form(3, u64::MAX);
+    let [follower, _] = nodes.followers();
+    nodes.put_after_the_snapshot(follower);
+    drop(nodes.cluster.stop(follower));
+    corrupt(&nodes, &follower.to_string(), true);
+    nodes.start(follower, &follower.to_string()).unwrap();
+    nodes.cluster.pass(10 * SECOND);
+    assert!(nodes.cluster.events.contains(&(follower, Event::FetchingState(StateGap::Foreign))));
+    assert_eq!(nodes.length_at(follower, 2), Ok(20));
+}
+
+#[test]
+fn only_voter_with_a_corrupt_journal_changes_nothing() {
+    let mut nodes = Nodes::form(1, u64::MAX);
+    nodes.put_after_the_snapshot(1);
+    drop(nodes.cluster.stop(1));
+    corrupt(&nodes, "1", true);
+    assert_eq!(nodes.start(1, "1"), Err(DatabaseError::Gap(StateGap::Foreign).into()));
+    corrupt(&nodes, "1", true);
+    nodes.start(1, "1").unwrap();
+    nodes.cluster.pass(5 * SECOND);
+    assert_eq!(nodes.length_at(1, 2), Ok(20));
+}
+
+#[test]
+fn journal_is_trimmed_past_a_corrupt_record() {
+    let mut nodes = Nodes::form(1, u64::MAX);
+    (0..20).for_each(|key| nodes.put(key, 10));
+    drop(nodes.cluster.stop(1));
+    corrupt(&nodes, "1", false);
+    nodes.journal_bytes = 0;
+    nodes.start(1, "1").unwrap();
+    nodes.cluster.pass(5 * SECOND);
+    (0..10).for_each(|key| nodes.put(key, 10));
+    drop(nodes.cluster.stop(1));
+    let (first, _) = store(&nodes.folder, "1").view().unwrap().journal(1).unwrap().unwrap();
+    assert!(first > 20, "the journal begins with record {first}");
+}
+
+#[test]
+fn only_voter_does_not_start_without_its_state_although_it_has_a_learner() {
+    let mut nodes = Nodes::form(1, 0);
+    (0..30).for_each(|key| nodes.put(key, 16 * VALUE_BYTES));
+    nodes.start(2, "2").unwrap();
+    nodes.cluster.pass(10 * SECOND);
+    drop(nodes.cluster.stop(1));
+    assert_eq!(nodes.start(1, "empty"), Err(DatabaseError::Gap(StateGap::Empty).into()));
 }
 
 #[test]

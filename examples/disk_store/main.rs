@@ -31,10 +31,14 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const USAGE: &str =
     "usage: disk_store DIR run | put KEY VALUE | add KEY N | get KEY | backup FILE | restore FILE | verify";
 
-fn open(directory: &Path) -> DatabaseResult<Stored> {
+/// Opens the database. redb compares its checksums only on request.
+fn open(directory: &Path, checks: bool) -> DatabaseResult<Stored> {
     let path = directory.join("state.redb");
-    let database = redb::Builder::new().set_cache_size(128 << 20).create(&path);
-    let database = database.map_err(|error| format!("{}: {error}", path.display()))?;
+    let database = redb::Builder::new().set_cache_size(64 << 20).create(&path);
+    let mut database = database.map_err(|error| format!("{}: {error}", path.display()))?;
+    if checks && !database.check_integrity()? {
+        return Err(format!("{} was damaged, and redb has rolled it back", path.display()).into());
+    }
     Ok(Stored::open(Store::new(database)?)?)
 }
 
@@ -65,18 +69,20 @@ async fn carry_out(arguments: &[&str]) -> DatabaseResult<Bytes> {
     let (directory, bytes) = (Path::new(directory), |text: &str| Bytes::from(text.to_owned()));
     let file = NodeFile::read(&directory.join("node.yaml"))?;
     Ok(match action {
-        ["run"] => run(file, open(directory)?).await.map(|()| "stopped".into())?,
+        ["run"] => run(file, open(directory, false)?).await.map(|()| "stopped".into())?,
         ["put", key, value] => write(&file, &Command::Put(bytes(key), bytes(value))).await?,
         ["add", key, amount] => write(&file, &Command::Add(bytes(key), amount.parse()?)).await?,
         ["get", key] => client(&file)?.query(bytes(key)).await?.answer,
         ["backup", to] => {
-            format!("saved up to index {}", file.back_up(open(directory)?, to.as_ref())?.last).into()
+            format!("saved up to index {}", file.back_up(open(directory, true)?, to.as_ref())?.last).into()
         }
         ["restore", from] => {
-            format!("restored up to index {}", file.restore(open(directory)?, from.as_ref())?.last).into()
+            format!("restored up to index {}", file.restore(open(directory, false)?, from.as_ref())?.last)
+                .into()
         }
         ["verify"] => {
-            format!("no damage found in {} bytes of rows", file.verify_database(open(directory)?)?).into()
+            format!("no damage found in {} bytes of rows", file.verify_database(open(directory, true)?)?)
+                .into()
         }
         _ => return Err(USAGE.into()),
     })

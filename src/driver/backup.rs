@@ -335,6 +335,9 @@ impl<R: Read> Backup<R> {
         let ForcedRecovery { batch, last, .. } = self.survivor()?;
         self.check_database()?;
         storage.recover()?;
+        if let Some(replica) = self.replica.as_ref().filter(|_| !self.has_database) {
+            replica.reset().map_err(DatabaseError::Failed)?;
+        }
         let mut id = WriteId::default();
         let (mut partitions, mut record_bytes, mut parts) = (0, 0, 0);
         let mut restored = None;

@@ -124,6 +124,9 @@ impl Fetch {
     pub(super) fn end_round(&mut self, cx: &mut Context, report: Option<(&Report, Bytes)>) -> bool {
         let (Some(true), Some((report, request))) = (self.running.take(), report) else { return false };
         self.head = report.head;
+        if let (Some(transfer), Some((bytes, _))) = (&mut self.transfer, report.stored) {
+            transfer.bytes += bytes;
+        }
         let Some(gap) = report.gap else {
             cx.lacks_state = false;
             if let Some(Transfer { source, bytes, .. }) = self.transfer.take() {
@@ -154,7 +157,7 @@ impl Fetch {
             }
         });
         (transfer.gap, transfer.request) = (gap, request);
-        if let Some(pause) = report.pause {
+        if let Some((_, pause)) = report.stored {
             (transfer.tries, transfer.took) = (0, cx.now.saturating_since(transfer.sent_at));
             transfer.sends_at = Some(cx.now.max(transfer.sent_at + pause));
         } else if transfer.sends_at.is_none() && transfer.piece.is_none() {
@@ -195,7 +198,6 @@ impl Fetch {
                 && transfer.tries > 0
         };
         let Some(transfer) = self.transfer.as_mut().filter(is_awaited) else { return };
-        transfer.bytes += u64::try_from(piece.len()).unwrap_or_default();
         (transfer.piece, transfer.sends_at, self.tends_at) = (Some(Piece(from, piece)), None, cx.now);
     }
 

@@ -238,6 +238,7 @@ impl<S: StateMachine> Node<S> {
             gossip.plan(config.id, durable.boot, Vec::new()).validate()?;
         }
         let is_damaged = durable.standing == formation::FormationState::Damaged;
+        let is_alone = Node::<S>::is_only_voter(&config, &durable);
         let boot = boot_after(&durable, seed);
         let is_member = durable.standing.cluster().is_some();
         if durable.standing == formation::FormationState::Removed {
@@ -269,7 +270,7 @@ impl<S: StateMachine> Node<S> {
             node.start_raft(found)?;
             node.cx.raft.iter_mut().for_each(Raft::keep_earlier_promises);
         }
-        node.check_database()?;
+        node.check_database(is_alone)?;
         node.read_first_deadline()?;
         node.state.join.update_links_and_announcements(&mut node.cx);
         Ok(node)

@@ -302,9 +302,11 @@ impl Raft {
         };
         if let Err(refusal) = guard::admit(&receiver, from, &message) {
             self.count_refusal(from, refusal);
-            if refusal == Refusal::TermTooFarAhead && self.membership().contains(from) {
+            let is_new_leader = matches!(message.body, Body::Heartbeat { .. })
+                && !self.membership().removed().contains(&from);
+            if refusal == Refusal::TermTooFarAhead && (self.membership().contains(from) || is_new_leader) {
                 // Each such message from a member raises the term of this node. So a member that is far ahead
-                // is not cut off for ever.
+                // is not cut off for ever, even if it is a leader whose admission this node has missed.
                 let nearer = self.raw.raft.term.saturating_add(guard::TERM_LEAP_MAX);
                 self.raw.raft.become_follower(nearer, raft::INVALID_ID);
             }

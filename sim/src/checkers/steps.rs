@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::machine::Machine as _;
-use rivven_cluster::node::{Event, Input, Message, Node, Output, Reply};
+use rivven_cluster::node::{Event, Input, Message, Node, Output, Reply, SnapshotMessage};
 use rivven_cluster::partition::metadata::{Delta, FEATURE_LEVEL, Metadata};
 use rivven_cluster::raft::{self, Body, Indexes};
 use rivven_cluster::state_machine::StateMachine;
@@ -43,7 +43,8 @@ struct Step {
     before: Option<(Indexes, Option<LogIndex>)>,
     /// Number of inputs, and of those that are Raft messages.
     inputs: (usize, usize),
-    has_changed_role: bool,
+    /// Whether the node has changed its role, or has restored a snapshot.
+    is_exempt: bool,
     answers: Tally,
     sent: BTreeMap<NodeId, Tally>,
     changes: Vec<(LogIndex, Vec<Delta>)>,
@@ -97,7 +98,13 @@ impl Steps {
                 ..
             } => step.sent.entry(*to).or_default().add(entries.len()),
             Output::Event(Event::Metadata { at, deltas }) => step.changes.push((*at, deltas.clone())),
-            Output::Event(Event::Standing(_)) => step.has_changed_role = true,
+            Output::Event(Event::Standing(_))
+            | Output::Send {
+                message: Message::Transfer(SnapshotMessage::Received { is_done: true, .. }),
+                ..
+            } => {
+                step.is_exempt = true;
+            }
             _ => {}
         }
     }
@@ -121,7 +128,7 @@ impl Steps {
         }
         // A node that changes its role or installs a snapshot also works while it handles the inputs.
         let Some(((before, _), (after, _))) =
-            step.before.zip(after).filter(|(before, after)| before.1 == after.1 && !step.has_changed_role)
+            step.before.zip(after).filter(|(before, after)| before.1 == after.1 && !step.is_exempt)
         else {
             return Ok(());
         };

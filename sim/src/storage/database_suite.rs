@@ -78,8 +78,8 @@ fn rows_after(view: &dyn View, after: Option<&[u8]>, limit: usize) -> Rows {
 /// Reads a view. Each record holds its own number.
 fn contents(view: &dyn View) -> Contents {
     let first_from = |from: u64| {
-        let record = view.journal(from).expect(SOUND)?;
-        let number = u64::from_le_bytes(record.try_into().expect("a record must be returned unchanged"));
+        let (number, record) = view.journal(from).expect(SOUND)?;
+        assert_eq!(record, number.to_le_bytes(), "a record must be returned unchanged, with its number");
         assert!(number >= from, "`journal({from})` must not return record {number}");
         Some(number)
     };

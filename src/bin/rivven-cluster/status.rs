@@ -150,6 +150,7 @@ struct Everything<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     state_near_limit: Option<u64>,
     /// Progress of the transfer of a state on disk.
+    #[serde(skip_serializing_if = "Option::is_none")]
     state_bytes_fetched: Option<u64>,
 }
 

@@ -4,23 +4,33 @@ use bytes::Bytes;
 
 use crate::id::{LogIndex, NodeId, RequestId};
 use crate::node::extension::{NodeRequest, StateMessage};
-use crate::node::{Event, Halt, Node, Rejection, StartError};
+use crate::node::{Config, Durable, Event, Halt, Node, Rejection, StartError};
+use crate::raft::Content;
 use crate::session::ClusterTime;
 use crate::state_machine::stored::Report;
 use crate::state_machine::{DatabaseError, StateMachine};
 
 impl<S: StateMachine> Node<S> {
-    /// Checks the database of a node that starts. It may lack the state only if there is a node to fetch it from.
-    pub(in crate::node) fn check_database(&mut self) -> Result<(), StartError> {
+    /// Returns whether no other node could lead, according to the whole log.
+    pub(in crate::node) fn is_only_voter(config: &Config, durable: &Durable) -> bool {
+        let Some(snapshot) = &durable.snapshot else {
+            return durable.standing.is_founding() && config.peers.is_empty();
+        };
+        let members =
+            durable.entries.iter().fold(snapshot.membership.clone(), |members, entry| match &entry.content {
+                Content::Change(change) => members.after(change, entry.at.term).unwrap_or(members),
+                Content::Command(_) => members,
+            });
+        members.members().filter(|member| members.is_voter(*member)).eq([config.id])
+    }
+
+    /// Checks the database of a node that starts. It may lack the state only if another node can lead.
+    pub(in crate::node) fn check_database(&mut self, is_alone: bool) -> Result<(), StartError> {
         let Some(replica) = self.cx.jobs.replica.clone() else { return Ok(()) };
         self.cx.lacks_state = true;
         self.state.fetch.note_checkpoint(&self.cx);
         let upkeep = self.state.fetch.begin_round(&self.cx);
         let (report, request) = replica.tend(upkeep).map_err(DatabaseError::Failed)?;
-        let is_alone = match self.cx.membership() {
-            Some(members) => members.members().eq([self.cx.config.id]),
-            None => self.cx.formation.is_founding() && self.cx.config.peers.is_empty(),
-        };
         if let Some(gap) = report.gap.filter(|_| is_alone) {
             return Err(DatabaseError::Gap(gap).into());
         }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::engine::{Engine, attempt};
-use super::journal::{self, Phase, Record, Revision, length_of, seal, unseal};
-use super::replica::{Replica, StateGap};
+use super::journal::{self, Phase, Record, Revision, StateGap, length_of, seal, unseal};
+use super::replica::Replica;
 use super::transfer::{Rows, read_rows};
 use crate::id::LogIndex;
 
@@ -40,7 +40,7 @@ impl Replica {
         attempt(|| {
             let (mut goes_on, mut calls, mut size, mut after) = (put(&Part::Head(head)), at.calls, 0, None);
             while goes_on && calls < head.calls {
-                let (record, _) = journal::record_after(&*view, calls)?.ok_or("its journal is corrupt")?;
+                let record = journal::record_after(&*view, calls)?.ok_or("its journal is corrupt")?;
                 calls = record.after.calls;
                 goes_on = put(&Part::Record(record));
             }
@@ -54,15 +54,19 @@ impl Replica {
         })
     }
 
+    /// Deletes everything, for a backup from before the state was on disk.
+    pub(crate) fn reset(&self) -> Result<(), String> {
+        self.import(&seal(&Part::Head(Revision::default())))?;
+        self.import(&seal(&Part::Rows { rows: Rows::new(), is_last: true }))
+    }
+
     /// Stores the next part of an export. The first one deletes everything, even a later state.
     pub(crate) fn import(&self, part: &[u8]) -> Result<(), String> {
         self.with(|engine: &mut Engine| match unseal(part).ok_or("the backup has an unknown format")? {
             Part::Head(head) => engine.begin_copy(head, None),
             Part::Record(record) => {
                 let sealed = seal(&record);
-                if record.before.calls < engine.stamp.base.calls {
-                    engine.stamp.base = record.before;
-                }
+                engine.stamp.base = engine.stamp.base.min(record.before.calls);
                 engine.stamp.journal_bytes += length_of(&sealed);
                 engine.write(vec![(record.after.calls, Some(sealed))], false)
             }

@@ -107,6 +107,6 @@ pub trait View: Send + Sync + 'static {
     /// no two rows may have the same key. With several tables, begin each key with a byte that identifies its table.
     fn rows(&self, after: Option<&[u8]>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> DatabaseResult<()>;
 
-    /// Returns the record of the journal with the lowest number that is at least `from`.
-    fn journal(&self, from: u64) -> DatabaseResult<Option<Vec<u8>>>;
+    /// Returns the record of the journal with the lowest number that is at least `from`, and that number.
+    fn journal(&self, from: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>>;
 }

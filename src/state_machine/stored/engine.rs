@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::database::{Database, DatabaseResult, JournalChange, View};
-use super::journal::{self, Call, Kind, Phase, Record, Revision, STAMP, Stamp, length_of, seal};
+use super::journal::{self, Call, Kind, Phase, Record, Revision, STAMP, Stamp, length_of, seal, unseal};
 use crate::id::{LogIndex, NodeId};
 use crate::knobs::Knob;
 use crate::state_machine::catch_panic;
@@ -61,6 +61,8 @@ pub(super) struct Engine {
     pub(super) is_identified: bool,
     /// Beginning of a piece that arrives in fragments, and its checksum.
     pub(super) partial: (Vec<u8>, u64),
+    /// Lowest version whose calls this binary can make.
+    pub(super) lowest_version: u16,
     pub(super) journal_bytes: u64,
     pub(super) transfer_rate: u64,
     /// The first error. A transaction may be incomplete after it, and a failed sync must not be repeated.
@@ -72,6 +74,7 @@ impl Engine {
         Engine {
             view: None,
             readers: BTreeMap::new(),
+            lowest_version: *database.rules().versions().start(),
             database: Some(database),
             at: Revision::default(),
             is_usable: stamp.phase == Phase::Whole && stamp.head == Revision::default(),
@@ -139,13 +142,7 @@ impl Engine {
         self.read_ahead()?;
         let Some(recorded) = self.replayed.pop_front().filter(|recorded| self.at.after(recorded) == after)
         else {
-            self.stamp.phase = Phase::Void;
-            self.write(Vec::new(), true)?;
-            return Err(
-                "the database's journal is corrupt, or is of another cluster; restart the node, which then \
-                        fetches the state from its leader"
-                    .into(),
-            );
+            return Err("the database belongs to another cluster; use the right one, or an empty one".into());
         };
         self.at = after;
         Ok(recorded.answer)
@@ -213,16 +210,16 @@ impl Engine {
         let mut changes = Vec::new();
         let wanted = self.readers.values().map(|reader| reader.calls).min().unwrap_or(u64::MAX);
         while self.stamp.journal_bytes > self.journal_bytes && changes.len() < TRIMMED_MAX {
-            let Some((oldest, length)) = journal::record_after(&*self.committed()?, self.stamp.base.calls)?
-            else {
-                break;
-            };
-            if oldest.after.index > self.checkpoint || oldest.after.calls > wanted {
+            let Some((number, oldest)) = self.committed()?.journal(self.stamp.base + 1)? else { break };
+            // A corrupt record is of no use to anybody.
+            let is_after_snapshot =
+                unseal::<Record>(&oldest).is_some_and(|oldest| oldest.after.index > self.checkpoint);
+            if is_after_snapshot || number > wanted {
                 break;
             }
-            self.stamp.base = oldest.after;
-            self.stamp.journal_bytes = self.stamp.journal_bytes.saturating_sub(length);
-            changes.push((oldest.after.calls, None));
+            self.stamp.base = number;
+            self.stamp.journal_bytes = self.stamp.journal_bytes.saturating_sub(length_of(&oldest));
+            changes.push((number, None));
         }
         Ok(changes)
     }
@@ -245,7 +242,7 @@ impl Engine {
         self.readers.clear();
         self.database()?.clear()?;
         let phase = Phase::Copying { after: None, source };
-        self.stamp = Stamp { head, base: head, journal_bytes: 0, size: 0, phase };
+        self.stamp = Stamp { head, base: head.calls, journal_bytes: 0, size: 0, phase };
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! The journal: the latest calls that have changed a database, with their answers, stored in that database.
 //!
 //! ```text
-//!   record 0   the stamp: the revision of the rows, and the revision at which the journal begins
+//!   record 0   the stamp: the revision of the rows, and the call at which the journal begins
 //!   record n   the calls of one commit, of which the last one leads to revision n
 //! ```
 //!
@@ -58,7 +58,7 @@ pub(super) struct Call {
     pub(super) time: Duration,
     session: Option<LogIndex>,
     feature_level: u16,
-    version: u16,
+    pub(super) version: u16,
     pub(super) kind: Kind,
     /// The database's answer, once the call is made.
     pub(super) answer: Bytes,
@@ -104,8 +104,8 @@ impl Call {
 pub(super) struct Stamp {
     /// Revision of the rows.
     pub(super) head: Revision,
-    /// Revision before the first call in the journal.
-    pub(super) base: Revision,
+    /// Number of calls before the first one in the journal.
+    pub(super) base: u64,
     pub(super) journal_bytes: u64,
     /// Size of the rows when they were last measured, plus that of all calls since then.
     pub(super) size: u64,
@@ -119,8 +119,29 @@ pub(super) enum Phase {
     Whole,
     /// The rows up to this key are there. The others are being copied from this node, or from a backup.
     Copying { after: Option<Bytes>, source: Option<NodeId> },
-    /// The journal has contradicted the log, so the rows are useless.
+    /// The stamp is corrupt.
     Void,
+}
+
+/// The reason why a node's database lacks the state that its log continues from.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum StateGap {
+    /// The database is empty.
+    #[error("the database is empty")]
+    Empty,
+    /// The database is older than the node's snapshot.
+    #[error("the database is older than the Raft log")]
+    Behind,
+    /// The database contains commands that the node's log lacks, or lacks their answers.
+    #[error("the database is newer than the Raft log, or belongs to another cluster")]
+    Ahead,
+    /// The database was built from other commands than the node's snapshot.
+    #[error("the database belongs to another cluster, or its journal is corrupt")]
+    Foreign,
+    /// A transfer or a restore has not finished.
+    #[error("the database is an incomplete copy")]
+    Incomplete,
 }
 
 /// The calls of one commit.
@@ -150,11 +171,21 @@ pub(super) fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     codec::decode_state(value).ok()
 }
 
-/// Reads the record with the call after this many calls, and its length. Returns `None` if it is missing or corrupt.
-pub(super) fn record_after(view: &dyn View, calls: u64) -> DatabaseResult<Option<(Record, u64)>> {
-    let Some(bytes) = view.journal(calls.saturating_add(1))? else { return Ok(None) };
+/// Reads the record with the call after this many calls. Returns `None` if it is missing or corrupt.
+pub(super) fn record_after(view: &dyn View, calls: u64) -> DatabaseResult<Option<Record>> {
     let is_it = |record: &Record| (record.before.calls..record.after.calls).contains(&calls);
-    Ok(unseal(&bytes).filter(is_it).map(|record| (record, length_of(&bytes))))
+    Ok(view.journal(calls.saturating_add(1))?.and_then(|(_, bytes)| unseal(&bytes)).filter(is_it))
+}
+
+/// Returns whether the journal leads from a revision to the head, with all of its records intact.
+pub(super) fn leads_to_head(view: &dyn View, stamp: &Stamp, mut from: Revision) -> DatabaseResult<bool> {
+    while let Some(calls) = calls_after(view, stamp, from)? {
+        if calls.is_empty() {
+            return Ok(true);
+        }
+        from = calls.iter().fold(from, Revision::after);
+    }
+    Ok(false)
 }
 
 /// Returns the next calls after a revision: none at the head, and `None` if the journal does not contain that revision.
@@ -169,7 +200,7 @@ pub(super) fn calls_after(
     if from.calls >= stamp.head.calls {
         return Ok((from == stamp.head).then(Vec::new));
     }
-    let Some((Record { before, mut calls, .. }, _)) = record_after(view, from.calls)? else {
+    let Some(Record { before, mut calls, .. }) = record_after(view, from.calls)? else {
         return Ok(None);
     };
     let skipped = usize::try_from(from.calls - before.calls)?.min(calls.len());

@@ -45,8 +45,8 @@ use bytes::Bytes;
 
 pub use self::database::{Database, DatabaseResult, JournalChange, View};
 use self::engine::{Engine, attempt};
+pub use self::journal::StateGap;
 use self::journal::{Call, FORMAT, Kind, Phase, Revision, STAMP, Stamp, seal, unseal};
-pub use self::replica::StateGap;
 pub(crate) use self::replica::{Replica, Report, RowHasher, Upkeep};
 use super::{ApplyError, Context, Frozen, QueryContext, RestoreError, Rules, StateMachine};
 use crate::id::LogIndex;
@@ -71,9 +71,7 @@ pub struct Stored {
 #[non_exhaustive]
 pub enum DatabaseError {
     /// The database has returned this error, or has panicked.
-    #[error(
-        "the database has failed: {0}; check its disk, or delete it so that the node fetches the state again"
-    )]
+    #[error("the database has failed: {0}; check its disk")]
     Failed(String),
     /// The database has rows, but no journal. Nothing was changed.
     #[error(
@@ -85,7 +83,7 @@ pub enum DatabaseError {
         "the database's journal has format {0}, but this build reads format {FORMAT}; use the build that wrote it"
     )]
     Format(u8),
-    /// The database does not match the data directory, and there is no other node to fetch the state from. Nothing was
+    /// The database does not match the data directory, and there is no other voter that could lead meanwhile. Nothing was
     /// changed.
     #[error("{0}; use the database that belongs to this data directory, or restore a backup")]
     Gap(StateGap),
@@ -101,7 +99,7 @@ impl Stored {
         let read = || {
             let (view, mut has_rows) = (database.view()?, false);
             view.rows(None, &mut |_, _| !core::mem::replace(&mut has_rows, true))?;
-            Ok((view.journal(STAMP)?, has_rows))
+            Ok((view.journal(STAMP)?.map(|(_, record)| record), has_rows))
         };
         let stamp = match attempt(read).map_err(DatabaseError::Failed)? {
             (None, true) => return Err(DatabaseError::NotEmpty),
@@ -277,3 +275,6 @@ impl StateMachine for Stored {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests;

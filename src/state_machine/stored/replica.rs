@@ -8,33 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use super::database::DatabaseResult;
 use super::engine::{Engine, attempt};
-use super::journal::{self, Phase, length_of, unseal};
+use super::journal::{self, Phase, StateGap, length_of, unseal};
 use super::transfer::hash_rows;
 use crate::id::{LogIndex, NodeId};
 
 /// Number of upkeep rounds without a request after which a source releases what it has kept for a receiver.
 const IDLE_MAX: u32 = 120;
-
-/// The reason why a node's database lacks the state that its log continues from.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
-#[non_exhaustive]
-pub enum StateGap {
-    /// The database is empty.
-    #[error("the database is empty")]
-    Empty,
-    /// The database is older than the node's snapshot.
-    #[error("the database is older than the Raft log")]
-    Behind,
-    /// The database contains commands that the node's log lacks, or lacks their answers.
-    #[error("the database is newer than the Raft log, or belongs to another cluster")]
-    Ahead,
-    /// The database was built from other commands than the node's snapshot.
-    #[error("the database belongs to another cluster, or its journal is corrupt")]
-    Foreign,
-    /// A transfer or a restore has not finished.
-    #[error("the database is an incomplete copy")]
-    Incomplete,
-}
 
 /// What a node knows when it begins a round of upkeep.
 #[derive(Debug, Default)]
@@ -58,8 +37,8 @@ pub(crate) struct Report {
     pub(crate) size: u64,
     /// The node from which the database is being copied.
     pub(crate) source: Option<NodeId>,
-    /// If the piece was of use, the time that it takes at the rate limit.
-    pub(crate) pause: Option<Duration>,
+    /// If the piece was of use, its length and the time that it takes at the rate limit.
+    pub(crate) stored: Option<(u64, Duration)>,
     /// Next deadline of the state machine, if the database was checked.
     pub(crate) deadline: Option<Duration>,
     /// Whether the next snapshot would be the first one that tells this cluster's databases from those of others.
@@ -113,7 +92,7 @@ impl Replica {
                     && engine.receive(source, &piece)?
                 {
                     let nanos = length_of(&piece).saturating_mul(1_000_000_000) / engine.transfer_rate.max(1);
-                    report.pause = Some(Duration::from_nanos(nanos));
+                    report.stored = Some((length_of(&piece), Duration::from_nanos(nanos)));
                 }
                 report.gap = engine.gap(last)?;
                 engine.is_usable = report.gap.is_none();
@@ -126,7 +105,8 @@ impl Replica {
             }
             (report.head, report.size) = (engine.stamp.head.index, engine.stamp.size);
             report.wants_snapshot = engine.is_usable && engine.at.calls > 0 && !engine.is_identified;
-            Ok((report, engine.request()))
+            let request = engine.request(report.gap);
+            Ok((report, request))
         })
     }
 
@@ -162,9 +142,10 @@ impl Engine {
             Phase::Void => StateGap::Foreign,
             Phase::Whole if stamp.head.calls == 0 && at.calls > 0 => StateGap::Empty,
             Phase::Whole if stamp.head.calls < at.calls => StateGap::Behind,
-            Phase::Whole if stamp.base.calls > at.calls => StateGap::Ahead,
+            Phase::Whole if stamp.base > at.calls => StateGap::Ahead,
             Phase::Whole if journal::calls_after(&*view, stamp, at)?.is_none() => StateGap::Foreign,
             Phase::Whole if stamp.head.index > last => StateGap::Ahead,
+            Phase::Whole if !journal::leads_to_head(&*view, stamp, at)? => StateGap::Foreign,
             Phase::Whole => return Ok(None),
         }))
     }

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::database::{DatabaseResult, View};
 use super::engine::{Engine, Reader};
-use super::journal::{self, Call, Phase, Revision, Stamp, length_of, seal, unseal};
+use super::journal::{self, Call, Phase, Revision, Stamp, StateGap, length_of, seal, unseal};
 use crate::id::NodeId;
 
 /// What the receiver has.
@@ -37,6 +37,8 @@ pub(super) struct Request {
     have: Have,
     /// Number of calls in the revision that the receiver needs.
     needs: u64,
+    /// Lowest version whose calls it can make.
+    lowest_version: u16,
     /// Number of bytes of the next piece that have arrived.
     offset: usize,
 }
@@ -77,13 +79,17 @@ pub(super) enum Reading {
 
 impl Engine {
     /// Returns the request for the next piece.
-    pub(super) fn request(&self) -> Bytes {
+    pub(super) fn request(&self, gap: Option<StateGap>) -> Bytes {
         let have = match &self.stamp.phase {
-            Phase::Whole => Have::Whole(self.stamp.head),
             Phase::Copying { after, .. } => Have::Rows(self.stamp.head, after.clone()),
-            Phase::Void => Have::Nothing,
+            // An operator who deletes the database of a diverged node wants the leader's rows, and not its commands again.
+            Phase::Whole if !matches!(gap, Some(StateGap::Empty | StateGap::Foreign)) => {
+                Have::Whole(self.stamp.head)
+            }
+            Phase::Whole | Phase::Void => Have::Nothing,
         };
-        seal(&Request { have, needs: self.at.calls, offset: self.partial.0.len() }).into()
+        let (needs, lowest_version, offset) = (self.at.calls, self.lowest_version, self.partial.0.len());
+        seal(&Request { have, needs, lowest_version, offset }).into()
     }
 
     /// Decides what a node gets, and keeps that for it. `is_latest` is true if no node can be ahead of this one.
@@ -93,9 +99,12 @@ impl Engine {
         }
         let (view, head) = (self.view()?, self.stamp.head);
         let pinned = self.readers.remove(&to).and_then(|reader| reader.pinned);
+        let is_supported = |calls: Vec<Call>| calls.iter().all(|call| call.version >= request.lowest_version);
         let mut keep = |calls, pinned| self.readers.insert(to, Reader { calls, pinned, idle: 0 });
         match &request.have {
-            Have::Whole(after) if journal::calls_after(&*view, &self.stamp, *after)?.is_some() => {
+            Have::Whole(after)
+                if journal::calls_after(&*view, &self.stamp, *after)?.is_some_and(is_supported) =>
+            {
                 keep(after.calls, None);
                 return Ok(Reading::Calls { view, stamp: self.stamp.clone(), after: *after });
             }
@@ -125,7 +134,7 @@ impl Engine {
     /// Stores a message from the source. Returns whether it has brought the transfer forward.
     pub(super) fn receive(&mut self, source: NodeId, message: &[u8]) -> DatabaseResult<bool> {
         let Some(Fragment { checksum, offset, bytes }) = unseal(message) else { return Ok(false) };
-        if offset == 0 || (offset, checksum) != (self.partial.0.len(), self.partial.1) {
+        if checksum != self.partial.1 {
             self.partial = (Vec::new(), checksum);
         }
         if offset != self.partial.0.len() {

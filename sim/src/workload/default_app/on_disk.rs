@@ -163,8 +163,8 @@ impl<const RELEASE: u16> View for Rows<RELEASE> {
         Ok(())
     }
 
-    fn journal(&self, from: u64) -> DatabaseResult<Option<Vec<u8>>> {
+    fn journal(&self, from: u64) -> DatabaseResult<Option<(u64, Vec<u8>)>> {
         let first = self.0.open_table(JOURNAL)?.range(from..)?.next().transpose()?;
-        Ok(first.map(|(_, record)| record.value().to_vec()))
+        Ok(first.map(|(number, record)| (number.value(), record.value().to_vec())))
     }
 }

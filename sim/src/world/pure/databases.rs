@@ -4,8 +4,9 @@ use rivven_cluster::id::LogIndex;
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
-use super::World;
+use super::event::Event;
 use super::process::Process;
+use super::{MILLISECOND, World};
 use crate::checkers::Rule;
 use crate::faults::{FaultKind, Substitute, Window};
 use crate::runtime::choice::Draw;
@@ -45,6 +46,18 @@ impl<A: Application> World<A> {
         self.start_within(node, 10, 300);
     }
 
+    /// Cuts the power during one transfer in three, while there are faults.
+    pub(super) fn interrupt_transfer(&mut self, node: u64) {
+        let has_faults =
+            !self.scenario.faults.is_empty() && self.now < self.scenario.shape.faults_until * MILLISECOND;
+        let stream = self.choices.stream(Draw::Disk, node);
+        if has_faults && stream.chance(1, 3) {
+            let most = 1 << stream.between(4, 9);
+            let (at, process) = (self.now + stream.below(most) * MILLISECOND, self.host(node).started);
+            self.queue.push(at, Event::Outage { node, process });
+        }
+    }
+
     /// Returns the database of a cluster with the same application and other commands.
     fn foreign_database(&mut self, window: &Window) -> Content {
         let (mut disk, mut memory) = (DatabaseDisk::default(), A::Memory::default());
@@ -63,10 +76,11 @@ impl<A: Application> World<A> {
         disk.image()
     }
 
-    /// Checks that a fault explains an error of a node's database.
+    /// Checks that a fault explains an error of a node's database. An operator deletes one of another cluster.
     pub(super) fn database_has_failed(&mut self, node: u64, error: &str) {
         let database = &self.host(node).disk.database;
         if database.may_be_foreign && error.contains("another cluster") {
+            self.host(node).disk.database.replace(Content::default());
             self.checkers.database_changed(self.roster.id(node));
         } else if !database.may_fail {
             let what =

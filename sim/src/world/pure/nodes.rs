@@ -157,6 +157,7 @@ impl<A: Application> World<A> {
             Output::Event(NodeEvent::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) => {
                 self.count_kind(FaultKind::Clone);
             }
+            Output::Event(NodeEvent::FetchingState(_)) => self.interrupt_transfer(node),
             Output::Event(NodeEvent::SnapshotUnreadable { .. }) => {
                 self.count_effect(node, FaultKind::FailingRestore)
             }

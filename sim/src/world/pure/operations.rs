@@ -57,6 +57,9 @@ impl<A: Application> World<A> {
                 self.queue.push(self.now.max(half * MILLISECOND), Event::Operation { place });
             }
             Fault::Clone { node } => self.clone_machine(*node),
+            Fault::WrongDatabase { node, .. } => {
+                self.host(*node).old_database = self.host(*node).disk.database.image()
+            }
             Fault::TwoNames => self.names.are_two = true,
             Fault::Relocation => {
                 for node in 1..=self.scenario.shape.nodes {

@@ -65,6 +65,9 @@ impl<A: Application> World<A> {
         }
         let present = self.roster.present(&self.scenario, &self.effects, &self.checkers);
         let is_idle = is_idle && self.programs.is_none() && present.is_subset(&self.running().collect());
+        let mut nodes = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node());
+        let is_idle =
+            is_idle && !nodes.any(|node| node.lacks_state() && present.contains(&node.status().node.value()));
         self.phases.can_end(
             &self.scenario.shape,
             self.now / MILLISECOND,

@@ -56,9 +56,6 @@ impl<A: Application> World<A> {
             }
             Fault::Restart { node } => self.take_down(*node, window),
             Fault::WrongProgram { node } => self.install_impostor(*node),
-            Fault::WrongDatabase { node, .. } => {
-                self.host(*node).old_database = self.host(*node).disk.database.image()
-            }
             Fault::Divergence { node } => {
                 let silent = self.app.silent_command(*node).filter(|_| self.scenario.shape.diverges_silently);
                 if let Some(machine) = self.host(*node).process.as_ref().and_then(Process::node) {
