@@ -1,5 +1,6 @@
 //! Clusters in one thread whose state is in the example store, on redb.
 #![cfg(feature = "driver")]
+#![expect(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 #[path = "support/cluster.rs"]
 mod cluster;

@@ -27,7 +27,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("machine", &["time"]),
     ("rules", &[]),
     ("about", &["directory", "id", "rules"]),
-    ("state_machine", &["id", "rules"]),
+    ("state_machine", &["id", "rules", "wire"]),
     ("typed", &["id", "kv", "state_machine", "wire"]),
     ("shared_map", &["rng", "wire"]),
     ("history", &["id"]),

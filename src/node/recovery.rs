@@ -122,6 +122,15 @@ impl Durable {
         state.is_some_and(crate::kv::refers_to_database)
     }
 
+    /// Restores the snapshot into a state machine. Returns the last index of the log.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn restore_snapshot(&self, machine: &mut dyn StateMachine) -> Result<LogIndex, StartError> {
+        let snapshot = self.snapshot.as_ref().ok_or(StartError::NoMember)?;
+        let (cluster_state, state) = ClusterState::restore(&snapshot.state)?;
+        machine.restore_as(cluster_state.version(), state)?;
+        Ok(self.entries.last().map_or(snapshot.at, |entry| entry.at).index)
+    }
+
     /// Checks that the state is consistent, that is, that a correct node with this ID could have written it.
     ///
     /// # Errors

@@ -119,6 +119,16 @@ fn implausibly_high_term_is_dropped_but_advances_ours_by_a_bounded_step() {
     assert_admitted(&mut follower(), 2, 3 + LEAP, ballot(at(9, 9)));
 }
 
+#[test]
+fn node_that_missed_the_admission_of_its_leader_catches_up_with_a_high_term() {
+    const TERM: u64 = 3 << 20;
+    let mut member = follower();
+    member.receive(9, TERM, ballot(at(9, 9)));
+    assert_eq!(member.term(), 3, "only a leader is believed");
+    (0..3).for_each(|_| member.receive(9, TERM, heartbeat(2)));
+    assert_eq!(member.term(), TERM);
+}
+
 /// Otherwise a member whose term was pushed far ahead and the other members would drop each other's messages.
 #[test]
 fn members_catch_up_with_a_term_that_was_pushed_far_ahead() {

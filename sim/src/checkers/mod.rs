@@ -794,7 +794,10 @@ impl Checkers {
             return;
         }
         let version = cluster.rules().map_or(1, |rules| rules.version);
-        if let Err(error) = app.machine_of(app.releases()).restore_as(version, state) {
+        let mut machine = app.machine_of(app.releases());
+        // A state on disk restores a snapshot only after a node has asked for it.
+        let _ = machine.stored();
+        if let Err(error) = machine.restore_as(version, state) {
             self.broken(
                 Rule::Stored,
                 format!("node {node} saves a snapshot that cannot be restored: {error}"),

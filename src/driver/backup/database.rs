@@ -5,8 +5,7 @@ use std::io;
 use bytes::Bytes;
 
 use super::BackupError;
-use crate::ledger::ClusterState;
-use crate::node::{Durable, StartError};
+use crate::node::Durable;
 use crate::state_machine::stored::Replica;
 use crate::state_machine::{DatabaseError, StateMachine};
 
@@ -31,11 +30,8 @@ pub(super) fn open(
     let Some((replica, machine)) = found else {
         return if durable.refers_to_database() { Err(BackupError::NeedsDatabase) } else { Ok(None) };
     };
-    let snapshot = durable.snapshot.as_ref().ok_or(StartError::NoMember)?;
-    let (cluster_state, state) = ClusterState::restore(&snapshot.state).map_err(StartError::from)?;
-    machine.restore_as(cluster_state.version(), state).map_err(StartError::from)?;
-    let last = durable.entries.last().map_or(snapshot.at, |entry| entry.at);
-    match replica.gap(last.index).map_err(DatabaseError::Failed)? {
+    let last = durable.restore_snapshot(machine)?;
+    match replica.gap(last).map_err(DatabaseError::Failed)? {
         Some(gap) => Err(DatabaseError::Gap(gap).into()),
         None => Ok(Some(replica)),
     }

@@ -7,7 +7,10 @@ use core::time::Duration;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
-use redb::{Durability, ReadTransaction, ReadableDatabase as _, TableDefinition, WriteTransaction};
+use redb::{
+    Durability, ReadTransaction, ReadableDatabase as _, StorageBackend as _, TableDefinition,
+    WriteTransaction,
+};
 use rivven_cluster::state_machine::{
     Context, Database, DatabaseResult, JournalChange, QueryContext, Rules, StateMachine, View,
 };
@@ -25,6 +28,7 @@ const ROW_BYTES: usize = 16;
 pub(super) struct LedgerOnDisk<const RELEASE: u16> {
     open: Option<WriteTransaction>,
     database: redb::Database,
+    disk: Device,
     /// The state with the open transaction; `None` until it is read from the rows.
     ledger: Option<Typed<Ledger<RELEASE>>>,
     /// The version under which that state has changed, if it differs from the rows.
@@ -33,8 +37,8 @@ pub(super) struct LedgerOnDisk<const RELEASE: u16> {
 
 impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
     pub(super) fn open(disk: Device) -> DatabaseResult<Self> {
-        let database = redb::Builder::new().create_with_backend(disk)?;
-        let mut ledger = LedgerOnDisk { open: None, database, ledger: None, changed: None };
+        let database = redb::Builder::new().create_with_backend(disk.clone())?;
+        let mut ledger = LedgerOnDisk { open: None, database, disk, ledger: None, changed: None };
         ledger.transaction()?.open_table(ROWS)?;
         ledger.commit(&[], false)?;
         Ok(ledger)
@@ -56,6 +60,8 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
         context: &Context,
         change: impl FnOnce(&mut Typed<Ledger<RELEASE>>) -> T,
     ) -> DatabaseResult<T> {
+        // A call on a large database misses the cache, so it can fail on one node only.
+        self.disk.read(0, &mut [0])?;
         self.changed = Some(context.version);
         let ledger = self.ledger()?;
         let result = change(ledger);
