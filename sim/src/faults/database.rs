@@ -42,12 +42,12 @@ pub fn add_database(
     let journal_bytes = *pick(stream, &[0, 0, 2000, 1 << 30]);
     shape.on_disk = Some(OnDisk { journal_bytes, transfer_rate: *pick(stream, &[20_000, 1 << 30]) });
     shape.offloads = true;
-    if stream.chance(1, 2) {
+    if stream.chance(2, 3) {
         // A copy of the ledger then takes several pieces.
         shape.snapshot_part_bytes = shape.snapshot_part_bytes.min(100);
     }
     shape.set_knob(Knob::BatchBytes, *pick(stream, &[1, 200, 60_000]));
-    shape.set_knob(Knob::UnsyncedBytes, *pick(stream, &[1, 500, 60_000]));
+    shape.set_knob(Knob::UnsyncedBytes, *pick(stream, &[1, 1, 500, 60_000]));
     let is_plain = matches!(kind, Kind::Short | Kind::Long | Kind::Redb)
         && faults.iter().all(|window| {
             !window.fault.kind().is_operation() || window.fault.kind() == FaultKind::SlowMachine

@@ -1,6 +1,7 @@
 //! The faults of a state on disk in the pure world.
 
 use rivven_cluster::id::LogIndex;
+use rivven_cluster::node::{Message, SnapshotMessage};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use rivven_cluster::state_machine::{Context, StateMachine};
 
@@ -46,14 +47,15 @@ impl<A: Application> World<A> {
         self.start_within(node, 10, 300);
     }
 
-    /// Cuts the power during one transfer in three, while there are faults.
-    pub(super) fn interrupt_transfer(&mut self, node: u64) {
+    /// Cuts the power after one request for a piece of the state in four, while there are faults.
+    pub(super) fn interrupt_transfer(&mut self, node: u64, message: &Message) {
+        let Message::Transfer(SnapshotMessage::Part { parcel, .. }) = message else { return };
+        // The messages about a state on disk are at index 0, and have their kind as the length.
+        let is_request = (parcel.at.index.value(), parcel.length) == (0, 1);
         let has_faults =
             !self.scenario.faults.is_empty() && self.now < self.scenario.shape.faults_until * MILLISECOND;
-        let stream = self.choices.stream(Draw::Disk, node);
-        if has_faults && stream.chance(1, 3) {
-            let most = 1 << stream.between(4, 9);
-            let (at, process) = (self.now + stream.below(most) * MILLISECOND, self.host(node).started);
+        if is_request && has_faults && self.choices.stream(Draw::Disk, node).chance(1, 4) {
+            let (at, process) = (self.now + self.pause(node, 0, 3), self.host(node).started);
             self.queue.push(at, Event::Outage { node, process });
         }
     }

@@ -144,7 +144,10 @@ impl<A: Application> World<A> {
                 }
                 self.save(node, &snapshot);
             }
-            Output::Send { to, message } => undelivered.extend(self.send(node, &to, message)),
+            Output::Send { to, message } => {
+                self.interrupt_transfer(node, &message);
+                undelivered.extend(self.send(node, &to, message));
+            }
             Output::Reply { id, reply } => self.replies(node, id, reply),
             Output::Dial(name) => self.plan_dial(node, Address::of(&name)),
             Output::HangUp(name) => self.hang_up(node, Address::of(&name)),
@@ -157,7 +160,6 @@ impl<A: Application> World<A> {
             Output::Event(NodeEvent::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) => {
                 self.count_kind(FaultKind::Clone);
             }
-            Output::Event(NodeEvent::FetchingState(_)) => self.interrupt_transfer(node),
             Output::Event(NodeEvent::SnapshotUnreadable { .. }) => {
                 self.count_effect(node, FaultKind::FailingRestore)
             }
