@@ -7,7 +7,7 @@ use core::ops::RangeInclusive;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
-use rivven_cluster::id::LogIndex;
+use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::node::{Event, Input, Message, Output, Peer, SnapshotMessage};
 use rivven_cluster::raft::{self, Body, Content};
 
@@ -100,6 +100,9 @@ impl Compaction {
                 *transfer = (parcel.at.index, transfer.1.filter(|_| transfer.0 == parcel.at.index));
             }
             Output::Event(Event::Standing(_)) => log.transfers.clear(),
+            Output::Event(Event::Membership(members)) => {
+                log.transfers.retain(|node, _| NodeId::new(*node).is_some_and(|node| members.contains(node)));
+            }
             _ => {}
         }
     }

@@ -1,6 +1,7 @@
 //! (Ours) Passes the steps of a node to the checkers that judge a bug at its cause, before a client can notice it.
 
 use rivven_cluster::id::Term;
+use rivven_cluster::machine::Machine as _;
 use rivven_cluster::node::{Message, Node, Output, Peer};
 use rivven_cluster::raft::{Body, Role};
 use rivven_cluster::state_machine::StateMachine;
@@ -78,6 +79,7 @@ impl Checkers {
             },
         ];
         verdicts.into_iter().for_each(|verdict| self.note(verdict));
-        self.links.ended(node, machine.indexes().map(|indexes| indexes.applied).unwrap_or_default());
+        let applied = machine.indexes().map(|indexes| indexes.applied).unwrap_or_default();
+        self.links.ended(node, applied, machine.deadline().is_some_and(|due| due <= local));
     }
 }

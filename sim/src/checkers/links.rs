@@ -136,11 +136,12 @@ impl Links {
         }
     }
 
-    /// Records that a step of `node` has ended, with this applied index.
-    pub fn ended(&mut self, node: u64, applied: LogIndex) {
+    /// Records that a step of `node` has ended, with this applied index. If it `has_more`, answers may still be queued.
+    pub fn ended(&mut self, node: u64, applied: LogIndex, has_more: bool) {
         let known = self.nodes.entry(node).or_default();
-        known.has_news = core::mem::replace(&mut known.applied, applied) != applied;
+        let has_applied = core::mem::replace(&mut known.applied, applied) != applied;
+        known.has_news = has_applied || (has_more && known.has_news);
         known.requests.clear();
-        known.arrived.clear();
+        known.arrived.retain(|_| has_more);
     }
 }

@@ -141,7 +141,10 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
             "release {RELEASE} applies a command of version {}",
             context.version
         );
-        self.alarms.note_command(context);
+        // A scribble on one node must leave no trace that the next one does not remove.
+        if !matches!(command, Command::Scribble(_)) {
+            self.alarms.note_command(context);
+        }
         match command {
             Command::Alarm(millis) => {
                 self.alarms.set(context, Duration::from_millis(millis));

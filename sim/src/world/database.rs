@@ -25,12 +25,14 @@ pub(super) struct DatabaseDisk {
     is_used: bool,
     /// Whether a fault explains an error of the database since it was opened.
     pub(super) may_fail: bool,
+    /// Whether a sync may have failed, after which the page cache can hide that the disk lacks some pages.
+    may_be_corrupt: bool,
     /// Whether it may still hold the database of another cluster.
     pub(super) may_be_foreign: bool,
 }
 
 impl DatabaseDisk {
-    /// Opens the state machine of a release. A new database is created atomically.
+    /// Opens the state machine of a release. A new database is created atomically, and an operator deletes a corrupt one.
     pub(super) fn open<A: Application>(&mut self, app: &A, release: u16) -> Result<A::Machine, String> {
         let faults = self.device.disk_faults();
         self.may_fail = faults.is_full || faults.is_unreadable || faults.fails_next_sync;
@@ -38,7 +40,8 @@ impl DatabaseDisk {
         let machine = app.machine_on(release, self.device.attach()).map_err(|error| error.to_string());
         self.is_used |= machine.as_ref().is_ok_and(|machine| machine.stored().is_some());
         self.settle();
-        if is_new && machine.is_err() {
+        if machine.is_err() && (is_new || (self.may_be_corrupt && !self.may_fail)) {
+            self.may_fail |= self.may_be_corrupt;
             self.replace(Content::default());
         }
         machine
@@ -58,6 +61,7 @@ impl DatabaseDisk {
     /// Sets the faults that the disk reports. What it does silently is for the database to detect, not for the node.
     pub(super) fn set_faults(&mut self, faults: DiskFaults) {
         self.may_fail |= faults.is_full || faults.is_unreadable || faults.fails_next_sync;
+        self.may_be_corrupt |= faults.fails_next_sync;
         self.device.set_disk_faults(DiskFaults { misdirects_by: None, ..faults });
     }
 

@@ -219,6 +219,17 @@ fn pure_seed_7691_keeps_liveness() {
     );
 }
 
+/// A follower that had failed to restore a snapshot tried again without a pause, because the next copy had arrived in the
+/// meantime.
+///
+/// Detected by `efficiency`.
+#[test]
+fn pure_seed_2720_keeps_efficiency() {
+    passes(
+        r#"{"format":1,"seed":2720,"world":"pure","shape":{"nodes":4,"newcomers":0,"replace_after":4000,"gossip_period":1000,"beat_interval":100,"relieve_after":0,"upgrade_at":2500,"downgrade_at":7126,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"program":"ledger","offloads":true,"sets_alarms":true,"old_level":1,"stall_micros":30000,"link_kbits":2000,"retained_bytes":2000,"snapshot_bytes":20000,"clients":4,"election_min":223,"election_max":379,"heartbeat":30,"proposals_max":8,"append_bytes_max":524288,"appends_in_flight_max":128,"snapshot_entries":30,"retained_entries":0,"snapshot_part_bytes":262144,"think":[10,110],"patience":2196,"shared_keys":2,"value_bytes_max":1000,"message_micros":[1000,4000],"write_micros":[50,20050],"slow_write_in":32,"slow_write":100,"store":"segments","faults_until":7939,"quorum_until":21715,"work_until":33295,"ends":48295,"ends_early":true},"faults":[{"id":2000,"begins":939,"ends":2439,"fault":{"restart":{"node":4}}},{"id":2001,"begins":939,"ends":5939,"fault":{"failing-restore":{"node":4}}}]}"#,
+    );
+}
+
 /// The table in the guide says what the simulator has found. After a change of this file, run this once with `UPDATE=1`.
 #[test]
 fn guide_lists_every_regression_seed() {

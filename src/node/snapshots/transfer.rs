@@ -340,6 +340,11 @@ impl Transfers {
         if snapshots.task.is_some() {
             return None;
         }
+        // It has arrived while the one before was being restored.
+        if snapshots.refuses(cx.now) {
+            self.discard_incoming(cx);
+            return None;
+        }
         let (from, parcel) = (*from, parcel.clone());
         if let Err(refusal) = admit_parcel(cx, join, snapshots, from, &parcel) {
             if refusal == Refusal::SnapshotBehind {

@@ -99,6 +99,9 @@ impl<A: Application> World<A> {
 
     fn cannot_open_database(&mut self, node: u64, error: &str) {
         self.database_has_failed(node, error);
+        if self.host(node).disk.database.image().is_empty() {
+            self.checkers.database_changed(self.roster.id(node));
+        }
         self.end_process(node, Cut::Killed);
         self.start_within(node, 300, 700);
     }

@@ -231,8 +231,11 @@ fn open_machine<A: Application>(
 ) -> Result<Recorded<A::Machine>, Exit> {
     let database = &mut lock(&hardware.disk).database;
     let opened = database.open(&shared.app, release);
-    let machine = opened.map_err(if database.may_fail { Exit::Failed } else { Exit::Refused })?;
     let (node, mut checkers) = (lock(&shared.roster).id(host), lock(&shared.checkers));
+    if opened.is_err() && database.image().is_empty() {
+        checkers.database_changed(node);
+    }
+    let machine = opened.map_err(if database.may_fail { Exit::Failed } else { Exit::Refused })?;
     // The survivor of a forced recovery has yet to repeat its calls.
     if let Some(found) = Contents::of(&machine).filter(|_| !checkers.has_gone_on_alone()) {
         checkers.found_database(&shared.app, node, &found);
