@@ -106,6 +106,10 @@ number! {
     ProducerId
 }
 number! {
+    /// Random ID of a cluster, which it gets at feature level 5. A restore and a forced recovery keep it.
+    ClusterId
+}
+number! {
     /// ID of a disk read, unique until the node restarts.
     ReadId
 }

@@ -64,6 +64,10 @@ pub enum Knob {
     BatchBytes,
     /// Bytes that are committed to a state on disk between two syncs.
     UnsyncedBytes,
+    /// Bytes in flight between a node and a follower or a client.
+    WindowBytes,
+    /// Questions in one exchange between a client and a node, and answers in its reply.
+    ExchangeQuestions,
 }
 
 impl Knob {

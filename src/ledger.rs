@@ -4,11 +4,11 @@
 //! state machine. A snapshot contains the cluster state, followed by the state of the state machine:
 //!
 //! ```text
-//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ state machine
+//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ [cluster ID] │ state machine
 //! ```
 //!
 //! The active [name and version](crate::state_machine::RulesInForce) of the state machine are present once the log has
-//! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any.
+//! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any or has an ID.
 
 mod effect;
 mod rehearsal;
@@ -20,8 +20,9 @@ pub(crate) use self::effect::Effect;
 pub(crate) use self::rehearsal::Rehearsal;
 use crate::directory::Directory;
 use crate::enrollment::Enrollment;
-use crate::id::{LogIndex, NodeId, PeerName};
+use crate::id::{ClusterId, LogIndex, NodeId, PeerName};
 use crate::partition::metadata::{Command, Metadata, Refusal, Shared};
+use crate::partition::replicas::exchange::EXCHANGES;
 use crate::raft::{Change, Entry, Position};
 use crate::session::{
     Applied, Call, ClusterTime, LEASES, Note, Sessions, commands_only, time_of_cluster_entry,
@@ -49,6 +50,7 @@ pub struct ClusterState {
     /// Active name and version of the state machine, once the log has recorded them.
     rules: Option<RulesInForce>,
     enrollment: Enrollment,
+    id: Option<ClusterId>,
 }
 
 impl ClusterState {
@@ -80,6 +82,12 @@ impl ClusterState {
     #[must_use]
     pub fn rules(&self) -> Option<&RulesInForce> {
         self.rules.as_ref()
+    }
+
+    /// Returns the ID of the cluster, or `None` below feature level 5.
+    #[must_use]
+    pub fn id(&self) -> Option<ClusterId> {
+        self.id
     }
 
     pub(crate) fn session_table(&self) -> &Sessions {
@@ -152,6 +160,9 @@ impl ClusterState {
         if let Applied::Listed(node, listing) = &applied {
             self.directory.list(*node, listing.clone());
         }
+        if self.id.is_none() && self.metadata.feature_level() >= EXCHANGES {
+            self.id = Some(id_of(&self.metadata));
+        }
         applied
     }
 
@@ -197,7 +208,7 @@ impl ClusterState {
     #[must_use]
     pub fn snapshot(&self, state: &[u8]) -> Bytes {
         let rules = self.rules.as_ref();
-        write(rules, &self.sessions, &self.directory, &self.metadata, &self.enrollment, |bytes| {
+        write(rules, &self.sessions, &self.directory, &self.metadata, (&self.enrollment, self.id), |bytes| {
             bytes.extend_from_slice(state)
         })
     }
@@ -207,10 +218,10 @@ impl ClusterState {
     pub(crate) fn snapshot_later(&self) -> impl FnOnce(Frozen) -> Bytes + Send + 'static + use<> {
         let (sessions, directory, rules) =
             (self.sessions.clone(), self.directory.clone(), self.rules.clone());
-        let (metadata, enrollment) = (self.metadata.share(), self.enrollment.clone());
+        let (metadata, enrollment, id) = (self.metadata.share(), self.enrollment.clone(), self.id);
         move |state| {
             let metadata = metadata.into_writable();
-            write(rules.as_ref(), &sessions, &directory, &metadata, &enrollment, |bytes| {
+            write(rules.as_ref(), &sessions, &directory, &metadata, (&enrollment, id), |bytes| {
                 state.append_to(bytes)
             })
         }
@@ -226,9 +237,12 @@ impl ClusterState {
         let wrong = |error: codec::CodecError| RestoreError(error.to_string());
         let ((table, directory, metadata), used) = codec::decode_borrowed_prefix(ledger).map_err(wrong)?;
         let rest = Some(&ledger[used..]).filter(|rest| !rest.is_empty());
-        let enrollment = rest.map(codec::decode_state).transpose().map_err(wrong)?.unwrap_or_default();
+        let (enrollment, length) =
+            rest.map(codec::decode_prefix).transpose().map_err(wrong)?.unwrap_or_default();
+        let rest = Some(&ledger[used + length..]).filter(|rest| !rest.is_empty());
+        let id = rest.map(codec::decode).transpose().map_err(wrong)?;
         Ok((
-            ClusterState { sessions: Sessions::of_table(table), directory, metadata, rules, enrollment },
+            ClusterState { sessions: Sessions::of_table(table), directory, metadata, rules, enrollment, id },
             state,
         ))
     }
@@ -260,6 +274,14 @@ fn parts_of(snapshot: &[u8]) -> Result<Parts<'_>, RestoreError> {
     }
     let (rules, used) = codec::decode_prefix(ledger).map_err(|error| RestoreError(error.to_string()))?;
     Ok((Some(rules), &ledger[used..], state))
+}
+
+/// Derives the ID of a cluster from the tokens of its nodes, which they have drawn at random.
+///
+/// It has 48 bits, so that every JSON parser keeps it exactly in a position.
+fn id_of(metadata: &Metadata) -> ClusterId {
+    let tokens: Vec<_> = metadata.nodes().map(|(_, record)| record.token).collect();
+    ClusterId::new(xxhash_rust::xxh3::xxh3_64(&codec::encode(&tokens)) >> 16)
 }
 
 fn version_of(rules: Option<&RulesInForce>) -> u16 {
@@ -306,7 +328,7 @@ fn write(
     sessions: &Sessions,
     directory: &Directory,
     metadata: &impl Serialize,
-    enrollment: &Enrollment,
+    (enrollment, id): (&Enrollment, Option<ClusterId>),
     append_state: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
     let mut bytes = vec![0; LENGTH_BYTES];
@@ -314,9 +336,10 @@ fn write(
         codec::encode_into(rules, &mut bytes);
     }
     codec::encode_into(&(sessions.table(), directory, metadata), &mut bytes);
-    if *enrollment != Enrollment::default() {
+    if *enrollment != Enrollment::default() || id.is_some() {
         codec::encode_into(enrollment, &mut bytes);
     }
+    id.iter().for_each(|id| codec::encode_into(id, &mut bytes));
     let length = u64::try_from(bytes.len() - LENGTH_BYTES).unwrap_or(u64::MAX);
     let length = if rules.is_some() { length | HAS_RULES } else { length };
     bytes[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());

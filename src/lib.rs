@@ -79,6 +79,7 @@ pub mod config;
 #[cfg(feature = "driver-core")]
 pub mod driver;
 mod enrollment;
+mod flow;
 pub mod guide;
 pub mod id;
 pub mod kv;

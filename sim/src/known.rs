@@ -27,18 +27,6 @@ pub const ALL: &[KnownFailure] = &[
         words: "for a record next to state of Raft",
     },
     KnownFailure {
-        name: "copies-behind-copies",
-        cause: "each late or repeated rejection or fetch makes a leader send its entries or records again, behind the copies that still wait on a slow link",
-        rule: Rule::Efficiency,
-        words: " while messages are out of order",
-    },
-    KnownFailure {
-        name: "fetches-behind-fetches",
-        cause: "a consumer with a backlog repeats a fetch whose answer still waits on a slow link",
-        rule: Rule::Efficiency,
-        words: " to the clients, ",
-    },
-    KnownFailure {
         name: "move-stalls-at-damage",
         cause: "a move never ends while its leader has a damaged batch and may not be rebuilt, because no batch is repaired in place",
         rule: Rule::Liveness,

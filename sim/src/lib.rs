@@ -41,6 +41,7 @@ pub mod flight;
 pub mod groups;
 pub mod guide;
 pub mod known;
+pub mod links;
 pub mod load;
 pub mod observe;
 pub mod protocol;

@@ -55,6 +55,8 @@ enum Command {
     Groups(cli::parts::Arguments),
     /// Test the latency bounds of three nodes under load.
     Load(cli::parts::Arguments),
+    /// Test throughput and overhead of records on slow and long links.
+    Links(cli::parts::Arguments),
     /// Test rolling upgrades from earlier releases (needs the full git history).
     Releases(cli::releases::Arguments),
     /// Try every order of a few events, with three replicas or three SWIM members.
@@ -85,6 +87,7 @@ fn main() -> ExitCode {
         Some(Command::Replicas(arguments)) => cli::replicas::run(&arguments),
         Some(Command::Stores(arguments)) => cli::parts::stores(&arguments),
         Some(Command::Load(arguments)) => cli::parts::load(&arguments),
+        Some(Command::Links(arguments)) => cli::parts::links(&arguments),
         Some(Command::Groups(arguments)) => cli::parts::groups(&arguments),
         Some(Command::Releases(arguments)) => cli::releases::run(&arguments),
         Some(Command::Explore(arguments)) => cli::explore::run(&arguments),

@@ -25,6 +25,7 @@
 //! A member has at most one transaction in flight. If its outcome is unknown, the driver drops the machine and the
 //! session, and rejoins. The stored positions then show whether it was applied.
 
+mod deliveries;
 mod keys;
 mod share;
 
@@ -33,11 +34,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use self::deliveries::Deliveries;
 use self::share::{Share, share};
 use super::outcome::ClientError;
 use super::position::RecordPosition;
 use super::reader::Consumed;
-use crate::id::LogIndex;
+use crate::id::{LogIndex, Offset};
 use crate::knobs::Knob;
 use crate::kv::{
     Changes, Entry, OPERATIONS_MAX, Operation, Outcome, Page, Range, Scan, Test, Transacted, Transaction,
@@ -177,13 +179,12 @@ pub struct Group {
     owned: BTreeMap<u32, Owned>,
     /// Revoked partitions, each with the deadline for the application to finish its records.
     revoked: BTreeMap<u32, Instant>,
-    /// Records that wait for the application; at most one batch per partition.
-    ready: VecDeque<GroupRecords>,
-    /// Position after the records that the application has taken.
-    in_work: Option<RecordPosition>,
+    deliveries: Deliveries,
     /// Positions after processed records that are not committed yet. They are committed at `commit_at`.
     finished: BTreeMap<u32, RecordPosition>,
     commit_at: Instant,
+    /// Whether the transaction in flight has such positions.
+    is_storing: bool,
     /// Partition at which a commit continues that needs several transactions.
     commit_from: u32,
     /// Commit that the application waits for, with the position after its records.
@@ -245,10 +246,10 @@ impl Group {
             share: None,
             owned: BTreeMap::new(),
             revoked: BTreeMap::new(),
-            ready: VecDeque::new(),
-            in_work: None,
+            deliveries: Deliveries::default(),
             finished: BTreeMap::new(),
             commit_at: now,
+            is_storing: false,
             commit_from: 0,
             ordered: None,
             is_leaving: false,
@@ -263,19 +264,65 @@ impl Group {
     ///
     /// Poll the machine afterwards.
     pub fn take(&mut self) -> Option<GroupRecords> {
-        if self.in_work.is_some() || self.is_committing() {
+        self.take_at_most(usize::MAX)
+    }
+
+    /// Works as [`take`](Self::take) for a limited number of records.
+    ///
+    /// After [`finish_before`](Self::finish_before) or [`commit_before`](Self::commit_before), it first returns the records that
+    /// were left unfinished.
+    pub fn take_at_most(&mut self, records: usize) -> Option<GroupRecords> {
+        if self.is_committing() {
             return None;
         }
-        let next = self.ready.pop_front()?;
-        self.in_work = Some(next.position.clone());
-        self.outputs.push_back(GroupOutput::Continue(next.position.partition().number));
+        let is_wanted = |number| !self.is_leaving && !self.revoked.contains_key(&number);
+        let (next, continues) = self.deliveries.take(records, is_wanted)?;
+        self.outputs.extend(continues.then_some(GroupOutput::Continue(next.position.partition().number)));
         Some(next)
+    }
+
+    /// Marks the taken records before `offset` as processed. Poll the machine afterwards.
+    pub fn finish_before(&mut self, now: Instant, offset: Offset) {
+        self.now = now;
+        if let Some(position) = self.deliveries.split_at(offset).filter(|it| self.deliveries.drop_before(it))
+        {
+            self.finish(position);
+        }
+        self.handle_timeout(now);
+    }
+
+    /// Works as [`GroupInput::Commit`] for the taken records before `offset`. Poll the machine afterwards.
+    pub fn commit_before(&mut self, now: Instant, offset: Offset, changes: Transaction) {
+        self.ordered = Some((changes, self.deliveries.split_at(offset)));
+        self.handle_timeout(now);
+    }
+
+    /// Returns whether the application has finished or committed the taken records in parts.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.deliveries.is_partial()
+    }
+
+    /// Returns whether the member still reads the partition under which it has received this token.
+    #[must_use]
+    pub fn reads(&self, number: u32, token: LogIndex) -> bool {
+        let is_owned = self.owned.get(&number).is_some_and(|owned| owned.token == token);
+        is_owned
+            && !self.revoked.contains_key(&number)
+            && !self.is_leaving
+            && !matches!(self.step, Step::Ended)
+    }
+
+    /// Returns whether records were processed whose commit is not confirmed.
+    #[must_use]
+    pub fn has_uncommitted(&self) -> bool {
+        self.is_storing || !self.finished.is_empty()
     }
 
     /// Returns whether the application has taken unfinished records of a partition that the member still owns.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        self.in_work.is_some()
+        self.deliveries.in_work().is_some()
     }
 
     /// Returns whether a [`GroupInput::Commit`] is in progress. Do not pass another one while it is.
@@ -288,6 +335,8 @@ impl Group {
     #[must_use]
     pub fn is_at_end(&self) -> bool {
         self.share.as_ref().is_some_and(|share| share.count == self.owned.len())
+            && !self.is_leaving
+            && !self.deliveries.has_ready()
             && self.owned.values().all(|owned| owned.is_at_end)
     }
 
@@ -314,16 +363,18 @@ impl Group {
                 let owned = self.owned.get_mut(&number).filter(|owned| owned.token == read.token);
                 if let Some(owned) = owned.filter(|_| !self.revoked.contains_key(&number)) {
                     owned.is_at_end = read.records.is_empty();
-                    self.ready.extend((!owned.is_at_end).then_some(read));
+                    if !owned.is_at_end && !self.is_leaving {
+                        self.deliveries.push(read);
+                    }
                 }
             }
             GroupInput::Finished => {
-                self.in_work.take().into_iter().for_each(|position| self.finish(position))
+                self.deliveries.finish().into_iter().for_each(|position| self.finish(position))
             }
-            GroupInput::Commit(changes) => self.ordered = Some((changes, self.in_work.clone())),
+            GroupInput::Commit(changes) => self.ordered = Some((changes, self.deliveries.in_work().cloned())),
             GroupInput::Leave => {
                 self.is_leaving = true;
-                self.ready.clear();
+                self.deliveries.retain(|_| false);
             }
         }
         Ok(())
@@ -398,6 +449,7 @@ impl Group {
         if !done.is_met && !matches!(&done.outcomes[..], [Outcome::Scanned(own)] if !own.entries.is_empty()) {
             return Err(ClientError::LeaseLost);
         }
+        self.is_storing = false;
         match core::mem::replace(&mut self.step, Step::Idle) {
             Step::Taking(taken) if done.is_met => {
                 self.share = None;
@@ -407,10 +459,13 @@ impl Group {
                 }
             }
             Step::Committing(operations, positions) => {
-                if done.is_met {
-                    positions
-                        .iter()
-                        .for_each(|position| drop(self.finished.remove(&position.partition().number)));
+                for position in positions.iter().filter(|_| done.is_met) {
+                    let number = position.partition().number;
+                    // The application may have finished further records meanwhile, if it has cancelled its call.
+                    self.finished
+                        .extract_if(number..=number, |_, it| it.offset() <= position.offset())
+                        .for_each(drop);
+                    self.deliveries.drop_before(position);
                 }
                 done.outcomes.truncate(if done.is_met { operations } else { 0 });
                 self.outputs.push_back(GroupOutput::Committed(done));
@@ -443,7 +498,7 @@ impl Group {
                     self.now + self.settings.hand_over_within
                 });
             }
-            self.ready.retain(|read| !self.revoked.contains_key(&read.position.partition().number));
+            self.deliveries.retain(|number| !self.revoked.contains_key(&number));
             self.share = Some(share);
         }
         Ok(self.share.get_or_insert_default())
@@ -464,7 +519,7 @@ impl Group {
         }
         self.watch = Watch::Waiting;
         let free: Vec<u32> = self.plan()?.free.iter().take(positions_max()).copied().collect();
-        let busy = self.in_work.as_ref().map(|position| position.partition().number);
+        let busy = self.deliveries.busy();
         let done =
             self.revoked.iter().filter(|(number, until)| Some(**number) != busy || **until <= self.now);
         let done: Vec<u32> = done.take(positions_max()).map(|(number, _)| *number).collect();
@@ -507,6 +562,7 @@ impl Group {
             Some((last, _)) => self.commit_from = last + 1,
             None => (self.commit_from, self.commit_at) = (0, self.now + self.settings.commit_interval),
         }
+        self.is_storing = !due.is_empty();
         let then = due.iter().map(|(_, position)| self.keys.store(position)).collect();
         self.transact(Transaction { then, ..Transaction::new() }, Step::Writing);
     }
@@ -516,10 +572,10 @@ impl Group {
         for number in numbers {
             self.owned.remove(number);
             self.revoked.remove(number);
-            self.in_work.take_if(|position| position.partition().number == *number);
+            self.deliveries.give_up(*number);
             transaction.then.extend(self.finished.remove(number).map(|position| self.keys.store(&position)));
         }
-        self.share = None;
+        (self.share, self.is_storing) = (None, !transaction.then.is_empty());
         self.transact(transaction.then(self.announce([])), Step::Writing);
     }
 
@@ -546,8 +602,7 @@ impl Group {
     }
 
     fn end(&mut self, result: Result<(), ClientError>) {
-        (self.step, self.in_work, self.share) = (Step::Ended, None, None);
-        self.ready.clear();
+        (self.step, self.deliveries, self.share) = (Step::Ended, Deliveries::default(), None);
         self.outputs.push_back(GroupOutput::Ended(result));
     }
 }

@@ -25,6 +25,8 @@
 //! transport.
 
 mod call;
+#[cfg(feature = "quic-core")]
+mod channel;
 mod group;
 mod holding;
 mod lease;
@@ -66,6 +68,8 @@ pub use self::{
 };
 
 #[cfg(feature = "quic-core")]
+pub(crate) use self::channel::{Channel, Outcome};
+#[cfg(feature = "quic-core")]
 pub(crate) use self::outcome::{check_length, decode};
 #[cfg(feature = "quic-core")]
 pub(crate) use self::place::{is_place, shares};
@@ -74,9 +78,9 @@ pub(crate) use self::place::{is_place, shares};
 #[doc(inline)]
 pub use crate::quic::{
     Client, ClientConfig, ClientSession, ConsumeFailure, Consumer, Followed, GroupConsumer, GroupEvent,
-    GroupFailure, GroupPositions, Lease, LockGuard, LockPlace, MetadataEvent, NewTopic, Offsets, Ordered,
-    PartitionManager, PartitionSettings, ProduceFailure, Producer, ProducerSettings, Recorded, Route,
-    RouteBy, TokenError, TopicChanges, TypedClient, Watch, Written,
+    GroupFailure, GroupOptions, GroupPositions, Lease, LockGuard, LockPlace, MetadataEvent, NewTopic,
+    Offsets, Ordered, PartitionManager, PartitionSettings, ProduceFailure, Producer, ProducerSettings,
+    Recorded, Route, RouteBy, TokenError, TopicChanges, TypedClient, Watch, Written,
 };
 
 #[cfg(feature = "quic-core")]

@@ -17,7 +17,7 @@ use crate::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestE
 use crate::time::Instant;
 use crate::wire::REQUEST_BYTES_MAX;
 
-/// Time limit for one attempt, in addition to the time that the node is asked to wait.
+/// Time after which an attempt is late, in addition to the time that the node is asked to wait.
 const ATTEMPT: Duration = Duration::from_secs(3);
 /// Minimum time left for a retry. With less, the answer would arrive too late, and a batch that every leader has
 /// rejected would be reported as possibly written.
@@ -45,6 +45,7 @@ pub enum Unanswered {
 #[derive(Clone, Debug)]
 pub struct PartitionCall {
     attempts: Attempts,
+    is_write: bool,
     /// Time that the node may hold the request while it has no records to return.
     waits: Duration,
     /// Time during which the request may be sent again once a node may have carried it out.
@@ -68,11 +69,23 @@ impl PartitionCall {
             PartitionRequest::Consume(consume) => (true, consume.wait, Duration::MAX),
             PartitionRequest::Offsets => (true, Duration::ZERO, Duration::MAX),
         };
-        let attempts = Attempts::new(may_repeat);
-        PartitionCall { attempts, waits, repeats_for, until, least: Duration::ZERO, began: Instant::ORIGIN }
+        let (attempts, is_write) =
+            (Attempts::new(may_repeat), matches!(request, PartitionRequest::Produce(_)));
+        PartitionCall {
+            attempts,
+            is_write,
+            waits,
+            repeats_for,
+            until,
+            least: Duration::ZERO,
+            began: Instant::ORIGIN,
+        }
     }
 
-    /// Starts an attempt, and returns its timeout.
+    /// Starts an attempt, and returns the time after which it is late.
+    ///
+    /// End a late attempt only if the leader has changed or the [deadline](Self::deadline) has passed. On a slow link, a retry
+    /// would wait behind it.
     ///
     /// # Errors
     ///
@@ -86,6 +99,17 @@ impl PartitionCall {
         }
         (self.least, self.began) = (LEAST, now);
         Ok(left.min(ATTEMPT + self.waits))
+    }
+
+    /// Returns the deadline of the request.
+    #[must_use]
+    pub fn deadline(&self) -> Instant {
+        self.until
+    }
+
+    /// Postpones the deadline of a read to `until`, unless it is later already.
+    pub fn extend(&mut self, until: Instant) {
+        self.until = self.until.max(until);
     }
 
     /// Handles an attempt that could not be routed, because the partition has no leader or does not exist.
@@ -144,7 +168,7 @@ impl PartitionCall {
             Unanswered::Failed(error) => error.to_string(),
             Unanswered::TooLate(_) | Unanswered::Unknown(_) => return unanswered,
         };
-        if self.attempts.may_have_happened { Unanswered::Unknown(why) } else { unanswered }
+        if self.attempts.may_have_happened && self.is_write { Unanswered::Unknown(why) } else { unanswered }
     }
 }
 
@@ -197,9 +221,9 @@ pub enum PartitionError {
         /// Settings that differ.
         difference: String,
     },
-    /// The topic was deleted and recreated. Offsets of the old topic do not apply to the new one.
+    /// The topic was deleted and recreated, or the position is of another cluster. Its offsets do not apply to this topic.
     #[error(
-        "topic {0:?} was deleted and created again; offsets of the old topic do not apply to the new one"
+        "topic {0:?} was deleted and created again, or this is another cluster; offsets of the old topic do not apply to the new one"
     )]
     TopicReplaced(String),
     /// The partition does not exist. Partitions are numbered from 0.

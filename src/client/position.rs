@@ -8,19 +8,22 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{LeaderEpoch, Offset, PartitionId};
+use crate::id::{ClusterId, LeaderEpoch, Offset, PartitionId};
 
 /// Maximum number of leader epochs in a position. The oldest one is forgotten.
 const EPOCHS_MAX: usize = 8;
+/// An offset that no log reaches, and that JSON keeps exactly when a cluster ID is added.
+const CLUSTER_BASE: u64 = 1 << 52;
 
 /// The position of a consumer in a partition.
 ///
-/// It contains the partition ID, the offset of the next record, and the last eight leader epochs that were read. With
-/// these, a consumer that resumes here detects a diverged log or a recreated topic. You can store the position in any
-/// serde format.
+/// It contains the IDs of the cluster and the partition, the offset of the next record, and the last eight leader epochs that
+/// were read. With these, a consumer that resumes here detects a diverged log, a recreated topic or another cluster. You can
+/// store the position in any serde format.
 ///
-/// A position does not identify its cluster. Delete stored positions when you replace a cluster.
+/// A position that was read below feature level 5 has no cluster ID, and gains one when a consumer has validated it.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(from = "Stored", into = "Stored")]
 pub struct RecordPosition {
     partition: PartitionId,
     offset: Offset,
@@ -28,6 +31,36 @@ pub struct RecordPosition {
     epochs: Vec<(LeaderEpoch, Offset)>,
     /// Leader epoch in which the consumer chose to skip all earlier records. `None` if nothing is known about them.
     begun_in: Option<LeaderEpoch>,
+    cluster: Option<ClusterId>,
+}
+
+/// The stored form of a position. Its fields are frozen, because a format without field names could not read older positions
+/// otherwise.
+///
+/// The cluster ID is a first epoch that begins beyond every log. Earlier releases ignore it.
+#[derive(Deserialize, Serialize)]
+#[serde(rename = "RecordPosition")]
+struct Stored {
+    partition: PartitionId,
+    offset: Offset,
+    epochs: Vec<(LeaderEpoch, Offset)>,
+    begun_in: Option<LeaderEpoch>,
+}
+
+impl From<RecordPosition> for Stored {
+    fn from(RecordPosition { partition, offset, epochs, begun_in, cluster }: RecordPosition) -> Stored {
+        let cluster = cluster.map(|id| (LeaderEpoch::default(), Offset::new(CLUSTER_BASE).plus(id.value())));
+        Stored { partition, offset, epochs: cluster.into_iter().chain(epochs).collect(), begun_in }
+    }
+}
+
+impl From<Stored> for RecordPosition {
+    fn from(Stored { partition, offset, mut epochs, begun_in }: Stored) -> RecordPosition {
+        let first = epochs.first().filter(|(epoch, _)| *epoch == LeaderEpoch::default());
+        let cluster = first.and_then(|(_, id)| id.value().checked_sub(CLUSTER_BASE)).map(ClusterId::new);
+        epochs.drain(..usize::from(cluster.is_some()));
+        RecordPosition { partition, offset, epochs, begun_in, cluster }
+    }
 }
 
 impl RecordPosition {
@@ -36,13 +69,19 @@ impl RecordPosition {
     /// It has no leader epochs, so it accepts any log of this partition that is long enough.
     #[must_use]
     pub fn new(partition: PartitionId, offset: Offset) -> RecordPosition {
-        RecordPosition { partition, offset, epochs: Vec::new(), begun_in: None }
+        RecordPosition { partition, offset, epochs: Vec::new(), begun_in: None, cluster: None }
     }
 
     /// Returns the ID of the partition, which changes if the topic is deleted and recreated.
     #[must_use]
     pub fn partition(&self) -> PartitionId {
         self.partition
+    }
+
+    /// Returns the ID of the cluster, if the position has one.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.cluster
     }
 
     /// Returns the offset of the next record.
@@ -63,6 +102,11 @@ impl RecordPosition {
     /// Creates the position of a consumer that leaves out what the leader of `epoch` has before `offset`.
     pub(super) fn begin(partition: PartitionId, offset: Offset, epoch: LeaderEpoch) -> RecordPosition {
         RecordPosition { begun_in: Some(epoch), ..RecordPosition::new(partition, offset) }
+    }
+
+    /// Ties the position to the cluster in which it was validated.
+    pub(super) fn bind(&mut self, cluster: Option<ClusterId>) {
+        self.cluster = cluster.or(self.cluster);
     }
 
     /// Returns whether nothing is known of the records before it.
@@ -115,7 +159,7 @@ pub enum Discontinuity {
         /// that far.
         from: Option<Offset>,
     },
-    /// The topic was deleted and created again.
+    /// The topic was deleted and created again, or the position belongs to another cluster.
     Replaced,
 }
 
@@ -137,7 +181,9 @@ impl fmt::Display for Discontinuity {
                     "the log has diverged: it was read up to offset {had}, but differs from an unknown offset on"
                 )
             }
-            Discontinuity::Replaced => f.write_str("the topic was deleted and created again"),
+            Discontinuity::Replaced => {
+                f.write_str("the topic was deleted and created again, or this is another cluster")
+            }
         }
     }
 }

@@ -11,12 +11,13 @@
 //!     └──── another record ───────────────────────────────────────────────────────┴─► Search ─► Discontinuity
 //! ```
 //!
-//! Differs from KIP-320: there is no request for the end of an epoch, so this works with nodes of every version.
+//! Differs from KIP-320: there is no request for the end of an epoch, so this works with nodes of every version. The probes need
+//! only the epoch of a record, which a node at feature level 5 reports even if the record is damaged.
 
 use core::time::Duration;
 
 use super::position::{Discontinuity, RecordPosition};
-use crate::id::{LeaderEpoch, Offset, PartitionId};
+use crate::id::{ClusterId, LeaderEpoch, Offset, PartitionId};
 use crate::partition::records::{self, Record, RecordsError};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
@@ -54,14 +55,19 @@ impl Consumed {
     /// Fails if a batch is corrupt.
     pub fn decode(batches: &[Batch], from: Offset) -> Result<Vec<Consumed>, RecordsError> {
         let mut all = Vec::new();
-        for batch in batches {
-            let time = Some(batch.time).filter(|time| *time != WallSeconds::UNKNOWN).unwrap_or_default();
-            let placed = records::decode(&batch.records, batch.count)?.into_iter().zip(0..);
-            let placed =
-                placed.map(|(record, index)| Consumed { offset: batch.first.plus(index), record, time });
-            all.extend(placed.filter(|consumed| consumed.offset >= from));
+        for batch in batches.iter().filter(|batch| from < batch.end()) {
+            all.extend(Consumed::place(batch, records::decode(&batch.records, batch.count)?, from));
         }
         Ok(all)
+    }
+
+    /// Gives the decoded records of a batch their offsets, and omits those before `from`.
+    pub(crate) fn place(batch: &Batch, records: Vec<Record>, from: Offset) -> impl Iterator<Item = Consumed> {
+        let time = Some(batch.time).filter(|time| *time != WallSeconds::UNKNOWN).unwrap_or_default();
+        let placed = records.into_iter().zip(0..);
+        let placed =
+            placed.map(move |(record, index)| Consumed { offset: batch.first.plus(index), record, time });
+        placed.filter(move |consumed| consumed.offset >= from)
     }
 }
 
@@ -143,6 +149,11 @@ impl Reader {
         PartitionRequest::Consume(Consume { from, bytes, wait, from_anybody: false })
     }
 
+    /// Returns the offset of the next record to return, if it is known.
+    pub(crate) fn offset(&self) -> Option<Offset> {
+        self.position.as_ref().map(RecordPosition::offset).or_else(|| self.asks_from())
+    }
+
     fn asks_from(&self) -> Option<Offset> {
         let Some(position) = &self.position else {
             return if let Some(StartAt::Offset(offset)) = self.start { Some(offset) } else { None };
@@ -163,7 +174,45 @@ impl Reader {
         epoch: LeaderEpoch,
         answer: Result<Answer, PartitionRequestError>,
     ) -> ReaderStep {
-        let from = match (self.asks_from(), &answer) {
+        let (mut next, cluster) = (self.clone(), self.position.as_ref().and_then(RecordPosition::cluster));
+        let step = match (next.advance((cluster, partition), epoch, &answer), &answer, self.offset()) {
+            (ReaderStep::Records(_), Ok(Answer::Consumed { batches, .. }), Some(from)) => {
+                match Consumed::decode(batches, from) {
+                    Ok(records) => ReaderStep::Records(records),
+                    Err(error) => return ReaderStep::Refused(error.into()),
+                }
+            }
+            (step, _, _) => step,
+        };
+        *self = next;
+        step
+    }
+
+    /// Works as [`answered`](Reader::answered), but also compares the cluster, and leaves decoding to the caller: after
+    /// [`ReaderStep::Records`], which is empty, the position is at the end of the answer.
+    pub(crate) fn advance(
+        &mut self,
+        (cluster, partition): (Option<ClusterId>, PartitionId),
+        epoch: LeaderEpoch,
+        answer: &Result<Answer, PartitionRequestError>,
+    ) -> ReaderStep {
+        if self.position.as_ref().and_then(RecordPosition::cluster).is_some_and(|own| Some(own) != cluster) {
+            return ReaderStep::Stopped(Discontinuity::Replaced, Reader::new(StartAt::Earliest));
+        }
+        let step = self.compare(partition, epoch, answer);
+        if let (Some(position), Check::Checked(_)) = (&mut self.position, self.check) {
+            position.bind(cluster);
+        }
+        step
+    }
+
+    fn compare(
+        &mut self,
+        partition: PartitionId,
+        epoch: LeaderEpoch,
+        answer: &Result<Answer, PartitionRequestError>,
+    ) -> ReaderStep {
+        let from = match (self.asks_from(), answer) {
             (Some(from), _) => from,
             (None, Ok(Answer::Offsets { start, high_watermark, .. })) => {
                 let offset = if self.start == Some(StartAt::Latest) { *high_watermark } else { *start };
@@ -171,7 +220,8 @@ impl Reader {
                     (Some(RecordPosition::begin(partition, offset, epoch)), Check::Checked(epoch));
                 return ReaderStep::Again;
             }
-            (None, _) => return answer.map_or_else(ReaderStep::Refused, |_| ReaderStep::Records(Vec::new())),
+            (None, Ok(_)) => return ReaderStep::Records(Vec::new()),
+            (None, Err(error)) => return ReaderStep::Refused(error.clone()),
         };
         let position = self.position.get_or_insert_with(|| RecordPosition::new(partition, from)).clone();
         if position.partition() != partition {
@@ -182,15 +232,15 @@ impl Reader {
             return ReaderStep::Again;
         }
         match answer {
-            Ok(Answer::Consumed { batches, .. }) => self.on_batches(position, epoch, from, &batches),
+            Ok(Answer::Consumed { batches, .. }) => self.on_batches(position, epoch, from, batches),
             Ok(Answer::Offsets { .. } | Answer::Produced { .. }) => ReaderStep::Records(Vec::new()),
-            Err(PartitionRequestError::OutOfRange { start, .. }) if from < start => {
-                self.on_deleted(&position, epoch, start)
+            Err(PartitionRequestError::OutOfRange { start, .. }) if from < *start => {
+                self.on_deleted(&position, epoch, *start)
             }
             Err(PartitionRequestError::OutOfRange { end, .. }) if !position.is_bare() => {
                 self.search(&position, epoch, 0, end.value())
             }
-            Err(error) => ReaderStep::Refused(error),
+            Err(error) => ReaderStep::Refused(error.clone()),
         }
     }
 
@@ -222,17 +272,14 @@ impl Reader {
             }
             (Check::Unchecked | Check::Checked(_), _) => {}
         }
-        let records = match Consumed::decode(batches, position.offset()) {
-            Ok(records) => records,
-            Err(error) => return ReaderStep::Refused(error.into()),
-        };
+        let has_records = batches.last().is_some_and(|last| position.offset() < last.end());
         if position.is_bare() {
             position = RecordPosition::begin(position.partition(), position.offset(), epoch);
         }
         batches.iter().for_each(|batch| position.advance(batch.epoch, batch.end()));
         (self.position, self.check) = (Some(position), Check::Checked(epoch));
-        self.start = self.start.filter(|_| records.is_empty());
-        if is_probe && records.is_empty() { ReaderStep::Again } else { ReaderStep::Records(records) }
+        self.start = self.start.filter(|_| !has_records);
+        if is_probe && !has_records { ReaderStep::Again } else { ReaderStep::Records(Vec::new()) }
     }
 
     /// Handles that the log starts after the record that was asked for.

@@ -619,7 +619,9 @@ async fn next(inputs: &mut mpsc::Receiver<Inbound>, inbox: &mut mpsc::Receiver<I
 
 /// Rejects a write that the node will never see. Dropping it would leave its outcome unknown.
 fn reject(inbound: Inbound) {
-    if let Inbound::Request { request: Request::Propose(_) | Request::Ask { .. }, reply_to, .. } = inbound {
+    if let Inbound::Request { request, reply_to, .. } = inbound
+        && (matches!(request, Request::Propose(_)) || request.is_of_records())
+    {
         reply_to(Reply::Rejected(Rejection::Halted));
     }
 }

@@ -75,7 +75,7 @@ impl Hashes {
     /// replacement has a correct checksum and a wrong length, too.
     fn damaged(&self, bytes: &[u8]) -> Bytes {
         if records::is_sound(bytes) {
-            let rest = vec![u8::MAX; bytes.len() - 8];
+            let rest = vec![u8::MAX - 1; bytes.len() - 8];
             return [&records::checksum(&rest).to_le_bytes()[..], &rest].concat().into();
         }
         let rest = self.fill(bytes.get(8..).unwrap_or_default());
@@ -90,6 +90,9 @@ impl Hashes {
 impl Disguise for Hashes {
     fn plain(&self, bytes: &[u8]) -> Cover {
         // The replay has to answer an extension again.
+        if let Some(exchange) = extension::exchange::encode_again(bytes) {
+            return Cover::Long(exchange);
+        }
         let (for_node, of_user) = extension::split(bytes);
         Cover::Long([for_node, &self.fill(of_user)].concat().into())
     }

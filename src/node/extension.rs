@@ -17,6 +17,7 @@
 //! |---|---|---|---|
 //! | a request | [`NodeRequest`] | [`Request::QueryStale`] | answers with something that [`decode`] rejects |
 //! | its reply | any serde type | [`Reply::Answer`] | never asks for it |
+//! | a request with records | a question of an [`exchange`] | [`Request::QueryStale`], [`Reply::Answer`] | is not sent it |
 //! | a field of a status | [`Health`](super::Health) | [`Fields`] after the answer to [`NodeRequest::Machine`] | ignores or omits it |
 //! | a rejection | [`Rejection`] | [`Rejection::NotRecorded`], by [`rejection`] | does not retry, and shows the text |
 //! | a message | [`Note`] | [`Message::Forwarded`], by [`message`] | drops it |
@@ -33,6 +34,8 @@
 //! * Up to feature level 4, a node passes a request that it does not know to its state machine. So a question that is asked
 //!   during an upgrade must be a field of an existing answer, not a new request.
 //! * An addition that enters the log or a snapshot, or that a peer must not drop, also needs a feature level.
+
+pub(crate) mod exchange;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -190,6 +193,7 @@ pub(crate) fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
         None => 0,
         Some([AGAIN, ..]) => AGAIN_BYTES.min(bytes.len()),
         Some([WITH_DATA, length, ..]) => (MARK.len() + 2 + usize::from(*length)).min(bytes.len()),
+        Some([exchange::REPLY..=exchange::WRITE, ..]) => MARK.len() + 1,
         Some(_) => bytes.len(),
     })
 }

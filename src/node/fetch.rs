@@ -6,7 +6,8 @@
 //!                                    └────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Requests and pieces are opaque here. One is in flight at a time, which bounds the memory on both sides.
+//! Requests and pieces are opaque here. One is in flight at a time, which bounds the memory on both sides. A source answers
+//! a repeated request with an empty piece, which is a [probe](crate::flow): if it arrives, the piece before it was lost.
 //!
 //! # A node without its state
 //!
@@ -58,6 +59,8 @@ pub(super) struct Fetch {
     number: u64,
     /// Nodes for which a job is reading a piece, with the numbers of their requests.
     serving: BTreeMap<NodeId, u64>,
+    /// Number of the last request of each node that has got a piece.
+    served: BTreeMap<NodeId, u64>,
 }
 
 /// A transfer to this node.
@@ -74,8 +77,6 @@ struct Transfer {
     sent_at: Instant,
     /// Number of times that a request was sent since the last progress.
     tries: u32,
-    /// Time that the last piece took, from its request until it was stored.
-    took: Duration,
     /// Bytes received so far.
     bytes: u64,
 }
@@ -143,22 +144,20 @@ impl Fetch {
             cx.event(Event::FetchingState(gap));
             // A copy continues after a restart.
             let bytes = if gap == StateGap::Incomplete { report.size } else { 0 };
-            let (request, took) = (Bytes::new(), Duration::ZERO);
             Transfer {
                 gap,
                 source: report.source,
-                request,
+                request: Bytes::new(),
                 piece: None,
                 sends_at: None,
                 sent_at: cx.now,
                 tries: 0,
-                took,
                 bytes,
             }
         });
         (transfer.gap, transfer.request) = (gap, request);
         if let Some((_, pause)) = report.stored {
-            (transfer.tries, transfer.took) = (0, cx.now.saturating_since(transfer.sent_at));
+            transfer.tries = 0;
             transfer.sends_at = Some(cx.now.max(transfer.sent_at + pause));
         } else if transfer.sends_at.is_none() && transfer.piece.is_none() {
             transfer.sends_at =
@@ -180,8 +179,7 @@ impl Fetch {
         if transfer.tries == 0 {
             (self.number, transfer.sent_at) = (self.number + 1, cx.now);
         }
-        // A second copy of a piece would only delay the first one on a slow link.
-        let patience = cx.election_timeout().max(transfer.took * 2) * (1 << transfer.tries.min(TRIES_MAX));
+        let patience = cx.election_timeout() * (1 << transfer.tries.min(TRIES_MAX));
         (transfer.sends_at, transfer.tries) = (Some(cx.now + patience), transfer.tries.saturating_add(1));
         send(cx, source, StateMessage::Request(self.number, transfer.request.clone()));
         if let Some(leader) = leader.filter(|_| transfer.gap == StateGap::Ahead && self.head > cx.applied) {
@@ -198,6 +196,10 @@ impl Fetch {
                 && transfer.tries > 0
         };
         let Some(transfer) = self.transfer.as_mut().filter(is_awaited) else { return };
+        if piece.is_empty() {
+            (self.number, transfer.sends_at) = (self.number + 1, Some(cx.now));
+            return;
+        }
         (transfer.piece, transfer.sends_at, self.tends_at) = (Some(Piece(from, piece)), None, cx.now);
     }
 
@@ -206,6 +208,9 @@ impl Fetch {
         let is_member = cx.membership().is_some_and(|members| members.contains(from));
         if !is_member || cx.lacks_state || self.serving.contains_key(&from) {
             return;
+        }
+        if self.served.get(&from) == Some(&number) {
+            return send(cx, from, StateMessage::Piece(number, Bytes::new()));
         }
         self.serving.insert(from, number);
         let bytes = cx.config.limits.snapshot_part_bytes.saturating_mul(PARTS_PER_PIECE).min(PIECE_BYTES_MAX);
@@ -223,6 +228,7 @@ impl Fetch {
     pub(super) fn handle_served(&mut self, cx: &mut Context, to: NodeId, piece: Bytes) {
         if let Some(number) = self.serving.remove(&to).filter(|_| !piece.is_empty()) {
             cx.state_bytes_sent += u64::try_from(piece.len()).unwrap_or_default();
+            self.served.insert(to, number);
             send(cx, to, StateMessage::Piece(number, piece));
         }
     }

@@ -5,7 +5,11 @@
 //! ```text
 //!   XXH3-64 of the rest 8 │ record │ record …
 //!   record:  length of the key + 1, or 0 if it has none 4 │ key │ length of the value 4 │ value
+//!
+//!   XXH3-64 of the rest 8 │ FF FF FF FF │ format 1 │ count 4 │ bytes of the application
 //! ```
+//!
+//! The second form is an [`OpaqueBatch`]. No record begins with its mark, because no key is that long.
 //!
 //! All numbers are little-endian. The producer computes the checksum, and it is stored and replicated with the records,
 //! so every reader can verify their integrity end to end.
@@ -22,6 +26,65 @@ pub struct Record {
     pub value: Bytes,
 }
 
+/// A batch in a format of the application, such as the compressed batch of a Kafka client.
+///
+/// Replicas store and copy it unchanged. It takes `count` offsets.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct OpaqueBatch {
+    /// A number by which the application tells its formats apart.
+    pub format: u8,
+    /// Number of records, at least 1.
+    pub count: u32,
+    /// The records, in that format.
+    pub bytes: Bytes,
+}
+
+/// First bytes of an opaque batch after the checksum.
+const OPAQUE: [u8; 4] = [u8::MAX; 4];
+/// Length of everything before the bytes of an opaque batch.
+const OPAQUE_HEADER_BYTES: usize = 17;
+
+impl OpaqueBatch {
+    /// Creates a batch of `count` records.
+    #[must_use]
+    pub fn new(format: u8, count: u32, bytes: impl Into<Bytes>) -> OpaqueBatch {
+        OpaqueBatch { format, count, bytes: bytes.into() }
+    }
+
+    /// Encodes the batch with its checksum.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut bytes = BytesMut::with_capacity(OPAQUE_HEADER_BYTES + self.bytes.len());
+        bytes.put_u64_le(0);
+        bytes.put_slice(&OPAQUE);
+        bytes.put_u8(self.format);
+        bytes.put_u32_le(self.count);
+        bytes.put_slice(&self.bytes);
+        seal(bytes)
+    }
+
+    /// Decodes the bytes of a stored batch. Returns `None` if it consists of [`Record`]s instead.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RecordsError::Checksum`] if the bytes are corrupt.
+    pub fn decode(bytes: &Bytes) -> Result<Option<OpaqueBatch>, RecordsError> {
+        if !is_sound(bytes) {
+            return Err(RecordsError::Checksum);
+        }
+        let batch =
+            |(format, count)| OpaqueBatch { format, count, bytes: bytes.slice(OPAQUE_HEADER_BYTES..) };
+        Ok(opaque_header(bytes).map(batch))
+    }
+}
+
+/// Returns the format and the count of an opaque batch.
+pub(crate) fn opaque_header(bytes: &[u8]) -> Option<(u8, u32)> {
+    let (format, rest) = bytes.get(8..)?.strip_prefix(&OPAQUE)?.split_first()?;
+    Some((*format, u32::from_le_bytes(*rest.first_chunk()?)))
+}
+
 /// Error for bytes that are not valid records.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
 #[non_exhaustive]
@@ -32,6 +95,11 @@ pub enum RecordsError {
     /// The bytes do not contain the expected number of records.
     #[error("the bytes do not contain the stated number of records")]
     Count,
+    /// The batch is an [`OpaqueBatch`] of this format, and the reader cannot decode it.
+    #[error(
+        "the batch has the application's format {0}; read it as a batch, or register a decoder that accepts it"
+    )]
+    Opaque(u8),
 }
 
 /// Returns the encoded size of a record in bytes.
@@ -74,11 +142,14 @@ pub fn checksum(rest: &[u8]) -> u64 {
 
 /// Returns the key and the value of each record, alternating, or `None` if the bytes are not valid records.
 ///
-/// A record without a key yields an empty key.
+/// A record without a key yields an empty key. An opaque batch has one part.
 #[must_use]
 pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
     if !is_sound(bytes) {
         return None;
+    }
+    if opaque_header(bytes).is_some() {
+        return Some(vec![&bytes[OPAQUE_HEADER_BYTES..]]);
     }
     let (mut rest, mut is_key, mut parts) = (&bytes[8..], true, Vec::new());
     while !rest.is_empty() {
@@ -100,7 +171,8 @@ pub fn parts(bytes: &[u8]) -> Option<Vec<&[u8]>> {
 /// Panics if a replacement differs in length from the original.
 #[must_use]
 pub fn rewrite(bytes: &[u8], part: impl Fn(&[u8]) -> Bytes) -> Option<Bytes> {
-    let (mut rewritten, mut at) = (BytesMut::from(bytes), 8);
+    let mut rewritten = BytesMut::from(bytes);
+    let mut at = if opaque_header(bytes).is_some() { OPAQUE_HEADER_BYTES - 4 } else { 8 };
     for old in parts(bytes)? {
         rewritten[at + 4..][..old.len()].copy_from_slice(&part(old));
         at += 4 + old.len();
@@ -120,10 +192,14 @@ pub fn is_sound(bytes: &[u8]) -> bool {
 ///
 /// # Errors
 ///
-/// Returns a [`RecordsError`] if the checksum does not match or there are fewer than `count` records.
+/// Returns a [`RecordsError`] if the checksum does not match, if there are fewer than `count` records, or if the batch is
+/// opaque.
 pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<Record>, RecordsError> {
     if !is_sound(bytes) {
         return Err(RecordsError::Checksum);
+    }
+    if let Some((format, _)) = opaque_header(bytes) {
+        return Err(RecordsError::Opaque(format));
     }
     let mut rest = bytes.slice(8..);
     let mut records = Vec::new();
@@ -140,6 +216,9 @@ pub fn decode(bytes: &Bytes, count: u32) -> Result<Vec<Record>, RecordsError> {
 pub(super) fn holds(bytes: &Bytes, count: u32) -> Result<(), RecordsError> {
     if !is_sound(bytes) {
         return Err(RecordsError::Checksum);
+    }
+    if let Some((_, stated)) = opaque_header(bytes) {
+        return if stated == count { Ok(()) } else { Err(RecordsError::Count) };
     }
     let mut rest = &bytes[8..];
     let mut skip = |is_key: bool| -> Option<()> {

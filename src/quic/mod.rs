@@ -51,7 +51,7 @@ mod tls;
 #[doc(hidden)]
 pub use self::client::consumer::{ConsumeFailure, Consumer, Offsets};
 #[doc(hidden)]
-pub use self::client::group::{GroupConsumer, GroupEvent, GroupFailure};
+pub use self::client::group::{GroupConsumer, GroupEvent, GroupFailure, GroupOptions};
 #[doc(hidden)]
 pub use self::client::group_positions::GroupPositions;
 #[doc(hidden)]

@@ -78,6 +78,7 @@ pub struct Image {
     applicable: Option<u64>,
     refusals: BTreeMap<Refusal, u64>,
     heard_after: BTreeMap<NodeId, Instant>,
+    fences: BTreeMap<NodeId, LogIndex>,
     announcement: Announcement,
 }
 
@@ -162,6 +163,7 @@ impl Raft {
             applicable: self.is_read_by_caller.then_some(self.handed_out),
             refusals: self.refusals.clone(),
             heard_after: self.heard_after.clone(),
+            fences: self.fences.clone(),
             announcement: self.announcement.clone(),
         })
     }
@@ -211,6 +213,7 @@ impl Image {
             is_read_by_caller: self.applicable.is_some(),
             refusals: self.refusals,
             heard_after: self.heard_after,
+            fences: self.fences,
             announcement: self.announcement,
         }
     }

@@ -146,6 +146,8 @@ pub struct Raft {
     refusals: BTreeMap<Refusal, u64>,
     /// Last periodic heartbeat after which each follower has responded to this leader.
     heard_after: BTreeMap<NodeId, Instant>,
+    /// For each follower whose rejections may be outdated, the index of the empty append behind the outdated appends.
+    fences: BTreeMap<NodeId, LogIndex>,
     announcement: Announcement,
 }
 
@@ -204,6 +206,7 @@ impl Raft {
             is_read_by_caller: false,
             refusals: BTreeMap::new(),
             heard_after: BTreeMap::new(),
+            fences: BTreeMap::new(),
             announcement: Announcement::default(),
         })
     }
@@ -390,6 +393,7 @@ impl Raft {
             self.standing = standing;
             if !leads_on {
                 self.heard_after.clear();
+                self.fences.clear();
                 self.outputs.extend(self.reads.give_up());
             }
             self.outputs.push_back(Output::Standing(standing));

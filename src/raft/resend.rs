@@ -17,6 +17,12 @@
 //!
 //! It asks once after each periodic heartbeat, at the first response, whatever that response confirms. While clients read
 //! all the time, every heartbeat carries a read, also the periodic one.
+//!
+//! # Outdated rejections
+//!
+//! A follower that misses one append rejects all that follow it, and each rejection would make the leader send everything
+//! again. So the first rejection puts a *fence*, an empty append, behind the appends in flight. Until the follower has answered
+//! the fence, its rejections concern those appends, and do not interrupt the ones that replace them.
 
 use core::mem;
 
@@ -32,6 +38,15 @@ impl Raft {
     pub(super) fn step(&mut self, from: NodeId, message: Message) {
         let is_heartbeat = matches!(message.body, Body::HeartbeatResponse { .. });
         let is_first = is_heartbeat && self.is_first_since_heartbeat(from);
+        if !self.passes_fence(from, &message) {
+            return;
+        }
+        // The fence or its answer may be lost.
+        if is_first
+            && self.fences.get(&from).copied().is_some_and(|fence| !self.send_empty(from, fence.value()))
+        {
+            self.fences.remove(&from);
+        }
         let end = if let Body::AppendAccepted { index, .. } = message.body { Some(index) } else { None };
         let withheld = if is_heartbeat { self.withhold_entries(from) } else { None };
         // The only error is a message from a non-member, and the guard has rejected those.
@@ -45,6 +60,30 @@ impl Raft {
         if let Some(end) = end {
             self.resend_if_lost(from, end);
         }
+    }
+
+    /// Returns `false` for a rejection of an append that was replaced already. Sets a fence at any other that interrupts appends.
+    fn passes_fence(&mut self, from: NodeId, message: &Message) -> bool {
+        let (Body::AppendAccepted { index, .. } | Body::AppendRejected { index, .. }) = message.body else {
+            return true;
+        };
+        if message.term.value() != self.raw.raft.term {
+            return true;
+        }
+        let fence = self.fences.get(&from).copied();
+        if fence.is_some_and(|fence| fence <= index) {
+            self.fences.remove(&from);
+        }
+        let Some(progress) = self.progress_of(from) else { return true };
+        let is_rejection = matches!(message.body, Body::AppendRejected { .. });
+        if !is_rejection || progress.state != ProgressState::Replicate || index.value() <= progress.matched {
+            return true;
+        }
+        let sent = progress.next_idx - 1;
+        if fence.is_none() && index.value() < sent && self.send_empty(from, sent) {
+            self.fences.insert(from, LogIndex::new(sent));
+        }
+        fence.is_none()
     }
 
     fn progress_of(&mut self, of: NodeId) -> Option<&mut raft::Progress> {
@@ -80,14 +119,25 @@ impl Raft {
 
     /// Sends an append without entries, which arrives after those in flight.
     fn ask_for_end(&mut self, to: NodeId) {
-        let Some(next) = self.progress_of(to).map(|progress| progress.next_idx) else { return };
+        if let Some(next) = self.progress_of(to).map(|progress| progress.next_idx) {
+            self.send_empty(to, next - 1);
+        }
+    }
+
+    /// Sends an append without entries after this index. Returns `false` if the log no longer has that entry.
+    fn send_empty(&mut self, to: NodeId, index: u64) -> bool {
         let raft = &mut self.raw.raft;
-        let Ok(log_term) = raft.raft_log.term(next - 1) else { return };
+        let Some(log_term) =
+            raft.raft_log.term(index).ok().filter(|term| *term > 0 && raft.state == StateRole::Leader)
+        else {
+            return false;
+        };
         let mut message = eraftpb::Message::default();
         message.set_msg_type(MessageType::MsgAppend);
         (message.from, message.to, message.term) = (raft.id, to.value(), raft.term);
-        (message.index, message.log_term, message.commit) = (next - 1, log_term, raft.raft_log.committed);
+        (message.index, message.log_term, message.commit) = (index, log_term, raft.raft_log.committed);
         raft.msgs.push(message);
+        true
     }
 
     /// Sends a single probing append again, if the follower's log ends before it.

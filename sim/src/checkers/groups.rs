@@ -1,6 +1,7 @@
 //! KIP-429 and the delivery guarantees of the manual: a consumer group processes every record, and as often as promised.
 //!
 //! At the end of a run, the group must drain its backlog: each committed record that retention has left must be processed.
+//! After a restore or an unclean election, that holds for the records of the final log, which are compared by their values.
 //! With at-most-once and exactly-once delivery, no record may be processed twice. A partition never has two owners.
 
 use core::ops::Range;
@@ -34,6 +35,8 @@ pub enum Delivery {
         /// Last index of the longest log by then.
         at: LogIndex,
     },
+    /// The member has processed records with these values, or may have.
+    Values(Vec<Bytes>),
     /// The member has processed records.
     Processed {
         /// Partition of the records.
@@ -67,6 +70,7 @@ pub struct Groups {
     has_lost: bool,
     /// The processed records, each with whether its position was committed.
     processed: BTreeMap<PartitionId, BTreeMap<Offset, bool>>,
+    values: BTreeSet<Bytes>,
     /// The positions that each member has finished in each partition, by the last index of the log at that time.
     finished: BTreeMap<(String, u32), BTreeMap<LogIndex, RecordPosition>>,
 }
@@ -83,6 +87,10 @@ impl Groups {
             Delivery::Processed { partition, offsets, how } => (partition, offsets, how),
             Delivery::Finished { member, position, at } => {
                 self.finished.entry((member, position.partition().number)).or_default().insert(at, position);
+                return Ok(());
+            }
+            Delivery::Values(values) => {
+                self.values.extend(values);
                 return Ok(());
             }
             Delivery::Expected { begins_at_end } => {
@@ -142,6 +150,12 @@ impl Groups {
         let none = BTreeMap::new();
         (0..).take(record.partitions.len()).find_map(|number| {
             let id = PartitionId { topic, number };
+            if let Some(left) = records.left_after_loss(metadata, members, id).filter(|_| !begins_at_end) {
+                let (missing, _) = left.into_iter().find(|(_, value)| !self.values.contains(value))?;
+                return Some(format!(
+                    "the group has not processed the record at {missing} of {id}, which has lost others"
+                ));
+            }
             let (due, processed) =
                 (records.readable(metadata, members, id)?, self.processed.get(&id).unwrap_or(&none));
             let is_newer =

@@ -15,21 +15,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TopicId};
-use rivven_cluster::node::{Durable, Input, Request, WriteBatch};
+use rivven_cluster::node::{Durable, Input, WriteBatch};
 use rivven_cluster::partition::log::{Change, Entry, Log, Logs, What};
 use rivven_cluster::partition::metadata::{Delta, Metadata, Partition};
-use rivven_cluster::partition::records;
 use rivven_cluster::partition::replica::Replica;
 use rivven_cluster::partition::replica::io::Stamp;
 use rivven_cluster::partition::replicas::Replicas;
+use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{PartitionRequest, Produce};
 use rivven_cluster::time::WallSeconds;
 
 pub use self::answers::Told;
 use super::retained::Retained;
 use super::{Rule, Verdict, broken};
+use crate::observe::questions::questions;
 use crate::quic::clock::WALL;
 use crate::scenario::shape::RETRIES_WITHIN;
+use crate::workload::records::records_in;
 
 mod answers;
 mod loss;
@@ -89,6 +91,8 @@ pub struct Records {
     unwritten: BTreeSet<Bytes>,
     /// Highest offset before which any node has deleted the records of each partition.
     trimmed: BTreeMap<PartitionId, Offset>,
+    /// Highest offset before which a client has asked to delete the records of each partition.
+    deletable: BTreeMap<PartitionId, Offset>,
     /// Target of each reassignment, as each node with a replica last knew it.
     placed: BTreeMap<(u64, PartitionId), Vec<NodeId>>,
     /// Number of acknowledged batches.
@@ -159,11 +163,16 @@ impl Records {
 
     /// Records an input of any node.
     pub fn input(&mut self, input: &Input) {
-        if let Input::Request { request: Request::Ask { partition, ask, .. }, .. } = input
-            && let (PartitionRequest::Produce(Produce { stamp: Some(stamp), .. }), Some(now)) =
-                (ask, self.now)
-        {
-            self.sent.entry((*partition, stamp.producer, stamp.sequence)).or_insert(now);
+        let Input::Request { request, .. } = input else { return };
+        for (_, partition, question) in questions(request) {
+            if let (PartitionRequest::Produce(Produce { stamp: Some(stamp), .. }), Some(now)) =
+                (question.plain(), self.now)
+            {
+                self.sent.entry((partition, stamp.producer, stamp.sequence)).or_insert(now);
+            } else if let Question::Delete(offset) = question {
+                let deletable = self.deletable.entry(partition).or_default();
+                *deletable = offset.max(*deletable);
+            }
         }
     }
 
@@ -379,8 +388,12 @@ impl Records {
     /// of its leader.
     fn judge_drop(&self, node: u64, id: PartitionId, version: u32, replica: &Replica) -> Verdict {
         let leads = replica.leads().is_some() && self.leads.contains_key(&(node, id));
-        let dropped = self.dropped.get(&(node, id)).filter(|dropped| !dropped.is_empty());
-        let Some(dropped) = dropped.filter(|_| leads) else { return Ok(()) };
+        let dropped = self.dropped.get(&(node, id)).filter(|_| leads).into_iter().flatten();
+        let deletable = self.deletable.get(&id).copied().unwrap_or_default();
+        let dropped: Vec<&Entry<()>> = dropped.filter(|batch| deletable < batch.end()).collect();
+        if dropped.is_empty() {
+            return Ok(());
+        }
         let sent = |stamp: Stamp| self.sent.get(&(id, stamp.producer, stamp.sequence));
         if let Some((now, sent)) = self.now.zip(dropped.iter().filter_map(|batch| sent(batch.stamp?)).max())
             && now < *sent + RETRIES_WITHIN
@@ -389,7 +402,7 @@ impl Records {
                 "node {node} has dropped a batch of {id} that its producer may still repeat"
             ));
         }
-        let born = |batch: &Entry<()>| *self.born.get(&(id, batch.first, batch.epoch))?;
+        let born = |batch: &&Entry<()>| *self.born.get(&(id, batch.first, batch.epoch))?;
         let age =
             self.now.zip(dropped.iter().filter_map(born).max()).map(|(now, born)| now.saturating_sub(born));
         let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
@@ -519,6 +532,26 @@ impl Records {
     }
 }
 
+impl Records {
+    /// Returns the offsets and values in the leader's log that no node has deleted, for a partition that may have lost records.
+    pub fn left_after_loss(
+        &self,
+        metadata: &Metadata,
+        members: &BTreeSet<u64>,
+        id: PartitionId,
+    ) -> Option<Vec<(Offset, Bytes)>> {
+        let leader =
+            who_commits(metadata, members, id, metadata.partition(id)?).filter(|_| self.may_have_lost(id))?;
+        let (log, start) =
+            (self.logs.get(&leader.value())?.get(id)?, self.trimmed.get(&id).copied().unwrap_or_default());
+        let values = |batch: &Entry<()>| {
+            let records = records_in(self.written.get(&(id, batch.first, batch.epoch))?, batch.count)?;
+            Some((batch.first.value()..).map(Offset::new).zip(records.into_iter().map(|record| record.value)))
+        };
+        Some(log.batches().filter(|batch| start <= batch.first).filter_map(values).flatten().collect())
+    }
+}
+
 impl Committed {
     /// Forgets the first committed batch that is missing in `log`, and all batches after it. Returns `true` if none
     /// is missing.
@@ -549,7 +582,7 @@ impl Committed {
     /// Adds the values of a committed batch. No record may be committed twice, even if another producer sends it
     /// again.
     fn add_values(&mut self, id: PartitionId, first: Offset, count: u32, written: Option<&Bytes>) -> Verdict {
-        let all = written.and_then(|written| records::decode(written, count).ok()).unwrap_or_default();
+        let all = written.and_then(|written| records_in(written, count)).unwrap_or_default();
         for (record, place) in all.into_iter().zip(0..) {
             let (value, offset) = (record.value, first.plus(place));
             if let Some(before) = self.values.insert(value.clone(), offset) {

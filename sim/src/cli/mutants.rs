@@ -76,6 +76,8 @@ enum Stage {
     Group,
     /// Three nodes under load, with latency bounds.
     Load,
+    /// Records on a slow or long link. A seed takes up to a few seconds.
+    Links,
     /// Three members, with every order of events.
     SmallMembers,
     /// Three replicas, with every order of events.

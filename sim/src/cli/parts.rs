@@ -1,4 +1,4 @@
-//! `stores`, `groups` and `load`: run many seeds of one component world.
+//! `stores`, `groups`, `load` and `links`: run many seeds of one component world.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -8,14 +8,14 @@ use anstream::println;
 use rivven_sim::runtime::lock::lock;
 use rivven_sim::search::sweep::each_seed;
 use rivven_sim::storage::threads;
-use rivven_sim::{groups, load};
+use rivven_sim::{groups, links, load};
 
 use super::hunt::one_by_one;
 
 /// Number of seeds from which every event must have happened.
 const COVERING_SEEDS: u64 = 500;
 
-/// The arguments of `stores`, `groups` and `load`.
+/// The arguments of `stores`, `groups`, `load` and `links`.
 #[derive(clap::Args)]
 pub struct Arguments {
     /// First seed.
@@ -62,6 +62,17 @@ pub fn load(arguments: &Arguments) -> Result<bool, String> {
             println!("{disturbance}");
         }
         (vec![(disturbance, 1)], violation)
+    })
+}
+
+/// Tests transfers of records over one link. Returns whether all invariants held.
+pub fn links(arguments: &Arguments) -> Result<bool, String> {
+    run("links", arguments, |seed, narrates| {
+        let played = links::play(seed);
+        if let (true, Ok(measured)) = (narrates, &played) {
+            println!("{}: {measured}", links::Case::of(seed));
+        }
+        (Vec::new(), played.err())
     })
 }
 

@@ -8,15 +8,19 @@ use std::fmt;
 
 use rivven_cluster::formation;
 use rivven_cluster::id::LogIndex;
-use rivven_cluster::node::{Event, Halt, Message, Output, Rejection, Reply, SnapshotMessage, WriteBatch};
+use rivven_cluster::node::{
+    Event, Halt, Message, Output, Rejection, Reply, Request, SnapshotMessage, WriteBatch,
+};
 use rivven_cluster::partition::log::What;
 use rivven_cluster::partition::metadata::{FenceReason, Metadata, NodeState, Why};
+use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::Answer;
 use rivven_cluster::raft::{BIRTH, Body, Membership, Role};
 use rivven_cluster::state_machine::StateGap;
 use rivven_cluster::swim;
 use serde::{Deserialize, Serialize};
 
+use super::questions::{answers, questions};
 use crate::scenario::WorldKind;
 
 /// Declares an enum `Mark`, with a description of each variant.
@@ -112,6 +116,12 @@ marks! {
     WrittenWithoutAll "a record was written without waiting for all replicas",
     GroupLeft "a member left its consumer group in order",
     GroupCommitRejected "a member had lost its partition before it committed",
+    BatchPipelined "a producer sent a batch before the previous one was acknowledged",
+    ReadAhead "a consumer read ahead",
+    OpaqueWritten "an opaque batch was written",
+    RecordsDeleted "a client deleted the records before an offset",
+    PartFinished "a member finished or committed a part of its records",
+    PositionSupplied "a member started at a position that its program supplied",
     RecordsUnreadable "a node continued with damaged records",
     Rebuilt "a node halted in order to be rebuilt",
     OnlyDeletions "a node started on a full disk",
@@ -293,19 +303,34 @@ impl Coverage {
         }
     }
 
+    /// Notes the rare kinds of questions in a request.
+    pub(crate) fn observe_request(&mut self, request: &Request) {
+        for (_, _, question) in questions(request) {
+            if matches!(question, Question::After(..)) {
+                reachable!(self, BatchPipelined);
+            } else if matches!(question, Question::Range(..)) {
+                reachable!(self, ReadAhead);
+            }
+        }
+    }
+
     fn observe_reply(&mut self, reply: &Reply) {
+        for answer in answers(reply).into_iter().filter_map(|(_, answer)| answer) {
+            match answer {
+                Answer::Produced { .. } => reachable!(self, RecordsWritten),
+                Answer::Consumed { batches, .. } if !batches.is_empty() => reachable!(self, RecordsRead),
+                Answer::Consumed { .. } | Answer::Offsets { .. } => {}
+            }
+        }
         match reply {
             Reply::Unknown => reachable!(self, FateUnknown),
             Reply::Rejected(Rejection::NotLeader { leader: Some(_), .. }) => reachable!(self, NotLeaderHint),
             Reply::Rejected(Rejection::Busy) => reachable!(self, Busy),
-            Reply::Told(Ok(Answer::Produced { .. })) => reachable!(self, RecordsWritten),
-            Reply::Told(Ok(Answer::Consumed { batches, .. })) if !batches.is_empty() => {
-                reachable!(self, RecordsRead);
-            }
             Reply::Rejected(Rejection::NotFormed) => reachable!(self, NotFormed),
             Reply::Rejected(Rejection::Unconfirmed) => reachable!(self, ReadUnconfirmed),
-            Reply::Answer { .. } => reachable!(self, ReadAnswered),
+            Reply::Answer { .. } if !reply.is_exchanged() => reachable!(self, ReadAnswered),
             Reply::Rejected(_)
+            | Reply::Answer { .. }
             | Reply::Done { .. }
             | Reply::Opened { .. }
             | Reply::Expired

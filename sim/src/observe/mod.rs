@@ -2,5 +2,6 @@
 
 pub mod coverage;
 pub mod features;
+pub(crate) mod questions;
 pub mod recording;
 pub mod trace;

@@ -210,7 +210,7 @@ impl fmt::Debug for SimSocket {
 
 /// Poller of a simulated socket, which can always send.
 #[derive(Debug)]
-pub(super) struct AlwaysWritable;
+pub(crate) struct AlwaysWritable;
 
 impl UdpPoller for AlwaysWritable {
     fn poll_writable(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {

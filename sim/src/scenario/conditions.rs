@@ -72,7 +72,7 @@ pub struct RecordLimits {
 }
 
 /// The lowest and the highest value that a run gives to each knob.
-const KNOBS: [(Knob, u64, u64); 22] = [
+const KNOBS: [(Knob, u64, u64); 24] = [
     (Knob::HistoryChanges, 2, 40),
     (Knob::ChangeGroups, 2, 8),
     (Knob::ScanKeys, 1, 4),
@@ -95,6 +95,8 @@ const KNOBS: [(Knob, u64, u64); 22] = [
     (Knob::DiskReads, 1, 2),
     (Knob::IndexBytes, 1, 2000),
     (Knob::GroupPositions, 1, 3),
+    (Knob::WindowBytes, 2000, 20_000),
+    (Knob::ExchangeQuestions, 2, 6),
 ];
 
 impl Shape {

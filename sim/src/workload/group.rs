@@ -1,15 +1,17 @@
 //! The members of a consumer group, with each delivery guarantee of the manual.
 //!
-//! Members leave and rejoin, crash, and sometimes need longer for their records than a rebalance allows. When the work is
+//! Members start late, leave and rejoin, crash, take their records in small pieces, and sometimes need longer for their records than a rebalance allows. When the work is
 //! over, they continue until the group has processed its backlog.
 
 use core::time::Duration;
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
 use rivven_cluster::client::{
-    ClientError, GroupFailure, GroupKeys, GroupPositions, GroupRecords, GroupSettings, RecordPosition,
-    StartAt,
+    ClientError, GroupFailure, GroupKeys, GroupOptions, GroupPositions, GroupRecords, GroupSettings,
+    RecordPosition, StartAt,
 };
+use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Operation, Transaction};
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::BoxFuture;
@@ -23,6 +25,7 @@ use super::records::{open_manager, report_records};
 use super::stage::{Act, Actor, Phase};
 use crate::checkers::{Delivery, Processed};
 use crate::observe::coverage::Mark;
+use crate::runtime::lock::lock;
 use crate::scenario::conditions::Traffic;
 use crate::scenario::shape::pick;
 
@@ -33,7 +36,6 @@ const HAND_OVER: Duration = Duration::from_millis(800);
 
 /// A recipe of the manual.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[expect(clippy::enum_variant_names, reason = "the terms of the field")]
 enum Guarantee {
     /// The next call for records marks the earlier ones as processed.
     AtLeastOnce,
@@ -41,26 +43,59 @@ enum Guarantee {
     AtMostOnce,
     /// The member commits its result together with the position.
     ExactlyOnce,
+    /// The member stores its position with its results in a [`Database`], and supplies it when it gains a partition.
+    Elsewhere,
+}
+
+/// A database beside the cluster, which no restore rolls back: the highest token and the position of each partition.
+#[derive(Clone, Default)]
+struct Database(Arc<Mutex<BTreeMap<u32, (LogIndex, Option<RecordPosition>)>>>);
+
+impl Database {
+    /// Stores a token, and a position if there is one. Returns the stored position, or fails for a former owner.
+    fn update(
+        &self,
+        number: u32,
+        token: LogIndex,
+        position: Option<RecordPosition>,
+    ) -> Result<Option<RecordPosition>, &'static str> {
+        let mut rows = lock(&self.0);
+        let row = rows.entry(number).or_default();
+        if token < row.0 {
+            return Err("the partition has a later owner");
+        }
+        *row = (token, position.or(row.1.take()));
+        Ok(row.1.clone())
+    }
 }
 
 /// What all members of a run have in common.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Plan {
     guarantee: Guarantee,
     begins_at_end: bool,
+    /// Whether the members start only when there is a backlog.
+    starts_late: bool,
+    database: Database,
 }
 
 impl Plan {
     pub(super) fn draw(choices: &mut Stream) -> Plan {
-        let guarantee =
-            *pick(choices, &[Guarantee::AtLeastOnce, Guarantee::AtMostOnce, Guarantee::ExactlyOnce]);
-        Plan { guarantee, begins_at_end: choices.chance(1, 3) }
+        let guarantee = *pick(
+            choices,
+            &[Guarantee::AtLeastOnce, Guarantee::AtMostOnce, Guarantee::ExactlyOnce, Guarantee::Elsewhere],
+        );
+        let (begins_at_end, starts_late) = (choices.chance(1, 3), choices.chance(1, 4));
+        Plan { guarantee, begins_at_end, starts_late, database: Database::default() }
     }
 
     /// Returns the program of a member. It starts again after each crash.
     pub(super) fn program(self, actor: Actor) -> BoxFuture<()> {
         Box::pin(async move {
             actor.report(Act::Delivered(Delivery::Expected { begins_at_end: self.begins_at_end }));
+            if self.starts_late && !self.begins_at_end {
+                actor.wait_until(actor.shape().faults_until / 2).await;
+            }
             while actor.phase() < Phase::Drained {
                 sleep(if actor.is_over() { actor.millis(100, 300) } else { actor.millis(100, 1500) }).await;
                 actor.rest(Traffic::Log).await;
@@ -72,20 +107,33 @@ impl Plan {
         })
     }
 
-    async fn take_part(self, actor: &Actor, client: &Client, manager: Arc<PartitionManager>) {
-        let name = format!("member {}.{}", actor.number, actor.millis_elapsed());
-        let settings = GroupSettings {
-            member: name.clone(),
+    fn options(&self, actor: &Actor, name: &str) -> GroupOptions {
+        let mut options = GroupOptions::from(GroupSettings {
+            member: name.to_owned(),
             begins_at_end: self.begins_at_end,
             lifetime: draw_lifetime(actor),
             commit_interval: actor.millis(50, 2500),
             hand_over_within: HAND_OVER,
             ..GroupSettings::default()
-        };
-        let Ok(mut member) = GroupConsumer::join(Arc::clone(&manager), GROUP, FIRST_TOPIC, settings).await
-        else {
-            return;
-        };
+        });
+        options.records_max = actor.pick([4, 20, 500]).filter(|_| !actor.is_over()).unwrap_or(500);
+        options.poll_interval_max = actor.one_in(3).then_some(HAND_OVER * 3 / 2);
+        if self.guarantee != Guarantee::Elsewhere {
+            return options;
+        }
+        let (database, actor) = (self.database.clone(), actor.clone());
+        options.with_positions(move |number, token| {
+            let stored = database.update(number, token, None);
+            stored.iter().flatten().for_each(|_| actor.reach(Mark::PositionSupplied));
+            core::future::ready(stored)
+        })
+    }
+
+    async fn take_part(&self, actor: &Actor, client: &Client, manager: Arc<PartitionManager>) {
+        let name = format!("member {}.{}", actor.number, actor.millis_elapsed());
+        let joined =
+            GroupConsumer::join_with(Arc::clone(&manager), GROUP, FIRST_TOPIC, self.options(actor, &name));
+        let Ok(mut member) = joined.await else { return };
         let mut last: Option<(Instant, RecordPosition)> = None;
         while actor.works_on(Traffic::Log) || actor.is_over() {
             // The next call marks the last records as processed.
@@ -98,8 +146,8 @@ impl Plan {
             match actor.before(Phase::Drained, member.next_before_end()).await {
                 None => break,
                 Some(Ok(Some(records))) => {
-                    last = Some((Instant::now(), records.position.clone()));
-                    self.process(actor, &mut member, records).await;
+                    let taken = Instant::now();
+                    last = self.process(actor, &mut member, records).await.map(|position| (taken, position));
                 }
                 Some(Ok(None) | Err(_)) if actor.phase() == Phase::Drained => break,
                 Some(Ok(None) | Err(_)) => sleep(actor.millis(20, 100)).await,
@@ -115,28 +163,48 @@ impl Plan {
                 self.administer(actor, client, &manager).await;
             }
         }
-        member.finish();
+        last.iter().for_each(|(_, position)| member.finish_before(position.offset()));
         if member.close().await.is_ok() {
             actor.reach(Mark::GroupLeft);
         }
     }
 
-    async fn process(self, actor: &Actor, member: &mut GroupConsumer, batch: GroupRecords) {
-        let partition = batch.position.partition();
-        let Some(offsets) = batch.records.first().map(|first| first.offset..batch.position.offset()) else {
-            return;
-        };
+    /// Processes all records of a batch, or its first ones. Returns the position after them.
+    async fn process(
+        &self,
+        actor: &Actor,
+        member: &mut GroupConsumer,
+        mut batch: GroupRecords,
+    ) -> Option<RecordPosition> {
+        let (partition, first, all) =
+            (batch.position.partition(), batch.records.first()?.offset, batch.records.len());
         report_records(actor, partition, &batch.records);
         if actor.fails_one_in(25) {
             sleep(HAND_OVER * 2).await;
         }
-        let committed = match self.guarantee {
-            Guarantee::AtLeastOnce => Ok(Processed::AtLeastOnce),
-            Guarantee::AtMostOnce => member.commit().await.map(|()| Processed::Once),
-            Guarantee::ExactlyOnce => {
-                let result =
-                    Operation::put(format!("{PREFIX}result"), format!("{partition} {}", offsets.end));
-                member.commit_with(Transaction::new().then(result)).await.map(|_| Processed::Once)
+        let is_partial = actor.fails_one_in(4) && self.guarantee != Guarantee::Elsewhere;
+        batch.records.truncate(actor.pick(1..all).filter(|_| is_partial).unwrap_or(all));
+        let end = batch.records.last()?.offset.next();
+        let position = batch.position.before(end);
+        let result =
+            Transaction::new().then(Operation::put(format!("{PREFIX}result"), format!("{partition} {end}")));
+        let committed = match (self.guarantee, is_partial) {
+            (Guarantee::AtLeastOnce, false) => Ok(Processed::AtLeastOnce),
+            (Guarantee::AtLeastOnce, true) => {
+                member.finish_before(end);
+                Ok(Processed::AtLeastOnce)
+            }
+            (Guarantee::AtMostOnce, false) => member.commit().await.map(|()| Processed::Once),
+            (Guarantee::AtMostOnce, true) => {
+                member.commit_before(end, Transaction::new()).await.map(|_| Processed::Once)
+            }
+            (Guarantee::ExactlyOnce, false) => member.commit_with(result).await.map(|_| Processed::Once),
+            (Guarantee::ExactlyOnce, true) => {
+                member.commit_before(end, result).await.map(|_| Processed::Once)
+            }
+            (Guarantee::Elsewhere, _) => {
+                let stored = self.database.update(partition.number, batch.token, Some(position.clone()));
+                stored.map(|_| Processed::Once).map_err(|_| GroupFailure::Lost)
             }
         };
         let how = match committed {
@@ -144,13 +212,23 @@ impl Plan {
             Err(GroupFailure::Client(ClientError::Unknown(_) | ClientError::SessionExpired)) => {
                 Processed::Perhaps
             }
-            Err(_) => return actor.reach(Mark::GroupCommitRejected),
+            Err(_) => {
+                actor.reach(Mark::GroupCommitRejected);
+                return None;
+            }
         };
-        actor.report(Act::Delivered(Delivery::Processed { partition, offsets, how }));
+        if batch.records.len() < all {
+            actor.reach(Mark::PartFinished);
+        }
+        actor.report(Act::Delivered(Delivery::Values(
+            batch.records.into_iter().map(|read| read.record.value).collect(),
+        )));
+        actor.report(Act::Delivered(Delivery::Processed { partition, offsets: first..end, how }));
+        Some(position)
     }
 
     /// Inspects the group as an operator does. Rewinds it if its records may come again, or else removes its members.
-    async fn administer(self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
+    async fn administer(&self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
         let positions = GroupPositions::new(Arc::clone(manager), GROUP, FIRST_TOPIC);
         let _ =
             tokio::join!(biased; GroupPositions::list(client), positions.committed(), positions.members());

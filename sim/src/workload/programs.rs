@@ -37,7 +37,7 @@ impl Programs {
             let plan = coordination::Plan::draw(&mut seed.stream("coordination", 0));
             all.extend((0..shape.coordinators).map(|number| plan.program(actor(), number)));
             let plan = group::Plan::draw(&mut seed.stream("group", 0));
-            all.extend((0..shape.group_members).map(|_| plan.program(actor())));
+            all.extend((0..shape.group_members).map(|_| plan.clone().program(actor())));
         }
         let is_procedure = |window: &&Window| window.fault.kind().is_procedure();
         let planned: Vec<Window> = scenario.faults.iter().filter(is_procedure).cloned().collect();

@@ -13,15 +13,17 @@ use rivven_cluster::client::{
 };
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::Caller;
-use rivven_cluster::partition::records::Record;
+use rivven_cluster::partition::records::{self, OpaqueBatch, Record};
 use rivven_cluster::partition::replica::io::Acks;
 use rivven_cluster::{Client, Consumer, PartitionManager, Producer};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::stage::{Act, Actor, Phase};
 use crate::checkers::{Rule, Told};
 use crate::observe::coverage::Mark;
 use crate::scenario::conditions::Traffic;
+use crate::scenario::shape::RETRIES_WITHIN;
 
 /// Time for which a producer repeats a batch.
 pub const RETRIES: Duration = Duration::from_millis(1500);
@@ -29,6 +31,17 @@ pub const RETRIES: Duration = Duration::from_millis(1500);
 const FULL_SPEED: u64 = 25_000;
 /// A producer uses at most this fraction, as a divisor, of the bandwidth of a link.
 const LINK_SHARE: u64 = 8;
+/// Format of the opaque batches. Their bytes are encoded records.
+const FORMAT: u8 = 7;
+
+/// Decodes the bytes of a batch of either kind.
+pub(crate) fn records_in(bytes: &Bytes, count: u32) -> Option<Vec<Record>> {
+    records::decode(
+        &OpaqueBatch::decode(bytes).ok()?.map_or_else(|| bytes.clone(), |batch| batch.bytes),
+        count,
+    )
+    .ok()
+}
 
 /// Three producers and two consumers, in one process.
 pub struct Workload {
@@ -67,7 +80,10 @@ pub(super) async fn open_manager(
     let opened = async {
         loop {
             match PartitionManager::open(client.clone(), PartitionSettings::default()).await {
-                Ok(manager) => return Arc::new(manager),
+                Ok(manager) => {
+                    manager.register_format(FORMAT, |batch| records::decode(&batch.bytes, batch.count));
+                    return Arc::new(manager);
+                }
                 Err(_) => tokio::time::sleep(actor.millis(50, 200)).await,
             }
         }
@@ -128,6 +144,11 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
 async fn send(actor: Actor, producer: Arc<Producer>, acks: Acks, partition: Option<u32>, record: Record) {
     let value = record.value.clone();
     let result = match partition {
+        Some(partition) if actor.one_in(8) => {
+            let written =
+                producer.send_batch(partition, OpaqueBatch::new(FORMAT, 1, records::encode(&[record]))).await;
+            written.inspect(|_| actor.reach(Mark::OpaqueWritten))
+        }
         Some(partition) => producer.send_to(partition, record).await,
         None => producer.send(record).await,
     };
@@ -149,6 +170,8 @@ struct Reading {
     due: Option<Offset>,
     /// Partition of the offset to which it has last moved. The topic may have been replaced since.
     sought_in: Option<PartitionId>,
+    /// An offset that was committed at this time.
+    seen: Option<(Instant, Offset)>,
 }
 
 /// Reads the next records of a random partition, again and again.
@@ -160,7 +183,7 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                 let start = actor.pick([StartAt::Earliest, StartAt::Earliest, StartAt::Latest]);
                 let consumer =
                     Consumer::new(Arc::clone(&manager), &topic, number, start.unwrap_or(StartAt::Earliest));
-                Reading { consumer, due: None, sought_in: None }
+                Reading { consumer, due: None, sought_in: None, seen: None }
             };
             let reading = readings.entry((topic.clone(), number)).or_insert_with(open);
             match (actor.below(20), reading.consumer.position().cloned()) {
@@ -173,6 +196,7 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
                     (reading.due, reading.sought_in) = (Some(offset), Some(position.partition()));
                 }
                 (2, _) => drop(reading.consumer.offsets().await),
+                (3, Some(position)) => reading.delete_or_search(&actor, position.offset()).await,
                 (_, _) => reading.read(&actor).await,
             }
         }
@@ -182,6 +206,28 @@ async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
 }
 
 impl Reading {
+    /// Deletes old records, whose producers have stopped retrying, or else searches for an offset.
+    async fn delete_or_search(&mut self, actor: &Actor, offset: Offset) {
+        let (seen_at, old) = *self.seen.get_or_insert((Instant::now(), offset));
+        if seen_at.elapsed() > RETRIES_WITHIN && actor.one_in(2) {
+            self.seen = None;
+            if self.consumer.delete_before(Offset::new(actor.below(old.value() + 1))).await.is_ok() {
+                actor.reach(Mark::RecordsDeleted);
+            }
+            return;
+        }
+        let mut wanted = None;
+        let found = self.consumer.find_offset(|batch| {
+            wanted = wanted.or((batch.first..batch.end()).contains(&old).then_some(batch.first));
+            old < batch.end()
+        });
+        let found = found.await;
+        if let Some((found, wanted)) = found.ok().zip(wanted).filter(|(found, wanted)| found < wanted) {
+            let what = format!("a search for the batch at {wanted} has found offset {found}");
+            actor.report(Act::Violated(Rule::Records, what));
+        }
+    }
+
     async fn read(&mut self, actor: &Actor) {
         let read = self.consumer.next_within(actor.millis(0, 200)).await;
         let Some(partition) = self.consumer.partition() else { return };

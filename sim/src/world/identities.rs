@@ -33,7 +33,7 @@ pub(crate) fn authority(number: usize) -> &'static Authority {
 }
 
 /// Returns the credentials that an authority has issued. A holder keeps them when it restarts, as a real one does.
-pub(super) fn credentials(caller: Caller, issuer: usize) -> Credentials {
+pub(crate) fn credentials(caller: Caller, issuer: usize) -> Credentials {
     static ISSUED: Mutex<BTreeMap<(String, usize), Credentials>> = Mutex::new(BTreeMap::new());
     let identity = Identity { caller, cluster: cluster() };
     let key = (identity.to_string(), issuer);

@@ -23,6 +23,7 @@ use crate::partition::log::Logs;
 use crate::partition::metadata::{Alteration, Command, Delta, Outcome};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::Replicas;
+use crate::partition::replicas::exchange::Exchange;
 use crate::partition::replicas::io::{Answer, Output as Wanted, PartitionRequest, PartitionRequestError};
 use crate::session::Ordered;
 use crate::time::{Instant, WallSeconds};
@@ -142,6 +143,7 @@ impl ReplicaHost {
                 Wanted::Read { id, read } => cx.outputs.push_back(Output::Read { id, read }),
             }
         }
+        self.replicas.iter_mut().for_each(|replicas| answer_exchanges(cx, replicas));
         has_news
     }
 
@@ -174,6 +176,7 @@ impl ReplicaHost {
             return;
         };
         let metadata = cx.cluster_state.metadata();
+        replicas.note_cluster(cx.cluster_state.id());
         if let Some(session) = session.filter(|session| replicas.session() != Some(*session)) {
             changed.extend(replicas.begin(session, metadata));
         } else if *is_replaced {
@@ -205,6 +208,18 @@ impl ReplicaHost {
             }
             Some(_) => cx.refuse_request(id, Rejection::NotFormed),
             None => cx.refuse_request(id, Rejection::NoPartitions),
+        }
+    }
+
+    /// Handles a request of a producer or consumer for many partitions.
+    pub(in crate::node) fn handle_exchange(&mut self, cx: &mut Context, id: RequestId, exchange: Exchange) {
+        let Some(replicas) = &mut self.replicas else {
+            return cx.refuse_request(id, Rejection::NoPartitions);
+        };
+        if cx.raft.is_none() {
+            cx.refuse_request(id, Rejection::NotFormed);
+        } else if !replicas.handle_exchange(cx.now, id, exchange) {
+            cx.refuse_request(id, Rejection::Busy);
         }
     }
 
@@ -288,6 +303,7 @@ impl Part for ReplicaHost {
                 answer_ask(cx, request, answer);
             }
         }
+        answer_exchanges(cx, &mut replicas);
     }
 }
 
@@ -330,4 +346,11 @@ fn answer_ask(cx: &mut Context, id: RequestId, mut answer: Result<Answer, Partit
         return cx.replies.push(id, Question::Answered(Box::new(reply)));
     }
     cx.reply(id, reply);
+}
+
+/// Replicas -> callers: sends the replies to exchanges. The budget for settling has already limited their bytes.
+fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas) {
+    while let Some((id, exchanged)) = replicas.poll_exchanged() {
+        cx.reply(id, Reply::of_exchanged(&exchanged));
+    }
 }

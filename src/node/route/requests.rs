@@ -29,6 +29,9 @@ impl<S: StateMachine> Node<S> {
         if let Some((seen, query)) = extension::query_again_in(&request) {
             return self.queue_question(id, Question::State(query, Some(seen)));
         }
+        if let Some(exchange) = request.exchange() {
+            return self.state.replica_host.handle_exchange(&mut self.cx, id, exchange);
+        }
         if let Some(request) = NodeRequest::of(&request) {
             return self.handle_node_request(id, from, request);
         }

@@ -1,8 +1,11 @@
 //! Transfers snapshots from a leader to a follower, in acknowledged chunks on a separate lane.
 //!
-//! The leader keeps a few chunks in flight, and resumes at the offset that the follower last acknowledged. A lost chunk
-//! or a broken connection therefore costs only the chunks in flight, and so does a new or restarted leader that has the
-//! same snapshot. The follower receives one snapshot at a time, and accepts chunks only from the leader of its
+//! The leader keeps a [window](crate::flow) of chunks in flight. When the follower falls silent, the leader sends an empty
+//! chunk as a probe, and an acknowledgement without progress then shows that chunks were lost. The leader resumes at that offset.
+//! A lost chunk or a broken connection therefore costs only the chunks in flight, and so does a new or restarted leader that has
+//! the same snapshot.
+//!
+//! The follower receives one snapshot at a time, and accepts chunks only from the leader of its
 //! term. It keeps a few that arrive early. The complete state must match the checksum that the first chunk announced.
 //!
 //! The follower reports a transfer as complete only after it has restored the state. While it saves the state, which
@@ -21,6 +24,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{SnapshotTask, Snapshots};
+use crate::flow::Window;
 use crate::formation::FormationState;
 use crate::id::{LogIndex, NodeId, Term};
 use crate::node::context::Context;
@@ -31,11 +35,11 @@ use crate::payload;
 use crate::raft::{self, Position, Refusal, Snapshot};
 use crate::time::Instant;
 
-/// Number of parts in flight to one follower.
-const PARTS_UNDER_WAY: u64 = 4;
-/// Factor of the longest election timeout after which parts that are not acknowledged are sent again.
+/// Maximum number of parts in flight to one follower.
+const PARTS_UNDER_WAY: u64 = 32;
+/// Factor of the longest election timeout after which a silent follower gets a probe.
 const PATIENCE_FACTOR: u32 = 2;
-/// Maximum number of retries in a row, after which the transfer is given up.
+/// Maximum number of probes without progress, after which the transfer is given up.
 const RETRIES_MAX: u32 = 5;
 
 /// Snapshot that is being sent.
@@ -48,9 +52,12 @@ struct Outgoing {
     acknowledged: u64,
     /// Number of bytes that were sent.
     sent: u64,
-    /// Time at which unacknowledged parts are sent again.
+    window: Window,
+    /// Time of the next probe.
     again_at: Instant,
     retries: u32,
+    /// Whether a probe travels behind all parts that are not acknowledged.
+    is_probing: bool,
     /// Time at which a follower that was unreachable is asked what it has.
     asks_at: Option<Instant>,
 }
@@ -173,8 +180,18 @@ impl Transfers {
         };
         let state = snapshot.state.clone();
         let again_at = cx.now + transfer_patience(cx);
-        let outgoing =
-            Outgoing { parcel, state, acknowledged: 0, sent: 0, again_at, retries: 0, asks_at: None };
+        let (window, is_probing) = (Window::default(), false);
+        let outgoing = Outgoing {
+            parcel,
+            state,
+            acknowledged: 0,
+            sent: 0,
+            window,
+            again_at,
+            retries: 0,
+            is_probing,
+            asks_at: None,
+        };
         if let Some(earlier) = self.outgoing.insert(to, outgoing) {
             discard_outgoing(cx, earlier);
         }
@@ -184,9 +201,11 @@ impl Transfers {
 
     /// Sends parts up to the limit of parts in flight. An empty state is sent as one empty part.
     fn send_parts(&mut self, cx: &mut Context, to: NodeId) {
-        let part_bytes = cx.config.limits.snapshot_part_bytes.max(1);
         let Some(outgoing) = self.outgoing.get_mut(&to) else { return };
-        let window = outgoing.acknowledged + PARTS_UNDER_WAY * part_bytes;
+        let [limit, piece] =
+            [outgoing.window.limit(), outgoing.window.piece()].map(|bytes| u64::try_from(bytes).unwrap_or(1));
+        let part_bytes = cx.config.limits.snapshot_part_bytes.clamp(1, piece);
+        let window = outgoing.acknowledged + limit.min(PARTS_UNDER_WAY * part_bytes);
         let is_first = |outgoing: &Outgoing| outgoing.parcel.length == 0 && outgoing.sent == 0;
         while outgoing.sent < outgoing.parcel.length.min(window) || is_first(outgoing) {
             let offset = outgoing.sent;
@@ -240,7 +259,16 @@ impl Transfers {
             // The follower has restarted. If this answer is only late, its next one moves the transfer forward again.
             (outgoing.acknowledged, outgoing.sent) = (0, 0);
         }
+        let is_echo = core::mem::take(&mut outgoing.is_probing);
+        if is_echo && until == outgoing.acknowledged {
+            outgoing.sent = until;
+        }
         if until > outgoing.acknowledged || until == outgoing.parcel.length {
+            // What an earlier leader has sent says nothing about this link.
+            outgoing.window.acknowledge(
+                cx.now,
+                in_memory(until.min(outgoing.sent).saturating_sub(outgoing.acknowledged)),
+            );
             outgoing.acknowledged = until;
             outgoing.sent = outgoing.sent.max(until);
             (outgoing.again_at, outgoing.retries) = (again_at, 0);
@@ -262,8 +290,9 @@ impl Transfers {
     }
 
     /// Sends an empty part after the last one, to ask a silent follower for an acknowledgement.
-    fn ask_whether_done(&self, cx: &mut Context, to: NodeId) {
-        let Some(outgoing) = self.outgoing.get(&to) else { return };
+    fn probe(&mut self, cx: &mut Context, to: NodeId) {
+        let Some(outgoing) = self.outgoing.get_mut(&to) else { return };
+        outgoing.is_probing = true;
         let (parcel, offset) = (outgoing.parcel.clone(), outgoing.parcel.length);
         cx.send_to(to, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes: Bytes::new() }));
     }
@@ -358,7 +387,7 @@ impl Transfers {
 }
 
 impl Part for Transfers {
-    /// Returns the time at which parts are sent again.
+    /// Returns the time of the next probe.
     fn deadline(&self, _: &Context) -> Option<Instant> {
         self.outgoing
             .values()
@@ -366,14 +395,14 @@ impl Part for Transfers {
             .min()
     }
 
-    /// Sends parts again that were not acknowledged in time, or gives the transfer up after too many retries.
+    /// Sends a probe to each silent follower, or gives its transfer up after too many.
     fn handle_timeout(&mut self, cx: &mut Context) {
         let (now, again_at) = (cx.now, cx.now + transfer_patience(cx));
         let is_due = |(node, outgoing): (&NodeId, &mut Outgoing)| {
             outgoing.asks_at.take_if(|at| *at <= now).map(|_| *node)
         };
         let asked: Vec<NodeId> = self.outgoing.iter_mut().filter_map(is_due).collect();
-        asked.into_iter().for_each(|node| self.ask_whether_done(cx, node));
+        asked.into_iter().for_each(|node| self.probe(cx, node));
         let late: Vec<NodeId> = (self.outgoing.iter())
             .filter(|(_, outgoing)| outgoing.again_at <= now)
             .map(|(node, _)| *node)
@@ -386,12 +415,7 @@ impl Part for Transfers {
             }
             outgoing.retries += 1;
             outgoing.again_at = again_at;
-            outgoing.sent = outgoing.acknowledged;
-            if outgoing.acknowledged == outgoing.parcel.length {
-                self.ask_whether_done(cx, node);
-            } else {
-                self.send_parts(cx, node);
-            }
+            self.probe(cx, node);
         }
     }
 

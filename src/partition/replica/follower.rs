@@ -15,6 +15,12 @@ impl Replica {
         self.log.is_durable().then(|| (leader, self.next_fetch(epoch)))
     }
 
+    /// Returns the leader, and the fetch that its next response must answer. The log need not be durable.
+    pub(crate) fn awaited(&self) -> Option<(NodeId, Fetch)> {
+        let Role::Follower { leader, epoch } = self.role else { return None };
+        Some((leader, self.next_fetch(epoch)))
+    }
+
     fn next_fetch(&self, leader_epoch: LeaderEpoch) -> Fetch {
         let (at, last_epoch) = (self.log.end, self.epochs.of_last_record(self.log.end));
         let knows = (self.high_watermark, self.log.start);

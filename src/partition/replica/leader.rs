@@ -182,6 +182,13 @@ impl Replica {
         Ok(Answer::Matches { high_watermark: self.high_watermark, start: self.log.start })
     }
 
+    /// Returns whether the follower has sent a later fetch before this one arrived. Once its log matches, it only grows.
+    pub(crate) fn is_overtaken(&self, from: NodeId, fetch: &Fetch) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let is_later = |progress: &Progress| progress.session == fetch.session && fetch.at < progress.end;
+        fetch.leader_epoch == leader.epoch && leader.followers.get(&from).is_some_and(is_later)
+    }
+
     /// Returns the current response to a parked fetch that was already passed to [`serve`](Replica::serve).
     #[must_use]
     pub fn serve_again(&self, from: NodeId, fetch: Fetch) -> Fetched {

@@ -12,7 +12,7 @@
 //!                                        4 ─► invalid      9 ─► gap: an earlier batch is missing
 //! ```
 //!
-//! A producer has one batch in flight per partition, and sends the next one when it knows the outcome. Remembering the
+//! Each producer ID has one batch in flight per partition, and the next one follows when its outcome is known. Remembering the
 //! last batch of each producer is therefore enough, unless the log is truncated. Uncommitted batches can be truncated,
 //! so all of those are remembered too.
 //!
@@ -93,6 +93,14 @@ impl Producers {
         }
         let expected = written.back().map_or(stamp.sequence, Written::next_sequence);
         if expected == stamp.sequence { Sequel::Next } else { Sequel::Gap { expected } }
+    }
+
+    /// Returns whether the log contains the batch with this stamp, or a later one of its producer.
+    pub(crate) fn contains(&self, stamp: Stamp) -> bool {
+        self.of
+            .get(&stamp.producer)
+            .and_then(VecDeque::back)
+            .is_some_and(|last| stamp.sequence <= last.sequence)
     }
 
     /// Adds a batch that was appended to the log. Everything before `committed` is safe from truncation.

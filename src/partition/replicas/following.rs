@@ -8,6 +8,7 @@ use super::io::Delivery;
 use super::upstreams::Upstream;
 use crate::id::{NodeId, PartitionId};
 use crate::partition::records;
+use crate::partition::replica::Replica;
 use crate::partition::replica::io::{Answer, Fetch};
 use crate::time::Instant;
 
@@ -65,9 +66,15 @@ impl Replicas {
 
     /// Handles the answer of a leader for one partition.
     pub(super) fn take_delivery(&mut self, from: NodeId, delivery: Delivery) {
-        let Delivery { partition: id, fetched, records } = delivery;
+        let Delivery { partition: id, mut fetched, records } = delivery;
         // The answer is valid also while its fetch is about to be repeated.
-        let is_asked = self.next_fetch(id) == Some((from, fetched.fetch));
+        let mut awaited = self.next_fetch(id);
+        if !records.is_empty() && !self.is_disk_full {
+            // The leader may have predicted the fetch. Records that continue the log are valid whatever the follower knew.
+            awaited = self.replica(id).and_then(Replica::awaited);
+            fetched.fetch.knows = awaited.map_or(fetched.fetch.knows, |(_, fetch)| fetch.knows);
+        }
+        let is_asked = awaited == Some((from, fetched.fetch));
         // Damaged records are not written. They are fetched again.
         if !is_asked || !records.iter().all(|batch| records::is_sound(&batch.records)) {
             return;

@@ -1,22 +1,18 @@
 //! One replica of this node, with the followers and consumers that wait for it.
 
-use core::time::Duration;
+use core::ops::Bound;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::io::Consume;
+use super::consuming::Consumer;
 use super::tail::{Tail, Tails};
-use crate::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
+use crate::id::{NodeId, Offset, ReadId, RequestId};
 use crate::partition::replica::io::Fetch;
 use crate::partition::replica::producers::Producers;
 use crate::partition::replica::{Mark, Replica};
 use crate::partition::retention::Chunks;
 use crate::time::Instant;
-
-/// Minimum and maximum time that a consumer waits for records.
-const WAIT_MIN: Duration = Duration::from_millis(1);
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A replica and its state on this node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -33,6 +29,8 @@ pub(super) struct Hosted {
     marked: Mark,
     /// Followers that have sent a fetch and wait for new records.
     pub(super) parked: BTreeMap<NodeId, Parked>,
+    /// Start of each follower's log, if it is not zero.
+    starts: BTreeMap<NodeId, Offset>,
     /// Consumers that wait for new records, in the order of their requests.
     pub(super) consumers: BTreeMap<RequestId, Consumer>,
     /// Fetch that the leader has not answered yet.
@@ -59,10 +57,40 @@ impl Hosted {
             producers,
             chunks,
             parked: BTreeMap::new(),
+            starts: BTreeMap::new(),
             consumers: BTreeMap::new(),
             asked: None,
             timer: None,
         }
+    }
+
+    /// Lets a fetch wait for records. It keeps the turn of the follower's previous one, and a disk read at the same offset.
+    pub(super) fn park(&mut self, follower: NodeId, fetch: Fetch) {
+        let before = self.parked.get(&follower);
+        let parked = Parked {
+            fetch,
+            is_fresh: before.is_some_and(|before| before.fetch == fetch),
+            is_queued: before.is_some_and(|before| before.is_queued),
+            reading: before.filter(|before| before.fetch.at == fetch.at).and_then(|before| before.reading),
+        };
+        self.parked.insert(follower, parked);
+    }
+
+    /// Returns the first follower after `after` whose fetch waits.
+    pub(super) fn next_parked(&self, after: Option<NodeId>) -> Option<NodeId> {
+        let later = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        self.parked.range(later).next().map(|(node, _)| *node)
+    }
+
+    pub(super) fn note_start(&mut self, follower: NodeId, start: Offset) {
+        if start != self.start_of(follower) {
+            self.starts.insert(follower, start);
+        }
+    }
+
+    /// Returns the start of a follower's log, as it has last reported it.
+    pub(super) fn start_of(&self, follower: NodeId) -> Offset {
+        self.starts.get(&follower).copied().unwrap_or_default()
     }
 
     /// Removes everything from `end` on, after the log was truncated.
@@ -110,39 +138,14 @@ pub(super) struct Parked {
     pub(super) fetch: Fetch,
     /// Whether the follower has repeated this fetch since it was last processed.
     pub(super) is_fresh: bool,
+    /// Whether it waits for its turn in the follower's window.
+    pub(super) is_queued: bool,
     /// Disk read in progress for it.
     pub(super) reading: Option<ReadId>,
 }
 
-/// A consumer that waits for new records.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Consumer {
-    pub(super) request: RequestId,
-    pub(super) consume: Consume,
-    pub(super) until: Instant,
-    pub(super) reading: Option<ReadId>,
-    /// High watermark at the last disk read for this consumer.
-    pub(super) read_to: Option<Offset>,
-}
-
-impl Consumer {
-    pub(super) fn new(request: RequestId, consume: Consume, now: Instant) -> Consumer {
-        let until = now + consume.wait.clamp(WAIT_MIN, WAIT_MAX);
-        Consumer { request, consume, until, reading: None, read_to: None }
+impl Parked {
+    pub(super) fn new(fetch: Fetch) -> Parked {
+        Parked { fetch, is_fresh: false, is_queued: false, reading: None }
     }
-}
-
-/// A disk read in progress: its reader, and the state of the log when it began.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Reading {
-    pub(super) partition: PartitionId,
-    pub(super) life: u64,
-    pub(super) truncations: u64,
-    pub(super) reader: Reader,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum Reader {
-    Follower(NodeId),
-    Consumer(RequestId),
 }

@@ -50,17 +50,26 @@
 //! | [`io`] | messages between nodes, requests of producers and consumers, and outputs |
 //! | `hosted` | one replica, with the followers and consumers that wait for it |
 //! | `following`, `upstreams` | sending and retrying fetches |
-//! | `serving` | responses to followers and consumers |
+//! | `serving` | responses to followers |
+//! | `consuming`, `deleting` | requests of consumers, and deletion up to an offset |
+//! | `reading` | disk reads for followers and consumers |
+//! | `exchange`, `mailboxes` | one request of a client for many partitions |
 //! | `producing` | produce requests and their deduplication |
 //! | `window` | flow control for each follower, and probes for lost records |
 //! | `tail` | the in-memory cache of recent records |
 //! | `writing` | the life cycle of write batches |
 //! | `wall` | a wall clock that ignores brief jumps |
 
+mod consuming;
+mod deleting;
+#[doc(hidden)]
+pub mod exchange;
 mod following;
 mod hosted;
 pub mod io;
+mod mailboxes;
 mod producing;
+mod reading;
 mod serving;
 mod settings;
 mod tail;
@@ -74,19 +83,22 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use self::hosted::{Hosted, Reading};
+use self::exchange::Exchanged;
+use self::hosted::Hosted;
 use self::io::{Message, Output, PartitionRequestError};
+use self::mailboxes::Mailboxes;
+use self::reading::Reading;
 use self::tail::Tails;
 use self::upstreams::Upstreams;
 use self::wall::WallClock;
 use self::window::{PROBE, Windows};
 use super::log::{Change, Read, Stored, What};
 use super::metadata::{Alteration, Metadata, Refusal};
-use super::replica::io::Effect;
+use super::replica::io::{Effect, Fetch};
 use super::replica::{Replica, View};
 use super::retention::{Keep, Retention};
 use crate::effort;
-use crate::id::{NodeEpoch, NodeId, PartitionId, ReadId, RequestId, TopicId};
+use crate::id::{ClusterId, NodeEpoch, NodeId, PartitionId, ReadId, RequestId, TopicId};
 use crate::time::{Instant, WallSeconds};
 
 pub use self::settings::Settings;
@@ -95,6 +107,8 @@ pub use self::writing::Marks;
 
 /// Number of bytes of records that take about as long to send as one replica takes to process.
 const BYTES_PER_WORK_UNIT: usize = 4096;
+/// Maximum number of consumers whose waiting time ends in one step. The others are due at once.
+const EXPIRED_AT_ONCE: usize = 1000;
 
 /// All partition replicas of one node. See the [module documentation](self).
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -103,6 +117,8 @@ pub struct Replicas {
     settings: Settings,
     /// The session of this process, once it is registered.
     session: Option<NodeEpoch>,
+    /// ID of the cluster. It has one from the feature level [`EXCHANGES`](exchange::EXCHANGES) on.
+    cluster: Option<ClusterId>,
     /// Logs on the disk without a replica yet.
     stored: BTreeMap<PartitionId, Stored>,
     hosted: BTreeMap<PartitionId, Hosted>,
@@ -120,6 +136,7 @@ pub struct Replicas {
     timers: BTreeSet<(Instant, PartitionId)>,
     upstreams: Upstreams,
     windows: Windows,
+    mailboxes: Mailboxes,
     /// Whether the disk has no room for records.
     is_disk_full: bool,
     /// Bytes of records deleted since the last call of `take_deleted`.
@@ -127,7 +144,7 @@ pub struct Replicas {
     /// Partitions that are not fetched, since the disk is full or does not keep up.
     postponed: BTreeSet<PartitionId>,
     /// Waiting consumers, by the time at which they get an empty answer.
-    patience: BTreeSet<(Instant, RequestId, PartitionId)>,
+    patience: BTreeSet<(Instant, (RequestId, PartitionId))>,
     reads: BTreeMap<ReadId, Reading>,
     /// Reads that wait until the disk has finished others.
     later_reads: VecDeque<(ReadId, Read)>,
@@ -154,6 +171,7 @@ impl Replicas {
             own,
             settings,
             session: None,
+            cluster: None,
             stored: stored.into_iter().map(|log| (log.partition, log)).collect(),
             hosted: BTreeMap::new(),
             lives: 0,
@@ -164,7 +182,8 @@ impl Replicas {
             written_bytes: 0,
             timers: BTreeSet::new(),
             upstreams: Upstreams::default(),
-            windows: Windows::default(),
+            windows: Windows::new(settings.message_bytes.saturating_mul(2)),
+            mailboxes: Mailboxes::default(),
             is_disk_full: false,
             deleted_bytes: 0,
             postponed: BTreeSet::new(),
@@ -185,6 +204,12 @@ impl Replicas {
     #[must_use]
     pub fn session(&self) -> Option<NodeEpoch> {
         self.session
+    }
+
+    /// Enables what needs the feature level at which the cluster gets its ID.
+    #[doc(hidden)]
+    pub fn note_cluster(&mut self, cluster: Option<ClusterId>) {
+        self.cluster = cluster;
     }
 
     /// Starts a session after the node has registered.
@@ -225,7 +250,7 @@ impl Replicas {
             hosted.replica.observe(now, view);
             let is_leader = hosted.replica.leads().is_some();
             let followers = if is_leader { &hosted.replica.view().partition.replicas[..] } else { &[] };
-            self.touched.extend(self.windows.keep_only(followers, id));
+            self.windows.keep_only(followers, id);
             return self.carry_out(id);
         }
         if !view.partition.replicas.contains(&self.own) {
@@ -259,7 +284,7 @@ impl Replicas {
             self.timers.remove(&(timer, id));
         }
         hosted.tail.clear(&mut self.tails);
-        self.touched.extend(self.windows.keep_only(&[], id));
+        self.windows.keep_only(&[], id);
         self.touched.remove(&id);
         self.change(id, What::Remove);
     }
@@ -371,15 +396,16 @@ impl Replicas {
             }
         }
         self.retry_fetches(now);
-        self.expire_consumers(now);
+        self.expire_consumers(now, EXPIRED_AT_ONCE);
+        self.mailboxes.handle_timeout(now);
     }
 
     /// Returns the time at which [`handle_timeout`](Replicas::handle_timeout) is due.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        let patience = self.patience.first().map(|(at, _, _)| *at);
-        [timer, patience, self.upstreams.deadline()].into_iter().flatten().min()
+        let patience = self.patience.first().map(|(at, _)| *at);
+        [timer, patience, self.upstreams.deadline(), self.mailboxes.deadline()].into_iter().flatten().min()
     }
 
     /// Processes each touched replica, and queues the resulting outputs. Call it before [`poll`](Replicas::poll).
@@ -390,21 +416,27 @@ impl Replicas {
     /// Does the same as [`settle`](Replicas::settle) for a limited amount of work. `most` is a number of replicas, and
     /// long records count as additional replicas. Returns how much of it was used.
     pub(crate) fn settle_some(&mut self, now: Instant, most: usize) -> usize {
-        if self.touched.is_empty() && self.proposals.is_empty() {
+        if !self.has_touched() && self.proposals.is_empty() {
             return 0;
         }
         let mut deliveries = BTreeMap::new();
         let mut fetches = BTreeMap::new();
         let mut count = 0;
-        while count < most
-            && let Some(id) = self.next_touched()
-        {
-            self.apply_retention(now, id);
-            let bytes = self.answer_followers(id, &mut deliveries) + self.answer_consumers(id);
-            effort::spend(10 + u64::try_from(bytes / 100).unwrap_or(u64::MAX));
-            count += 1 + bytes / BYTES_PER_WORK_UNIT;
-            self.fetch(now, id, &mut fetches);
-            self.set_timer(now, id);
+        // Queued followers and consumers get half of the work, so that a stream of touched replicas cannot starve them.
+        for (until, takes_touched) in [(most / 2, true), (most, false), (most, true)] {
+            while count < until {
+                let bytes = if let Some(id) = takes_touched.then(|| self.next_touched()).flatten() {
+                    self.settle_one(now, id, &mut deliveries, &mut fetches)
+                } else if let Some(to) = self.windows.next_admitted() {
+                    self.answer_follower(to, true, &mut deliveries)
+                } else if let Some(to) = self.mailboxes.next_admitted(now) {
+                    self.answer_consumer(to, true)
+                } else {
+                    break;
+                };
+                effort::spend(10 + u64::try_from(bytes / 100).unwrap_or(u64::MAX));
+                count += 1 + bytes / BYTES_PER_WORK_UNIT;
+            }
         }
         for (to, fetches) in fetches {
             self.outputs.push_back(Output::Send { to, message: Message::Fetch(fetches) });
@@ -419,6 +451,21 @@ impl Replicas {
         count.min(most)
     }
 
+    /// Processes a touched replica, and returns the bytes of the records that it has sent.
+    fn settle_one(
+        &mut self,
+        now: Instant,
+        id: PartitionId,
+        deliveries: &mut serving::Deliveries,
+        fetches: &mut BTreeMap<NodeId, Vec<(PartitionId, Fetch)>>,
+    ) -> usize {
+        self.apply_retention(now, id);
+        let bytes = self.answer_followers(id, deliveries) + self.answer_consumers(id);
+        self.fetch(now, id, fetches);
+        self.set_timer(now, id);
+        bytes
+    }
+
     /// Takes the next touched replica, in the order of the ids. So each has its turn, however often others are touched
     /// again.
     fn next_touched(&mut self) -> Option<PartitionId> {
@@ -429,9 +476,9 @@ impl Replicas {
         self.settled
     }
 
-    /// Returns whether a touched replica waits for [`settle`](Replicas::settle).
+    /// Returns whether [`settle`](Replicas::settle) has work.
     pub(crate) fn has_touched(&self) -> bool {
-        !self.touched.is_empty()
+        !self.touched.is_empty() || self.windows.has_opened() || self.mailboxes.has_changed()
     }
 
     /// Supplies the current wall-clock time. The node calls this every few seconds.
@@ -500,10 +547,16 @@ impl Replicas {
         self.outputs.pop_front()
     }
 
+    /// Takes the next reply to an exchange.
+    pub(crate) fn poll_exchanged(&mut self) -> Option<(RequestId, Exchanged)> {
+        let (request, mailbox, answers) = self.mailboxes.poll()?;
+        Some((request, Exchanged { cluster: self.cluster.unwrap_or_default(), mailbox, answers }))
+    }
+
     /// Returns whether nothing is left to process or to output.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.touched.is_empty() && self.proposals.is_empty() && self.outputs.is_empty()
+        !self.has_touched() && self.proposals.is_empty() && self.outputs.is_empty()
     }
 
     /// Stops all replicas when the node shuts down. Pending produce and consume requests fail.
@@ -511,6 +564,7 @@ impl Replicas {
         for (id, mut hosted) in core::mem::take(&mut self.hosted) {
             self.step_down(id, &mut hosted);
         }
+        self.mailboxes.abandon();
         self.timers.clear();
         self.touched.clear();
         self.tails = Tails::default();
@@ -539,7 +593,9 @@ impl Replicas {
     }
 
     fn reply(&mut self, request: RequestId, answer: Result<io::Answer, PartitionRequestError>) {
-        self.outputs.push_back(Output::Reply { request, answer });
+        if let Some(answer) = self.mailboxes.deliver(request, answer) {
+            self.outputs.push_back(Output::Reply { request, answer });
+        }
     }
 
     /// Checks the invariants that hold between any two calls.

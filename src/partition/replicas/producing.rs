@@ -4,11 +4,12 @@ use core::cmp::Ordering;
 use core::time::Duration;
 
 use super::Replicas;
-use super::hosted::Consumer;
+use super::consuming::Wanted;
+use super::exchange::{Addressed, Exchange, Question};
 use super::io::{Answer, PartitionRequest, PartitionRequestError, Produce};
 use crate::id::{LeaderEpoch, Offset, PartitionId, RequestId};
 use crate::partition::records;
-use crate::partition::replica::io::{Acks, ProduceError};
+use crate::partition::replica::io::{Acks, ProduceError, Stamp};
 use crate::partition::replica::producers::Sequel;
 use crate::partition::replica::{self};
 use crate::time::Instant;
@@ -30,23 +31,47 @@ impl Replicas {
         (id, epoch): (PartitionId, Option<LeaderEpoch>),
         ask: PartitionRequest,
     ) {
-        if let Err(error) = self.check_leader_epoch(id, epoch) {
-            return self.reply(request, Err(error));
+        self.handle_question(now, request, (id, epoch), Question::Plain(ask));
+    }
+
+    /// Handles an exchange, which gets one reply from [`poll_exchanged`](Self::poll_exchanged). Returns `false` if it is
+    /// rejected instead, because too much waits or the feature level is too low.
+    pub(crate) fn handle_exchange(&mut self, now: Instant, request: RequestId, exchange: Exchange) -> bool {
+        let limit = (self.session, self.settings.waiting_max);
+        if self.cluster.is_none() || !self.mailboxes.admit(now, limit, request, &exchange) {
+            return false;
         }
-        let answer = match ask {
-            PartitionRequest::Produce(produce) => match self.produce(now, request, id, produce) {
-                Ok(()) => return,
-                Err(error) => Err(error),
-            },
-            PartitionRequest::Consume(consume) => {
-                match self.check_waiting_limit().and_then(|()| self.consume_from(id, &consume)) {
-                    Ok(()) => return self.park_consumer(id, Consumer::new(request, consume, now)),
-                    Err(error) => Err(error),
-                }
+        for (tag, Addressed { partition, epoch, question }) in exchange.questions {
+            let request = self.mailboxes.open(exchange.session, tag, &question);
+            self.handle_question(now, request, (partition, Some(epoch)), question);
+        }
+        true
+    }
+
+    fn handle_question(
+        &mut self,
+        now: Instant,
+        request: RequestId,
+        (id, epoch): (PartitionId, Option<LeaderEpoch>),
+        question: Question,
+    ) {
+        let to = (id, request);
+        let accepted = self.check_leader_epoch(id, epoch).and_then(|()| match question {
+            Question::Plain(PartitionRequest::Produce(produce)) => self.produce(now, to, None, produce),
+            Question::After(after, produce) => self.produce(now, to, Some(after), produce),
+            Question::Plain(PartitionRequest::Consume(consume)) => {
+                self.consume(now, to, consume, Wanted::Records(None))
             }
-            PartitionRequest::Offsets => self.offsets(id),
-        };
-        self.reply(request, answer);
+            Question::Range(consume, until) => self.consume(now, to, consume, Wanted::Records(Some(until))),
+            Question::Epoch(consume) => self.consume(now, to, consume, Wanted::Epoch),
+            Question::Plain(PartitionRequest::Offsets) => {
+                self.offsets(id).map(|offsets| self.reply(request, Ok(offsets)))
+            }
+            Question::Delete(offset) => self.delete(now, to, offset),
+        });
+        if let Err(error) = accepted {
+            self.reply(request, Err(error));
+        }
     }
 
     /// Returns an error unless the caller knows the same leader epoch as this node.
@@ -64,16 +89,11 @@ impl Replicas {
         }
     }
 
-    pub(super) fn check_waiting_limit(&self) -> Result<(), PartitionRequestError> {
-        let waiting = self.producers + self.patience.len() + self.reads.len();
-        if waiting < self.settings.waiting_max { Ok(()) } else { Err(PartitionRequestError::Busy) }
-    }
-
     fn produce(
         &mut self,
         now: Instant,
-        request: RequestId,
-        id: PartitionId,
+        (id, request): (PartitionId, RequestId),
+        after: Option<Stamp>,
         produce: Produce,
     ) -> Result<(), PartitionRequestError> {
         self.validate_produce(&produce)?;
@@ -89,6 +109,9 @@ impl Replicas {
                 return Err(PartitionRequestError::OutOfSequence { expected });
             }
             Sequel::Repeats(written) => hosted.replica.produced_before(request, acks, until, written),
+            Sequel::Next if after.is_some_and(|after| !hosted.producers.contains(after)) => {
+                return Err(PartitionRequestError::NotAvailable);
+            }
             Sequel::Next | Sequel::Gap { .. } => {
                 let produce = replica::Produce { request, acks, until, count, stamp, time, records };
                 hosted.replica.produce(produce);
@@ -117,10 +140,11 @@ impl Replicas {
             return Err(PartitionRequestError::StampWithoutAll);
         }
         records::holds(&produce.records, produce.count)?;
-        if self.is_disk_busy(length) {
-            return Err(PartitionRequestError::Busy);
+        if self.cluster.is_none() && records::opaque_header(&produce.records).is_some() {
+            return Err(records::RecordsError::Count.into());
         }
-        self.check_waiting_limit()
+        let is_busy = self.is_disk_busy(length) || self.producers >= self.settings.waiting_max;
+        if is_busy { Err(PartitionRequestError::Busy) } else { Ok(()) }
     }
 
     pub(super) fn reply_to_producer(&mut self, request: RequestId, result: Result<Offset, ProduceError>) {

@@ -20,15 +20,17 @@ pub struct Settings {
     /// Maximum bytes of records in the response for one partition, unless a single batch is larger.
     pub answer_bytes: usize,
     /// Maximum bytes of records in a message, unless a single response is larger. Responses are combined only up to
-    /// `answer_bytes`. Up to twice `message_bytes` may be in flight to each follower.
+    /// `answer_bytes`. At most twice `message_bytes` are in flight to each follower, and less on a slow link.
     pub message_bytes: usize,
     /// Maximum size of a batch in bytes. A larger one is rejected as `TooLarge`.
     pub batch_bytes_max: usize,
     /// Maximum bytes of records that may wait to be written to disk. Above this limit the node applies backpressure:
     /// producers get the error `Busy`, and followers stop fetching.
     pub unwritten_bytes_max: usize,
-    /// Maximum total number of pending produce requests, consume requests and disk reads. Above this limit, requests
-    /// fail with `Busy`.
+    /// Maximum number of pending produce requests. Above this limit, requests fail with `Busy`.
+    ///
+    /// The same limit applies separately to the sessions of clients, and to the consume requests that are sent alone. Sessions
+    /// may have 32 times as many reads waiting in total.
     pub waiting_max: usize,
     /// Retry window of producers. Retention keeps each batch at least this long, so that retries are deduplicated.
     pub retries_within: Duration,

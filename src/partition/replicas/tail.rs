@@ -17,6 +17,15 @@ use crate::partition::replica::io::Batch;
 
 /// Approximate memory for a batch without its records, in bytes.
 pub(super) const BATCH_BYTES: usize = 256;
+/// Number of batches in an answer whose cost is small beside that of the answer itself.
+const FEW_BATCHES: usize = 16;
+
+/// Returns the number of bytes that an answer counts for in a message, a window and a step. Many small batches count more than
+/// their records.
+pub(super) fn length(records: &[Batch]) -> usize {
+    let bytes: usize = records.iter().map(|batch| batch.records.len()).sum();
+    bytes.max(records.len().saturating_sub(FEW_BATCHES) * BATCH_BYTES)
+}
 
 /// The batches in memory of all logs.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

@@ -1,9 +1,8 @@
-//! Flow control from a leader to its followers: a limit on the unacknowledged bytes.
+//! [Flow control](crate::flow) from a leader to its followers.
 //!
 //! A node that returns after an outage is behind on all its partitions, and fetches them all at once. That can amount
-//! to gigabytes. Records that exceed the capacity of the link would pile up in memory, be dropped, or be sent twice.
-//! The leader therefore limits the bytes in flight to each follower. The follower's next fetch of a partition
-//! acknowledges the records of that partition, and opens the window for waiting partitions.
+//! to gigabytes. The leader therefore limits the bytes in flight to each follower, and its partitions take turns. A
+//! fetch acknowledges the records before its offset.
 //!
 //! # Lost or slow
 //!
@@ -25,72 +24,161 @@
 //! A probe is a fetch of a partition that cannot exist. Nodes of every version reject it, and the rejection contains
 //! the fetch. A lost probe or echo is replaced at the next repeated fetch. Reordered messages cost a duplicate at most.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use crate::flow::Window;
 use crate::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId, TopicId};
 use crate::partition::replica::io::Fetch;
+use crate::time::Instant;
 
 /// Partition that a probe fetches. No topic has this ID, since no log entry has the index 0.
 pub(super) const PROBE: PartitionId = PartitionId { topic: TopicId::new(0), number: 0 };
 
-/// Maximum number of waiting partitions that are resumed at once. It is more than one, since some may have nothing left
-/// to send.
-const ADMITTED_AT_ONCE: usize = 8;
-
 /// Bytes in flight to each follower.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Windows {
-    followers: BTreeMap<NodeId, Window>,
+    followers: BTreeMap<NodeId, Follower>,
+    /// Upper bound of every window, from the settings.
+    bytes_max: usize,
+    /// Followers that may have room for a partition that waits.
+    open: BTreeSet<NodeId>,
     /// Number of the last probe to any follower.
     probes: u64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct Window {
+struct Follower {
+    window: Window,
     in_flight: BTreeMap<PartitionId, InFlight>,
-    /// Sum of the bytes in flight.
+    /// Bytes in flight, and of the disk reads in progress.
     bytes: usize,
-    /// Partitions whose records wait for room.
-    waiting: BTreeSet<PartitionId>,
+    /// Partitions whose records wait for room, in the order of their turns.
+    waiting: VecDeque<PartitionId>,
     /// Number of the last probe that the follower has echoed.
     echoed: u64,
 }
 
 /// Records of one partition that the follower has not acknowledged.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 struct InFlight {
-    /// The fetch that they answer.
+    /// The follower's last fetch.
     fetch: Fetch,
+    /// Consecutive responses, at least one.
+    pieces: VecDeque<Piece>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Piece {
+    end: Offset,
     bytes: usize,
-    /// Lowest number of a probe that travels behind them.
+    /// Lowest number of a probe that travels behind it.
     probe: u64,
 }
 
+/// What a fetch says about the records in flight.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Flight {
+    /// None is in flight any longer, so the fetch needs a response.
+    Ended,
+    /// Some have arrived, and others follow.
+    Advanced,
+    /// None has arrived since the last fetch. They may be slow or lost.
+    Stalled,
+}
+
 impl Windows {
-    /// Returns how many bytes of this partition may be sent to the follower, if `most` may be in flight in total. If
-    /// the result is 0, the partition waits.
-    pub(super) fn room(&mut self, follower: NodeId, partition: PartitionId, most: usize) -> usize {
-        let Some(window) = self.followers.get_mut(&follower) else { return most };
-        let room = most.saturating_sub(window.bytes);
-        if room == 0 {
-            window.waiting.insert(partition);
+    pub(super) fn new(bytes_max: usize) -> Windows {
+        Windows { followers: BTreeMap::new(), bytes_max, open: BTreeSet::new(), probes: 0 }
+    }
+
+    fn room(&self, follower: &Follower) -> usize {
+        follower.window.limit().min(self.bytes_max).saturating_sub(follower.bytes)
+    }
+
+    /// Returns the number of bytes that one message to a follower should carry.
+    pub(super) fn piece(&self, follower: NodeId) -> usize {
+        let window = self.followers.get(&follower).map(|follower| follower.window).unwrap_or_default();
+        window.piece().min(self.bytes_max)
+    }
+
+    /// Queues a partition that has records until it is its turn. Returns `false` if it need not wait.
+    pub(super) fn queue(&mut self, node: NodeId, partition: PartitionId) -> bool {
+        let is_busy = |follower: &Follower| self.room(follower) == 0 || !follower.waiting.is_empty();
+        let waits = self.followers.get(&node).is_some_and(is_busy);
+        self.followers.entry(node).or_default().waiting.extend(waits.then_some(partition));
+        waits
+    }
+
+    /// Returns the next queued partition for which there is room.
+    pub(super) fn next_admitted(&mut self) -> Option<(NodeId, PartitionId)> {
+        while let Some(node) = self.open.first().copied() {
+            let has_room = self.followers.get(&node).is_some_and(|follower| self.room(follower) > 0);
+            match self.followers.get_mut(&node).filter(|_| has_room).and_then(|it| it.waiting.pop_front()) {
+                Some(partition) => return Some((node, partition)),
+                None => self.open.remove(&node),
+            };
         }
-        room
+        None
     }
 
-    /// Sets the number of bytes in flight of this partition, which answer `fetch`.
-    pub(super) fn note_sent(&mut self, follower: NodeId, partition: PartitionId, fetch: Fetch, bytes: usize) {
-        let window = self.followers.entry(follower).or_default();
-        let before = window.in_flight.insert(partition, InFlight { fetch, bytes, probe: self.probes + 1 });
-        window.bytes = window.bytes - before.map_or(0, |before| before.bytes) + bytes;
+    /// Returns whether [`next_admitted`](Self::next_admitted) has work.
+    pub(super) fn has_opened(&self) -> bool {
+        !self.open.is_empty()
     }
 
-    /// Returns whether records that answer this fetch were sent, and may still arrive.
-    pub(super) fn may_arrive(&self, follower: NodeId, partition: PartitionId, fetch: Fetch) -> bool {
-        let Some(window) = self.followers.get(&follower) else { return false };
-        window.in_flight.get(&partition).is_some_and(|sent| sent.fetch == fetch && window.echoed < sent.probe)
+    /// Counts the bytes of a disk read.
+    pub(super) fn reserve(&mut self, follower: NodeId, bytes: usize) {
+        self.followers.entry(follower).or_default().bytes += bytes;
+    }
+
+    /// Makes room for this many bytes.
+    pub(super) fn release(&mut self, node: NodeId, bytes: usize) {
+        let Some(follower) = self.followers.get_mut(&node) else { return };
+        follower.bytes -= bytes;
+        self.open.extend((!follower.waiting.is_empty()).then_some(node));
+    }
+
+    /// Counts a response to `fetch` with the records up to `end`.
+    pub(super) fn note_sent(
+        &mut self,
+        (node, partition): (NodeId, PartitionId),
+        fetch: Fetch,
+        end: Offset,
+        bytes: usize,
+    ) {
+        let follower = self.followers.entry(node).or_default();
+        let sent = follower.in_flight.entry(partition).or_insert(InFlight { fetch, pieces: VecDeque::new() });
+        sent.pieces.push_back(Piece { end, bytes, probe: self.probes + 1 });
+        follower.bytes += bytes;
+    }
+
+    /// Handles a fetch that matches the log. A follower that `is_strict` ignores the responses to its earlier fetches.
+    pub(super) fn note_fetch(
+        &mut self,
+        now: Instant,
+        (node, partition): (NodeId, PartitionId),
+        fetch: Fetch,
+        is_strict: bool,
+    ) -> Flight {
+        let Some(follower) = self.followers.get_mut(&node) else { return Flight::Ended };
+        let Some(sent) = follower.in_flight.get_mut(&partition) else { return Flight::Ended };
+        let before = core::mem::replace(&mut sent.fetch, fetch);
+        let mut arrived = 0;
+        while let Some(piece) = sent.pieces.pop_front_if(|piece| piece.end <= fetch.at) {
+            arrived += piece.bytes;
+        }
+        let is_same_run = (before.session, before.leader_epoch) == (fetch.session, fetch.leader_epoch);
+        let is_wanted = is_same_run && (before == fetch || !is_strict);
+        let may_arrive = is_wanted && sent.pieces.front().is_some_and(|next| follower.echoed < next.probe);
+        follower.window.acknowledge(now, arrived);
+        self.release(node, arrived);
+        if !may_arrive {
+            self.forget(node, partition);
+            return Flight::Ended;
+        }
+        if arrived > 0 { Flight::Advanced } else { Flight::Stalled }
     }
 
     /// Returns the next probe of the leader with this session. Its offset is its number.
@@ -102,41 +190,28 @@ impl Windows {
 
     /// Handles the echo of a probe. Returns the fetches whose records were sent before the probe and are not
     /// acknowledged, each of them once.
-    pub(super) fn note_echo(&mut self, follower: NodeId, probe: Fetch) -> Vec<(PartitionId, Fetch)> {
-        let Some(window) = self.followers.get_mut(&follower) else { return Vec::new() };
-        let before = window.echoed;
-        window.echoed = before.max(probe.at.value());
-        let passed =
-            window.in_flight.iter().filter(|(_, sent)| before < sent.probe && sent.probe <= window.echoed);
+    pub(super) fn note_echo(&mut self, node: NodeId, probe: Fetch) -> Vec<(PartitionId, Fetch)> {
+        let Some(follower) = self.followers.get_mut(&node) else { return Vec::new() };
+        let before = follower.echoed;
+        follower.echoed = before.max(probe.at.value());
+        let is_passed = |piece: &Piece| before < piece.probe && piece.probe <= follower.echoed;
+        let passed = follower.in_flight.iter().filter(|(_, sent)| sent.pieces.front().is_some_and(is_passed));
         passed.map(|(partition, sent)| (*partition, sent.fetch)).collect()
     }
 
-    /// Handles that nothing of this partition is in flight any longer. Returns waiting partitions that may continue.
-    pub(super) fn acknowledge(&mut self, follower: NodeId, partition: PartitionId) -> BTreeSet<PartitionId> {
-        let Some(window) = self.followers.get_mut(&follower) else { return BTreeSet::new() };
-        window.bytes -= window.in_flight.remove(&partition).map_or(0, |sent| sent.bytes);
-        let mut admitted = core::mem::take(&mut window.waiting);
-        if let Some(next) = admitted.iter().nth(ADMITTED_AT_ONCE).copied() {
-            window.waiting = admitted.split_off(&next);
+    /// Handles that nothing of this partition is in flight to a follower any longer.
+    pub(super) fn forget(&mut self, node: NodeId, partition: PartitionId) {
+        if let Some(sent) = self.followers.get_mut(&node).and_then(|it| it.in_flight.remove(&partition)) {
+            self.release(node, sent.pieces.iter().map(|piece| piece.bytes).sum());
         }
-        if window.in_flight.is_empty() && window.waiting.is_empty() {
-            self.followers.remove(&follower);
-        }
-        admitted
     }
 
-    /// Removes the bytes in flight of this partition to all nodes that are not in `followers`. Returns waiting
-    /// partitions that may continue.
-    pub(super) fn keep_only(
-        &mut self,
-        followers: &[NodeId],
-        partition: PartitionId,
-    ) -> BTreeSet<PartitionId> {
-        let is_gone = |(node, window): (&NodeId, &Window)| {
-            let is_left = !followers.contains(node) && window.in_flight.contains_key(&partition);
-            is_left.then_some(*node)
+    /// Forgets the bytes in flight of this partition to all nodes that are not in `followers`.
+    pub(super) fn keep_only(&mut self, followers: &[NodeId], partition: PartitionId) {
+        let is_gone = |(node, follower): (&NodeId, &Follower)| {
+            (!followers.contains(node) && follower.in_flight.contains_key(&partition)).then_some(*node)
         };
         let gone: Vec<NodeId> = self.followers.iter().filter_map(is_gone).collect();
-        gone.into_iter().flat_map(|node| self.acknowledge(node, partition)).collect()
+        gone.into_iter().for_each(|node| self.forget(node, partition));
     }
 }

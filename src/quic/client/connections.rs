@@ -2,7 +2,7 @@
 //!
 //! The client keeps one connection to each node that it uses, with one stream for requests. Requests are numbered and
 //! are answered in any order. A node processes a limited number of requests per stream at a time, so long polls use
-//! separate streams and never delay a write.
+//! separate streams and never delay a write. Exchanges of records have a stream for each direction, with a low priority.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,13 +13,34 @@ use tokio::time::{Instant, timeout_at};
 use super::request_stream::RequestStream;
 use crate::client::Failure;
 use crate::id::{ClusterName, PeerName};
-use crate::node::Caller;
+use crate::node::extension::exchange::Direction;
+use crate::node::{Caller, Request};
 use crate::quic::connection::dial::{DialError, dial};
 use crate::quic::connection::endpoint::Endpoint;
-use crate::quic::connection::{CloseReason, identify};
+use crate::quic::connection::{BULK_PRIORITY, CloseReason, identify};
 
-/// Maximum number of streams per connection that are kept for long polls. A node allows a client four streams in all.
+/// Maximum number of streams per connection that are kept for long polls. A node without exchanges allows a client four
+/// streams in all.
 const LONG_POLL_STREAMS_MAX: usize = 3;
+
+/// The kinds of requests that have streams of their own.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Traffic {
+    Requests,
+    LongPolls,
+    Exchanges(Direction),
+}
+
+impl Traffic {
+    pub(super) fn of(request: &Request) -> Traffic {
+        match (request.direction(), matches!(request, Request::Ask { .. })) {
+            (Some(direction), false) => Traffic::Exchanges(direction),
+            (Some(Direction::Read), true) => Traffic::LongPolls,
+            _ if matches!(request, Request::FollowMetadata { .. }) => Traffic::LongPolls,
+            _ => Traffic::Requests,
+        }
+    }
+}
 
 /// The connections of a client, by address.
 pub(super) struct Connections {
@@ -38,11 +59,28 @@ struct NodeConnection {
     request_stream: Option<RequestStream>,
     /// Other streams of the connection, for long polls.
     news: Vec<RequestStream>,
+    exchanges: BTreeMap<Direction, RequestStream>,
     /// Time and reason of the last failed dial.
     failure: Option<(Instant, DialError)>,
 }
 
 impl NodeConnection {
+    /// Returns a stream of the connection of `first` for this traffic.
+    async fn stream_for(&mut self, traffic: Traffic, first: RequestStream) -> Result<RequestStream, Failure> {
+        match traffic {
+            Traffic::Requests => Ok(first),
+            Traffic::LongPolls => self.long_poll_stream(&first).await,
+            Traffic::Exchanges(direction) => match self.exchanges.get(&direction).filter(|it| it.is_open()) {
+                Some(open) => Ok(open.clone()),
+                None => {
+                    let opened = first.open_another(BULK_PRIORITY).await.map_err(Failure::NotSent)?;
+                    self.exchanges.insert(direction, opened.clone());
+                    Ok(opened)
+                }
+            },
+        }
+    }
+
     /// Picks the least loaded stream for long polls, or opens another one.
     async fn long_poll_stream(&mut self, first: &RequestStream) -> Result<RequestStream, Failure> {
         self.news.retain(RequestStream::is_open);
@@ -52,7 +90,7 @@ impl NodeConnection {
         {
             return Ok(free.clone());
         }
-        let next = first.open_another().await.map_err(Failure::NotSent)?;
+        let next = first.open_another(0).await.map_err(Failure::NotSent)?;
         self.news.push(next.clone());
         Ok(next)
     }
@@ -74,21 +112,26 @@ impl Connections {
         &self,
         address: &PeerName,
         connected_by: Instant,
-        is_long_poll: bool,
+        traffic: Traffic,
     ) -> Result<RequestStream, Failure> {
-        match self.open_stream(address).filter(|_| !is_long_poll) {
+        match self.open_stream(address, traffic) {
             Some(request_stream) => Ok(request_stream),
-            None => timeout_at(connected_by, self.request_stream(address, is_long_poll))
+            None => timeout_at(connected_by, self.request_stream(address, traffic))
                 .await
                 .unwrap_or_else(|_| Err(Failure::NotSent(self.why_unconnected(address)))),
         }
     }
 
     /// Returns the stream to this address if it is open. It usually is, and then nothing has to wait.
-    fn open_stream(&self, address: &PeerName) -> Option<RequestStream> {
+    fn open_stream(&self, address: &PeerName, traffic: Traffic) -> Option<RequestStream> {
         let node_connections = self.node_connections.lock().unwrap_or_else(PoisonError::into_inner);
         let node_connection = node_connections.get(address)?.try_lock().ok()?;
-        node_connection.request_stream.clone().filter(RequestStream::is_open)
+        let stream = match traffic {
+            Traffic::Requests => node_connection.request_stream.as_ref(),
+            Traffic::LongPolls => None,
+            Traffic::Exchanges(direction) => node_connection.exchanges.get(&direction),
+        };
+        stream.filter(|stream| stream.is_open()).cloned()
     }
 
     /// Returns why there is no connection to this address yet.
@@ -98,7 +141,7 @@ impl Connections {
     }
 
     /// Returns a stream to this address, and connects if necessary. The dial continues if the caller is cancelled.
-    async fn request_stream(&self, address: &PeerName, is_long_poll: bool) -> Result<RequestStream, Failure> {
+    async fn request_stream(&self, address: &PeerName, traffic: Traffic) -> Result<RequestStream, Failure> {
         let slot = {
             let mut node_connections = self.node_connections.lock().unwrap_or_else(PoisonError::into_inner);
             Arc::clone(node_connections.entry(address.clone()).or_default())
@@ -106,11 +149,7 @@ impl Connections {
         let began = Instant::now();
         let mut node_connection = Arc::clone(&slot).lock_owned().await;
         if let Some(request_stream) = node_connection.request_stream.clone().filter(RequestStream::is_open) {
-            return if is_long_poll {
-                node_connection.long_poll_stream(&request_stream).await
-            } else {
-                Ok(request_stream)
-            };
+            return node_connection.stream_for(traffic, request_stream).await;
         }
         // A caller that waited for another caller's failed dial does not repeat the dial.
         if let Some((_, dial_error)) = node_connection.failure.as_ref().filter(|(failed, _)| *failed >= began)
@@ -131,11 +170,7 @@ impl Connections {
             match connected {
                 Ok(request_stream) => {
                     node_connection.request_stream = Some(request_stream.clone());
-                    if is_long_poll {
-                        node_connection.long_poll_stream(&request_stream).await
-                    } else {
-                        Ok(request_stream)
-                    }
+                    node_connection.stream_for(traffic, request_stream).await
                 }
                 Err(dial_error) => {
                     node_connection.failure = Some((Instant::now(), dial_error.clone()));

@@ -1,17 +1,27 @@
 //! [`Consumer`]: reads the committed records of a partition in order.
 
+mod fetcher;
+mod lookup;
+
 use core::time::Duration;
 use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::leader_request::{self, Question};
+use self::fetcher::Fetcher;
+use super::leader_request::{Ended, Target};
 use crate::client::{Consumed, Discontinuity, Reader, ReaderStep, RecordPosition, StartAt, Unanswered};
-use crate::id::{NodeId, Offset, PartitionId, PeerName};
+use crate::id::{ClusterId, Offset, PartitionId, PeerName};
+use crate::node::extension::exchange::Direction;
 use crate::node::{Reply, Request};
-use crate::partition::records::RecordsError;
+use crate::partition::records::{self, OpaqueBatch, RecordsError};
+use crate::partition::replica::io::Batch;
+use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
-use crate::quic::{PartitionError, PartitionManager, Route, RouteBy};
+use crate::quic::{PartitionError, PartitionManager, Route};
+use crate::state_machine::catch_panic;
+
+pub use self::lookup::Offsets;
 
 /// Time that a node waits for new records before it returns an empty answer.
 const WAIT: Duration = Duration::from_millis(500);
@@ -19,8 +29,9 @@ const WAIT: Duration = Duration::from_millis(500);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Maximum size of one fetch in bytes.
 pub(super) const BYTES: u32 = 1024 * 1024;
-/// Time limit for a follower that is asked instead of a leader with a damaged disk.
-const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Adds what a caller wants of a batch, from an offset on, to its result.
+type Decode<T> = fn(&PartitionManager, &Batch, Offset, &mut Vec<T>) -> Result<(), ConsumeFailure>;
 
 /// The reason why a consumer could not read records.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -50,6 +61,20 @@ pub enum ConsumeFailure {
         /// Reason why they cannot be decoded.
         error: RecordsError,
     },
+    /// An [`OpaqueBatch`] cannot be returned as records. The position is unchanged.
+    ///
+    /// [Register a decoder](PartitionManager::register_format) for its format, or call [`Consumer::next_batches`].
+    #[error(
+        "cannot decode the batch at offset {offset}, which has the application's format {format}: {reason}"
+    )]
+    Undecodable {
+        /// Offset of the first record of the batch.
+        offset: Offset,
+        /// Format of the batch.
+        format: u8,
+        /// The error of the decoder, or that there is none.
+        reason: String,
+    },
     /// The log has diverged: after a restore or an unclean election, it lacks records that the consumer has read.
     ///
     /// Undo their effects if necessary, and call [`Consumer::skip_to_valid`].
@@ -74,19 +99,6 @@ impl From<Unanswered> for ConsumeFailure {
     }
 }
 
-/// The offsets of a partition's log and its replicas, returned by [`Consumer::offsets`].
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Offsets {
-    /// Offset of the first record.
-    pub start: Offset,
-    /// Offset after the last committed record.
-    pub high_watermark: Offset,
-    /// Offset after the last record in the leader's log.
-    pub end: Offset,
-    /// End of each follower's log, as last reported to the leader.
-    pub followers: Vec<(NodeId, Offset)>,
-}
-
 /// Reads the committed records of one partition, in order.
 ///
 /// The consumer follows the partition's leader through a failover. It stores nothing in the cluster: to continue after
@@ -94,7 +106,7 @@ pub struct Offsets {
 /// [`GroupConsumer`](crate::GroupConsumer) to have the cluster store positions and assign partitions.
 ///
 /// The consumer validates its position against the log of each new leader. If the log has diverged, the topic was
-/// recreated, or retention has deleted unread records, [`next`](Self::next) fails instead of skipping them. Call
+/// recreated, the cluster is another one, or retention has deleted unread records, [`next`](Self::next) fails instead of skipping them. Call
 /// [`skip_to_valid`](Self::skip_to_valid) to continue.
 ///
 /// # Examples
@@ -122,9 +134,10 @@ pub struct Offsets {
 /// }
 /// ```
 pub struct Consumer {
-    partitions: Arc<PartitionManager>,
-    topic: String,
-    number: u32,
+    target: Target,
+    fetcher: Fetcher,
+    /// The last high watermark that a leader has reported.
+    high_watermark: Offset,
     /// ID of the partition, known after the first request.
     id: Option<PartitionId>,
     reader: Reader,
@@ -142,9 +155,9 @@ impl Consumer {
         from: StartAt,
     ) -> Consumer {
         Consumer {
-            partitions,
-            topic: topic.into(),
-            number: partition,
+            target: Target { partitions, topic: topic.into(), number: partition },
+            fetcher: Fetcher::default(),
+            high_watermark: Offset::default(),
             id: None,
             reader: Reader::new(from),
             stopped: None,
@@ -185,7 +198,7 @@ impl Consumer {
     /// Returns `None` and does nothing if the last read had any other result.
     pub fn skip_to_valid(&mut self) -> Option<Discontinuity> {
         let (discontinuity, reader) = self.stopped.take()?;
-        (self.reader, self.id) = (reader, None);
+        (self.reader, self.id, self.fetcher) = (reader, None, Fetcher::default());
         Some(discontinuity)
     }
 
@@ -193,7 +206,8 @@ impl Consumer {
     ///
     /// If the topic was deleted and recreated under the same name, the consumer then reads the new topic.
     pub fn seek(&mut self, to: StartAt) {
-        (self.reader, self.id, self.stopped) = (Reader::new(to), None, None);
+        (self.reader, self.id, self.stopped, self.fetcher) =
+            (Reader::new(to), None, None, Fetcher::default());
     }
 
     /// Returns the ID of the partition, once the consumer has read from it.
@@ -204,7 +218,7 @@ impl Consumer {
 
     /// Returns the next records, up to about 1 MiB, and advances the position past them.
     ///
-    /// If no record arrives within 500 ms, this returns an empty list.
+    /// If no record arrives within 500 ms, this returns an empty list. This method is cancel safe.
     ///
     /// # Errors
     ///
@@ -220,73 +234,185 @@ impl Consumer {
     ///
     /// Fails like [`Consumer::next`].
     pub async fn next_within(&mut self, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
-        self.read(BYTES, wait.min(WAIT_MAX)).await
+        self.read_records(BYTES, wait.min(WAIT_MAX)).await
     }
 
-    pub(super) async fn read(&mut self, bytes: u32, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
+    /// Like [`Consumer::next_within`], but returns whole batches as they are stored. Their checksums are verified.
+    ///
+    /// The first batch may begin before the position. [`OpaqueBatch::decode`] returns a batch in your own format, and
+    /// [`Consumed::decode`] the records of any other.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Consumer::next`].
+    pub async fn next_batches(&mut self, wait: Duration) -> Result<Vec<Batch>, ConsumeFailure> {
+        self.read(BYTES, wait.min(WAIT_MAX), whole_batch).await
+    }
+
+    pub(super) async fn read_records(
+        &mut self,
+        bytes: u32,
+        wait: Duration,
+    ) -> Result<Vec<Consumed>, ConsumeFailure> {
+        self.read(bytes, wait, records_of).await
+    }
+
+    /// Sends one request that establishes or validates the position. Returns whether the leader has nothing more to say for now.
+    pub(super) async fn probe(&mut self) -> Result<bool, ConsumeFailure> {
+        Ok(self.step(1, Duration::ZERO, whole_batch).await?.is_some())
+    }
+
+    pub(super) fn high_watermark(&self) -> Offset {
+        self.high_watermark
+    }
+
+    async fn read<T>(
+        &mut self,
+        bytes: u32,
+        wait: Duration,
+        decode: Decode<T>,
+    ) -> Result<Vec<T>, ConsumeFailure> {
         self.stopped = None;
         loop {
-            if let Some(records) = self.step(bytes, wait).await? {
+            if let Some(records) = self.step(bytes, wait, decode).await? {
                 return Ok(records);
             }
         }
     }
 
+    /// Returns the reader's next question.
+    fn question(&self, bytes: u32, wait: Duration) -> Question {
+        let PartitionRequest::Consume(mut consume) = self.reader.request(bytes, wait) else {
+            return Question::Plain(PartitionRequest::Offsets);
+        };
+        if self.reader.offset().is_some_and(|offset| consume.from < offset) {
+            return Question::Epoch(consume);
+        }
+        if let Some(route) = self.target.route().ok().filter(|_| self.target.partitions.has_exchanges()) {
+            let (limit, _) =
+                self.target.partitions.exchanges().link(Direction::Read, &route.address).window();
+            consume.bytes = consume.bytes.min(u32::try_from(limit).unwrap_or(u32::MAX));
+        }
+        Question::Plain(PartitionRequest::Consume(consume))
+    }
+
     /// Sends one request of the reader. Returns `None` if another one is to follow.
-    pub(super) async fn step(
+    async fn step<T>(
         &mut self,
         bytes: u32,
         wait: Duration,
-    ) -> Result<Option<Vec<Consumed>>, ConsumeFailure> {
-        let request = self.reader.request(bytes, wait);
+        decode: Decode<T>,
+    ) -> Result<Option<Vec<T>>, ConsumeFailure> {
+        let question = self.question(bytes, wait);
+        let consume = question.consume().copied();
         // A reader with a position recognizes another topic itself.
         let id = self.id.filter(|_| self.position().is_none());
-        let (route, mut answer) = match self.ask(request.clone(), id).await {
-            Err(Unanswered::Failed(PartitionError::TopicReplaced(_))) if id.is_none() => return Ok(None),
-            asked => asked?,
+        let checked = self.reader.offset().filter(|_| self.is_checked());
+        let Ended { route, cluster, result } =
+            self.fetcher.fetch(&self.target, id, question, checked).await?;
+        let (route, mut answer) = match (route, result) {
+            (Some(route), Ok(answer)) => (route, Ok(answer)),
+            (Some(route), Err(Unanswered::Refused(error))) => (route, Err(error)),
+            (_, Err(Unanswered::Failed(PartitionError::TopicReplaced(_)))) if id.is_none() => {
+                return Ok(None);
+            }
+            (_, Err(unanswered)) => return Err(unanswered.into()),
+            (None, Ok(_)) => unreachable!("an answer has a route"),
         };
-        if let (Err(PartitionRequestError::Malformed(_)), PartitionRequest::Consume(consume)) =
-            (&answer, request)
-        {
+        if let (Err(PartitionRequestError::Malformed(_)), Some(consume)) = (&answer, consume) {
             answer = self.ask_followers(&route, consume).await.map_or(answer, Ok);
         }
-        let refusal = answer.as_ref().err().cloned();
-        let step = self.reader.answered(route.partition, route.epoch, answer);
+        let (decoded, undecodable) = self.decode(&mut answer, decode);
+        let mut reader = self.reader.clone();
+        let step = reader.advance((cluster, route.partition), route.epoch, &answer);
+        if let (ReaderStep::Records(_), Some(failure)) = (&step, undecodable) {
+            return Err(failure);
+        }
+        self.reader = reader;
         self.id = self.position().map(RecordPosition::partition).or(self.id);
-        let (discontinuity, reader) = match step {
-            ReaderStep::Records(records) => return Ok(Some(records)),
-            ReaderStep::Again => return Ok(None),
-            ReaderStep::Refused(PartitionRequestError::Malformed(error)) => {
-                let offset = self.position().map(RecordPosition::offset).unwrap_or_default();
-                return Err(ConsumeFailure::Damaged { offset, error });
+        match step {
+            ReaderStep::Records(_) if self.is_checked() => {
+                if let Ok(Answer::Consumed { batches, high_watermark }) = &answer {
+                    self.high_watermark = *high_watermark;
+                    if cluster.is_some() && bytes > 1 {
+                        self.fetcher.read_ahead(&self.target, &route, batches, *high_watermark);
+                    }
+                }
+                Ok(Some(decoded))
             }
-            ReaderStep::Refused(error) => return Err(error.into()),
-            ReaderStep::Stopped(discontinuity, reader) => (discontinuity, reader),
+            ReaderStep::Records(_) => Ok(Some(Vec::new())),
+            ReaderStep::Again => Ok(None),
+            ReaderStep::Refused(PartitionRequestError::Malformed(error)) => Err(ConsumeFailure::Damaged {
+                offset: consume.map(|consume| consume.from).unwrap_or_default(),
+                error,
+            }),
+            ReaderStep::Refused(error) => Err(error.into()),
+            ReaderStep::Stopped(discontinuity, reader) => {
+                self.stop((cluster, &route), answer.err(), discontinuity, reader).await.map(|()| None)
+            }
+        }
+    }
+
+    /// Decodes the new batches of an answer. It is cut before a batch that fails, unless that is the first new one.
+    fn decode<T>(
+        &self,
+        answer: &mut Result<Answer, PartitionRequestError>,
+        decode: Decode<T>,
+    ) -> (Vec<T>, Option<ConsumeFailure>) {
+        let mut all = Vec::new();
+        let (Ok(Answer::Consumed { batches, .. }), Some(from)) = (answer, self.reader.offset()) else {
+            return (all, None);
         };
+        for place in batches.partition_point(|batch| batch.end() <= from)..batches.len() {
+            match decode(&self.target.partitions, &batches[place], from, &mut all) {
+                Ok(()) => {}
+                Err(failure) if all.is_empty() => return (all, Some(failure)),
+                Err(_) => {
+                    batches.truncate(place);
+                    break;
+                }
+            }
+        }
+        (all, None)
+    }
+
+    /// Returns the error for a discontinuity, unless it comes from a node that is no longer the leader.
+    async fn stop(
+        &mut self,
+        source: (Option<ClusterId>, &Route),
+        refusal: Option<PartitionRequestError>,
+        discontinuity: Discontinuity,
+        reader: Reader,
+    ) -> Result<(), ConsumeFailure> {
         let failure = match discontinuity {
             Discontinuity::Deleted { start, .. } => {
                 refusal.unwrap_or(PartitionRequestError::OutOfRange { start, end: start }).into()
             }
-            Discontinuity::Differs { .. } | Discontinuity::Replaced if !self.is_current(&route).await? => {
-                return Ok(None);
+            Discontinuity::Differs { .. } | Discontinuity::Replaced if !self.is_current(source).await? => {
+                return Ok(());
             }
             Discontinuity::Differs { had, from } => ConsumeFailure::Differs { had, from },
-            Discontinuity::Replaced => PartitionError::TopicReplaced(self.topic.clone()).into(),
+            Discontinuity::Replaced => PartitionError::TopicReplaced(self.target.topic.clone()).into(),
         };
         self.stopped = Some((discontinuity, reader));
         Err(failure)
     }
 
-    /// Checks with a quorum that a route still leads to the leader.
-    async fn is_current(&self, route: &Route) -> Result<bool, ConsumeFailure> {
-        self.partitions.refresh().await.map_err(|error| ConsumeFailure::TooLate(error.to_string()))?;
-        let now = self.partitions.route(&self.topic, RouteBy::Partition(self.number));
-        Ok(now.is_ok_and(|now| (now.partition, now.epoch) == (route.partition, route.epoch)))
+    /// Checks with a quorum that a route still leads to the leader, and that an answer without a cluster ID had to lack it.
+    async fn is_current(
+        &self,
+        (cluster, route): (Option<ClusterId>, &Route),
+    ) -> Result<bool, ConsumeFailure> {
+        let partitions = &self.target.partitions;
+        partitions.refresh().await.map_err(|error| ConsumeFailure::TooLate(error.to_string()))?;
+        let is_same = |now: Route| (now.partition, now.epoch) == (route.partition, route.epoch);
+        Ok(self.target.route().is_ok_and(is_same) && (cluster.is_some() || !partitions.has_exchanges()))
     }
 
     /// Asks the in-sync followers for records that are corrupt on the leader's disk.
     async fn ask_followers(&self, route: &Route, consume: Consume) -> Option<Answer> {
-        let followers: Vec<PeerName> = self.partitions.with_metadata(|metadata| {
+        let client = self.target.partitions.client();
+        let followers: Vec<PeerName> = self.target.partitions.with_metadata(|metadata| {
             let others =
                 metadata.partition(route.partition)?.in_sync.iter().filter(|node| **node != route.leader);
             others.map(|node| Some(metadata.node(*node)?.address.clone())).collect::<Option<_>>()
@@ -294,8 +420,7 @@ impl Consumer {
         for address in followers {
             let ask = PartitionRequest::Consume(Consume { from_anybody: true, wait: WAIT, ..consume });
             let request = Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask };
-            let reply =
-                self.partitions.client().attempt(&address, request, Instant::now() + FOLLOWER_TIMEOUT).await;
+            let reply = client.attempt(&address, request, Instant::now() + WAIT + client.patience()).await;
             if let Ok(Reply::Told(Ok(answer))) = reply
                 && matches!(&answer, Answer::Consumed { batches, .. } if !batches.is_empty())
             {
@@ -304,43 +429,51 @@ impl Consumer {
         }
         None
     }
+}
 
-    /// Fetches the start, the high watermark and the end of the partition's log from its leader.
-    ///
-    /// # Errors
-    ///
-    /// Fails like [`Consumer::next`].
-    pub async fn offsets(&mut self) -> Result<Offsets, ConsumeFailure> {
-        let (route, answer) = self.ask(PartitionRequest::Offsets, self.id).await?;
-        self.id = Some(route.partition);
-        match answer? {
-            Answer::Offsets { start, high_watermark, end, followers } => {
-                Ok(Offsets { start, high_watermark, end, followers })
-            }
-            Answer::Produced { .. } | Answer::Consumed { .. } => {
-                Err(ConsumeFailure::TooLate("unexpected answer".to_owned()))
-            }
-        }
+fn whole_batch(
+    _: &PartitionManager,
+    batch: &Batch,
+    _: Offset,
+    all: &mut Vec<Batch>,
+) -> Result<(), ConsumeFailure> {
+    if !records::is_sound(&batch.records) {
+        return Err(ConsumeFailure::Damaged { offset: batch.first, error: RecordsError::Checksum });
     }
+    all.push(batch.clone());
+    Ok(())
+}
 
-    /// Returns the answer or the refusal of the leader, with the route to it.
-    async fn ask(
-        &self,
-        ask: PartitionRequest,
-        id: Option<PartitionId>,
-    ) -> Result<(Route, Result<Answer, PartitionRequestError>), Unanswered> {
-        let waits = if let PartitionRequest::Consume(consume) = &ask {
-            consume.wait.saturating_sub(WAIT)
-        } else {
-            Duration::ZERO
-        };
-        let repeats_for = self.partitions.client().patience() + waits;
-        let question = Question { topic: &self.topic, partition: self.number, id, ask, repeats_for };
-        match leader_request::ask(&self.partitions, &question, Instant::now() + repeats_for).await {
-            (Some(route), Ok(answer)) => Ok((route, Ok(answer))),
-            (Some(route), Err(Unanswered::Refused(error))) => Ok((route, Err(error))),
-            (_, Err(unanswered)) => Err(unanswered),
-            (None, Ok(_)) => unreachable!("an answer has a route"),
+fn records_of(
+    partitions: &PartitionManager,
+    batch: &Batch,
+    from: Offset,
+    all: &mut Vec<Consumed>,
+) -> Result<(), ConsumeFailure> {
+    let offset = batch.first;
+    let records = match records::decode(&batch.records, batch.count) {
+        Err(RecordsError::Opaque(format)) => {
+            let decoded = decode_opaque(partitions, batch, format);
+            decoded.map_err(|reason| ConsumeFailure::Undecodable { offset, format, reason })?
         }
+        decoded => decoded.map_err(|error| ConsumeFailure::Damaged { offset, error })?,
+    };
+    all.extend(Consumed::place(batch, records, from));
+    Ok(())
+}
+
+fn decode_opaque(
+    partitions: &PartitionManager,
+    batch: &Batch,
+    format: u8,
+) -> Result<Vec<records::Record>, String> {
+    let (decoder, opaque) = (partitions.decoder(format))
+        .zip(OpaqueBatch::decode(&batch.records).ok().flatten())
+        .ok_or("no decoder is registered for it")?;
+    let records =
+        catch_panic(|| decoder(&opaque)).map_err(|message| format!("its decoder panicked: {message}"))??;
+    if u32::try_from(records.len()) != Ok(batch.count) {
+        return Err(format!("its decoder returned {} records instead of {}", records.len(), batch.count));
     }
+    Ok(records)
 }

@@ -1,6 +1,5 @@
 //! [`GroupPositions`]: reads and changes the stored state of a consumer group without joining it.
 
-use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -96,7 +95,7 @@ impl GroupPositions {
     pub async fn find(&self, partition: u32, at: StartAt) -> Result<RecordPosition, ConsumeFailure> {
         let mut consumer = Consumer::new(self.partitions.clone(), &self.topic, partition, at);
         loop {
-            consumer.step(1, Duration::ZERO).await?;
+            consumer.probe().await?;
             if let Some(position) = consumer.position() {
                 return Ok(if let StartAt::Offset(offset) = at {
                     position.before(offset)

@@ -1,63 +1,189 @@
-//! Sends a request to the leader of a partition, and retries until it is answered or times out.
+//! Sends a question to the leader of a partition, and retries until it is answered or times out.
 //!
-//! [`PartitionCall`] decides when to retry. If the topic is deleted and recreated in the meantime, the request fails,
-//! because it was meant for the old topic.
+//! [`PartitionCall`] decides when to retry. An attempt has no timeout of its own: it ends with its answer, its connection or its
+//! leader. If the topic is deleted and recreated in the meantime, the request fails, because it was meant for the old topic.
 
 use core::time::Duration;
+use std::sync::Arc;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::client::{PartitionCall, PartitionError, Unanswered};
-use crate::id::PartitionId;
-use crate::node::Request;
-use crate::partition::replicas::io::{Answer, PartitionRequest};
+use super::exchanges::Ticket;
+use crate::client::{ClientError, Failure, Outcome, PartitionCall, PartitionError, Unanswered};
+use crate::id::{ClusterId, PartitionId};
+use crate::partition::replicas::exchange::{Addressed, Question};
+use crate::partition::replicas::io::Answer;
 use crate::quic::{PartitionManager, Route, RouteBy};
+use crate::time;
 
 /// Delay before the next attempt.
 const PAUSE: Duration = Duration::from_millis(30);
+/// Interval at which an attempt checks that its node is still the leader.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Request to the leader of a partition.
-pub(in crate::quic) struct Question<'a> {
-    pub(in crate::quic) topic: &'a str,
-    pub(in crate::quic) partition: u32,
-    /// Expected ID of the partition, if an earlier request has found it.
-    pub(in crate::quic) id: Option<PartitionId>,
-    pub(in crate::quic) ask: PartitionRequest,
-    /// Time during which a batch may be sent again once a node may have written it.
-    pub(in crate::quic) repeats_for: Duration,
+/// A partition, by the name of its topic.
+pub(super) struct Target {
+    pub(super) partitions: Arc<PartitionManager>,
+    pub(super) topic: String,
+    pub(super) number: u32,
 }
 
-/// Sends the request to the leader until `deadline`. Returns the last route that it took, and its outcome.
-pub(in crate::quic) async fn ask(
-    partitions: &PartitionManager,
-    question: &Question<'_>,
-    deadline: Instant,
-) -> (Option<Route>, Result<Answer, Unanswered>) {
-    let Question { topic, partition, id, ask, repeats_for } = question;
-    let (client, mut id) = (partitions.client(), *id);
-    let until = client.now() + deadline.saturating_duration_since(Instant::now());
-    let mut call = PartitionCall::new(ask, until, *repeats_for);
-    let mut last = None;
-    loop {
-        let patience = match call.begin(client.now()) {
-            Ok(patience) => patience,
-            Err(unanswered) => return (last, Err(unanswered)),
-        };
-        let over = match partitions.route(topic, RouteBy::Partition(*partition)) {
-            Ok(route) if *id.get_or_insert(route.partition) != route.partition => {
-                call.not_sent(PartitionError::TopicReplaced((*topic).to_owned())).map(Err)
+impl Target {
+    pub(super) fn route(&self) -> Result<Route, PartitionError> {
+        self.partitions.route(&self.topic, RouteBy::Partition(self.number))
+    }
+}
+
+/// The result of a request.
+pub(super) struct Ended {
+    /// The last route that it took.
+    pub(super) route: Option<Route>,
+    /// The cluster that has answered, if it has an ID.
+    pub(super) cluster: Option<ClusterId>,
+    pub(super) result: Result<Answer, Unanswered>,
+}
+
+/// A request in progress.
+pub(super) struct LeaderRequest {
+    question: Question,
+    /// Expected ID of the partition, if an earlier request has found it.
+    id: Option<PartitionId>,
+    call: PartitionCall,
+    route: Option<Route>,
+    state: State,
+    has_failed: bool,
+}
+
+enum State {
+    Waiting(Ticket),
+    Pausing(Instant),
+    Ended(Option<ClusterId>, Result<Answer, Unanswered>),
+}
+
+impl LeaderRequest {
+    /// Sends the first attempt. `repeats_for` is the time during which a batch may be sent again once a node may have written it.
+    pub(super) fn begin(
+        target: &Target,
+        id: Option<PartitionId>,
+        question: Question,
+        (until, repeats_for): (time::Instant, Duration),
+    ) -> LeaderRequest {
+        let call = PartitionCall::new(&question.plain(), until, repeats_for);
+        let state = State::Pausing(Instant::now());
+        let mut request = LeaderRequest { question, id, call, route: None, state, has_failed: false };
+        request.attempt(target);
+        request
+    }
+
+    pub(super) fn question(&self) -> &Question {
+        &self.question
+    }
+
+    /// Returns whether an attempt has failed.
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    fn attempt(&mut self, target: &Target) {
+        if let Err(unanswered) = self.call.begin(target.partitions.client().now()) {
+            return self.state = State::Ended(None, Err(unanswered));
+        }
+        let is_alone = !target.partitions.has_exchanges();
+        let error = match target.route() {
+            Ok(route) if *self.id.get_or_insert(route.partition) != route.partition => {
+                PartitionError::TopicReplaced(target.topic.clone())
+            }
+            Ok(_) if is_alone && matches!(self.question, Question::After(..)) => {
+                return self.continue_with(None, None);
+            }
+            Ok(_) if is_alone && matches!(self.question, Question::Delete(_)) => {
+                ClientError::NotUpgraded("deleting records needs feature level 5".to_owned()).into()
             }
             Ok(route) => {
-                let request =
-                    Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask: ask.clone() };
-                let outcome = client.attempt(&route.address, request, Instant::now() + patience).await;
-                call.answered(&last.insert(route).address, outcome)
+                let addressed = Addressed {
+                    partition: route.partition,
+                    epoch: route.epoch,
+                    question: self.question.clone(),
+                };
+                self.state =
+                    State::Waiting(target.partitions.exchanges().send(&route.address, addressed, is_alone));
+                return self.route = Some(route);
             }
-            Err(error) => call.not_sent(error).map(Err),
+            Err(error) => error,
         };
-        if let Some(outcome) = over {
-            return (last, outcome);
+        let result = self.call.not_sent(error).map(Err);
+        self.continue_with(None, result);
+    }
+
+    /// Ends the request with its result, or prepares the next attempt.
+    fn continue_with(&mut self, cluster: Option<ClusterId>, result: Option<Result<Answer, Unanswered>>) {
+        self.has_failed |= !matches!(result, Some(Ok(_)));
+        // The next attempt is made only when the caller waits for it, after the batch before this one has ended.
+        if let (Question::After(..), None) = (&self.question, &result) {
+            self.question = Question::Plain(self.question.plain());
         }
-        sleep(PAUSE.min(deadline.saturating_duration_since(Instant::now()))).await;
+        self.state =
+            result.map_or_else(|| State::Pausing(Instant::now() + PAUSE), |it| State::Ended(cluster, it));
+    }
+
+    fn answered(&mut self, (cluster, outcome): Outcome) {
+        let result = self.route.as_ref().and_then(|route| self.call.answered(&route.address, outcome));
+        self.continue_with(cluster, result);
+    }
+
+    /// Waits until the request has ended. This is cancel safe.
+    ///
+    /// With `patience`, the request is a read. It may take that long from now, and from the last records that its node has sent.
+    /// After that it fails, but stays in progress, so that a later call can still get the answer.
+    pub(super) async fn wait(
+        &mut self,
+        target: &Target,
+        patience: Option<Duration>,
+    ) -> Result<(), Unanswered> {
+        let client = target.partitions.client();
+        patience.into_iter().for_each(|patience| self.call.extend(client.now() + patience));
+        loop {
+            let deadline = client.wake_at(self.call.deadline());
+            let ticket = match &mut self.state {
+                State::Ended(..) => return Ok(()),
+                State::Waiting(ticket) => ticket,
+                State::Pausing(until) => {
+                    sleep_until(deadline.min(*until)).await;
+                    self.attempt(target);
+                    continue;
+                }
+            };
+            if let Ok(outcome) = timeout_at(deadline.min(Instant::now() + CHECK_INTERVAL), &mut *ticket).await
+            {
+                self.answered(outcome);
+                continue;
+            }
+            if let Some((patience, progressed)) = patience.zip(ticket.progressed()) {
+                self.call.extend(client.now() + patience - progressed.elapsed());
+            }
+            let why = match (target.route().ok() == self.route, self.call.deadline() <= client.now()) {
+                (true, false) => continue,
+                (true, true) => "no answer in time",
+                (false, _) => "no answer before the leader changed",
+            };
+            if let (Some(route), Some(_), true) =
+                (&self.route, patience, self.call.deadline() <= client.now())
+            {
+                return Err(Unanswered::TooLate(format!("{}: {why}", route.address)));
+            }
+            let failure = if ticket.withdraw() { Failure::NotSent } else { Failure::Lost };
+            self.answered((None, Err(failure(why.to_owned()))));
+        }
+    }
+
+    /// Returns the result, once the request has ended.
+    pub(super) fn result(&self) -> Option<&Result<Answer, Unanswered>> {
+        if let State::Ended(_, result) = &self.state { Some(result) } else { None }
+    }
+
+    /// Takes the result after [`wait`](Self::wait) has succeeded.
+    pub(super) fn end(self) -> Ended {
+        let State::Ended(cluster, result) = self.state else { unreachable!("the request has ended") };
+        Ended { route: self.route, cluster, result }
     }
 }

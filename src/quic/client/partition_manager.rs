@@ -16,13 +16,15 @@
 mod follower;
 
 use core::fmt;
+use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use tokio::sync::broadcast;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
 use self::follower::{Copy, Follower};
+use super::exchanges::Exchanges;
 use crate::client::{ClientError, PartitionError};
 use crate::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
 use crate::knobs::Knob;
@@ -35,6 +37,8 @@ use crate::partition::metadata::{
 use crate::partition::planner::steps::{self, Schedule};
 use crate::partition::planner::{Change, Plan, PlanError, PlanNode};
 use crate::partition::planning;
+use crate::partition::records::{OpaqueBatch, Record};
+use crate::partition::replicas::exchange::EXCHANGES;
 use crate::partition::retention::Retention;
 use crate::partition::{HashRing, RingError, RingNode};
 use crate::quic::Client;
@@ -46,6 +50,11 @@ pub use self::follower::MetadataEvent;
 const NEWS_KEPT: usize = 1024;
 /// Maximum number of attempts for a command that is rejected because the nodes have changed in the meantime.
 const ATTEMPTS: u32 = 5;
+/// Bytes of records that all consumers of a manager may read ahead.
+const READ_AHEAD_BYTES: usize = 32 * 1024 * 1024;
+
+/// Turns an opaque batch into records.
+pub(super) type Decoder = dyn Fn(&OpaqueBatch) -> Result<Vec<Record>, String> + Send + Sync;
 
 /// The configuration of a [`PartitionManager`], including its defaults for new topics.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -216,6 +225,9 @@ pub struct PartitionManager {
     updates: Follower,
     /// Time at which the last successful refresh began.
     refreshed: tokio::sync::Mutex<Option<Instant>>,
+    exchanges: Exchanges,
+    read_ahead: Arc<Semaphore>,
+    decoders: RwLock<BTreeMap<u8, Arc<Decoder>>>,
 }
 
 impl Drop for PartitionManager {
@@ -238,7 +250,22 @@ impl PartitionManager {
         let updates =
             Follower { client: client.clone(), copy: copy.clone(), at: at.clone(), news: news.clone() };
         let follower = tokio::spawn(updates.clone().run());
-        Ok(PartitionManager { client, settings, copy, at, news, follower, updates, refreshed: None.into() })
+        let (exchanges, read_ahead) =
+            (Exchanges::new(client.clone()), Arc::new(Semaphore::new(READ_AHEAD_BYTES)));
+        let (refreshed, decoders) = Default::default();
+        Ok(PartitionManager {
+            client,
+            settings,
+            copy,
+            at,
+            news,
+            follower,
+            updates,
+            refreshed,
+            exchanges,
+            read_ahead,
+            decoders,
+        })
     }
 
     /// Creates a topic, and places its replicas on the active nodes.
@@ -542,6 +569,36 @@ impl PartitionManager {
     /// Fails like [`Client::explain`].
     pub async fn explain(&self, node: NodeId) -> Result<Explanation, ClientError> {
         self.client.explain(node).await
+    }
+
+    /// Lets the consumers and groups of this manager read the [`OpaqueBatch`]es of one format as records.
+    ///
+    /// `decode` must return as many records as the batch's count. It replaces an earlier decoder of the format.
+    pub fn register_format<E: fmt::Display>(
+        &self,
+        format: u8,
+        decode: impl Fn(&OpaqueBatch) -> Result<Vec<Record>, E> + Send + Sync + 'static,
+    ) {
+        let decoder = Arc::new(move |batch: &OpaqueBatch| decode(batch).map_err(|error| error.to_string()));
+        self.decoders.write().unwrap_or_else(PoisonError::into_inner).insert(format, decoder);
+    }
+
+    pub(super) fn decoder(&self, format: u8) -> Option<Arc<Decoder>> {
+        self.decoders.read().unwrap_or_else(PoisonError::into_inner).get(&format).cloned()
+    }
+
+    pub(super) fn exchanges(&self) -> &Exchanges {
+        &self.exchanges
+    }
+
+    /// Returns whether the cluster has the feature level of exchanges.
+    pub(super) fn has_exchanges(&self) -> bool {
+        self.with_metadata(Metadata::feature_level) >= EXCHANGES
+    }
+
+    /// Reserves memory for records that are read ahead, if there is any left.
+    pub(super) fn memory_to_read_ahead(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.read_ahead).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
     }
 
     /// Returns the client that the manager uses.

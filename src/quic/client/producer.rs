@@ -6,8 +6,8 @@
 //!                                          └── records that arrive meanwhile form the next batch
 //! ```
 //!
-//! Each partition has at most one batch in flight, so its records are written in the order in which they were sent.
-//! Records that arrive meanwhile wait and form the next batch. Batches for one node leave [together](super::rounds).
+//! The records of a partition are written in the order in which they were sent. Records that arrive while a batch is in flight
+//! form the next one. Batches for one node leave [together](super::rounds), in one request.
 //!
 //! With [`Acks::All`], a batch carries a producer ID and a sequence number. The producer retries it at the current
 //! leader until it is acknowledged, and the leader drops duplicates. If the deadline passes first, the producer reports
@@ -15,6 +15,8 @@
 //!
 //! Each record has its own deadline, and either its sender or the writer of its partition [claims](Claim) it. A record
 //! that the writer has not claimed before the deadline is never written.
+
+mod writer;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -25,15 +27,16 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
-use super::leader_request::{Question, ask};
+use self::writer::Writer;
+use super::leader_request::Target;
 use super::rounds::Rounds;
-use crate::client::{Stamps, Unanswered};
-use crate::id::{Offset, PartitionId, ProducerId};
-use crate::partition::records::{self, Record};
+use crate::client::ClientError;
+use crate::id::{Offset, PartitionId};
+use crate::partition::records::{OpaqueBatch, Record};
 use crate::partition::replica::io::Acks;
-use crate::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError, Produce};
+use crate::partition::replicas::io::PartitionRequestError;
 use crate::quic::{PartitionError, PartitionManager, RouteBy};
-use crate::rng::Stream;
+use crate::rng::{Seed, Stream};
 
 /// Maximum number of records that wait for one partition. Beyond it, senders wait.
 const QUEUED_MAX: usize = 16 * 1024;
@@ -113,7 +116,7 @@ pub enum ProduceFailure {
 ///
 /// # Batching and ordering
 ///
-/// Each partition has at most one batch in flight, and the records that arrive in the meantime form the next one. For
+/// The records that arrive while a batch is in flight form the next one. With [`Acks::All`], full batches are pipelined. For
 /// high throughput, keep many calls of `send` in flight, for example from several tasks that share the producer in an
 /// `Arc`. Records are written to a partition in the order in which they were queued, but concurrent calls can be queued
 /// in any order. When 16,384 records are queued for one partition, further calls wait.
@@ -148,20 +151,28 @@ pub struct Producer {
 }
 
 struct Queues {
-    of: BTreeMap<u32, mpsc::Sender<QueuedRecord>>,
+    of: BTreeMap<u32, mpsc::Sender<Queued>>,
     /// Random stream from which producer IDs are drawn.
     names: Stream,
     /// Partition of the last record without a key.
     turn: u32,
 }
 
-/// A record that waits to be written.
-struct QueuedRecord {
-    record: Record,
+/// A record or an opaque batch that waits to be written.
+struct Queued {
+    content: Content,
     deadline: Instant,
     claim: Claim,
-    answer: oneshot::Sender<Result<Written, ProduceFailure>>,
+    caller: Caller,
 }
+
+enum Content {
+    Record(Record),
+    Batch(OpaqueBatch),
+}
+
+/// The call that waits for the result.
+type Caller = oneshot::Sender<Result<Written, ProduceFailure>>;
 
 /// Claim on a record: either the writer puts it into a batch, or its sender times out.
 #[derive(Clone, Default)]
@@ -212,10 +223,31 @@ impl Producer {
     ///
     /// Fails like [`Producer::send`].
     pub async fn send_to(&self, partition: u32, record: Record) -> Result<Written, ProduceFailure> {
-        let (answer, written) = oneshot::channel();
+        self.write(partition, Content::Record(record)).await
+    }
+
+    /// Writes a batch in your own format to the partition with this number, and returns the offset of its first record.
+    ///
+    /// The batch is retried and deduplicated like any other, and keeps its place among the records of this producer. This needs
+    /// feature level 5. Read it with [`Consumer::next_batches`](crate::Consumer::next_batches), or
+    /// [register its format](PartitionManager::register_format).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Producer::send`].
+    pub async fn send_batch(&self, partition: u32, batch: OpaqueBatch) -> Result<Written, ProduceFailure> {
+        if !self.partitions.has_exchanges() {
+            let error = ClientError::NotUpgraded("opaque batches need feature level 5".to_owned());
+            return Err(PartitionError::from(error).into());
+        }
+        self.write(partition, Content::Batch(batch)).await
+    }
+
+    async fn write(&self, partition: u32, content: Content) -> Result<Written, ProduceFailure> {
+        let (caller, written) = oneshot::channel();
         let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
         let claim = Claim::default();
-        let waiting = QueuedRecord { record, deadline, claim: claim.clone(), answer };
+        let waiting = Queued { content, deadline, claim: claim.clone(), caller };
         let queue = self.queue(partition);
         let queued = timeout_at(deadline, queue.send(waiting)).await;
         let too_late = || ProduceFailure::TooLate("the record timed out in the queue".to_owned());
@@ -235,119 +267,19 @@ impl Producer {
     }
 
     /// Returns the queue of a partition. Starts its writer if there is none.
-    fn queue(&self, partition: u32) -> mpsc::Sender<QueuedRecord> {
+    fn queue(&self, partition: u32) -> mpsc::Sender<Queued> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
         let Queues { of, names, .. } = &mut *queues;
         let begin = || {
             let (sender, receiver) = mpsc::channel(QUEUED_MAX);
-            let name = ProducerId::new(names.draw());
-            let names = stream_of_a_writer(names);
-            let writer = Writer {
-                partitions: self.partitions.clone(),
-                topic: self.topic.clone(),
-                partition,
-                settings: self.settings,
-                stamps: Stamps::new(name, names),
-                rounds: Arc::clone(&self.rounds),
-            };
+            let target =
+                Target { partitions: self.partitions.clone(), topic: self.topic.clone(), number: partition };
+            let names = Seed::new(names.draw()).stream("producer of a partition", 0);
+            let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), names);
             let span = tracing::error_span!("produce", topic = self.topic, partition);
             tokio::spawn(writer.run(receiver).instrument(span));
             sender
         };
         of.entry(partition).or_insert_with(begin).clone()
-    }
-}
-
-/// Opens a separate random stream for one writer.
-fn stream_of_a_writer(names: &mut Stream) -> Stream {
-    crate::rng::Seed::new(names.draw()).stream("producer of a partition", 0)
-}
-
-/// Task that writes to one partition, one batch after the other.
-struct Writer {
-    partitions: Arc<PartitionManager>,
-    topic: String,
-    partition: u32,
-    settings: ProducerSettings,
-    stamps: Stamps,
-    rounds: Arc<Rounds>,
-}
-
-impl Writer {
-    async fn run(mut self, mut queue: mpsc::Receiver<QueuedRecord>) {
-        let mut next = None;
-        loop {
-            let first = match next.take() {
-                Some(first) => first,
-                None => match queue.recv().await {
-                    Some(first) => first,
-                    None => return,
-                },
-            };
-            let _round = match self.partitions.route(&self.topic, RouteBy::Partition(self.partition)) {
-                Ok(route) => Some(self.rounds.wait(route.leader).await),
-                Err(_) => None,
-            };
-            if !first.claim.take() {
-                continue;
-            }
-            let mut batch = vec![first];
-            let mut bytes = records::length(&batch[0].record);
-            while batch.len() < self.settings.batch_records {
-                let Ok(waiting) = queue.try_recv() else { break };
-                bytes += records::length(&waiting.record);
-                if bytes > self.settings.batch_bytes {
-                    next = Some(waiting);
-                    break;
-                }
-                if waiting.claim.take() {
-                    batch.push(waiting);
-                }
-            }
-            self.write(batch).await;
-        }
-    }
-
-    async fn write(&mut self, batch: Vec<QueuedRecord>) {
-        let deadline = batch.iter().map(|waiting| waiting.deadline).max().unwrap_or_else(Instant::now);
-        let (records, answers): (Vec<Record>, Vec<_>) =
-            batch.into_iter().map(|waiting| (waiting.record, waiting.answer)).unzip();
-        let count = u32::try_from(records.len()).unwrap_or(u32::MAX);
-        let acks = self.settings.acks;
-        let produce = Produce {
-            acks,
-            timeout: deadline.saturating_duration_since(Instant::now()).min(self.settings.timeout),
-            count,
-            stamp: (acks == Acks::All).then_some(self.stamps.next()),
-            records: records::encode(&records),
-        };
-        let question = Question {
-            topic: &self.topic,
-            partition: self.partition,
-            id: None,
-            ask: PartitionRequest::Produce(produce),
-            repeats_for: self.settings.timeout,
-        };
-        let (route, outcome) = ask(&self.partitions, &question, deadline).await;
-        self.stamps.ended(&outcome, count);
-        let result = match (route.map(|route| route.partition), outcome) {
-            (Some(partition), Ok(Answer::Produced { first })) => Ok((partition, first)),
-            (_, Ok(_)) => Err(ProduceFailure::Unknown("unexpected answer".to_owned())),
-            (_, Err(Unanswered::Failed(error))) => Err(error.into()),
-            (_, Err(Unanswered::TooLate(reason))) => Err(ProduceFailure::TooLate(reason)),
-            (_, Err(Unanswered::Refused(error))) => Err(error.into()),
-            (_, Err(Unanswered::Unknown(reason))) => Err(ProduceFailure::Unknown(reason)),
-        };
-        if let Err(error) = &result {
-            tracing::debug!("a batch of {count} records: {error}");
-        }
-        for (answer, index) in answers.into_iter().zip(0..) {
-            let written = result.clone().map(|(partition, first)| Written {
-                partition,
-                offset: first.map(|first| first.plus(index)),
-            });
-            // The sender may have given up.
-            let _ = answer.send(written);
-        }
     }
 }

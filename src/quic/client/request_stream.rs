@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use quinn::{Connection, SendStream};
+use quinn::Connection;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::client::Failure;
 use crate::node::{Reply, Request};
-use crate::quic::connection::{FrameReader, GOODBYE_ID, was_rejected_before_request};
+use crate::quic::connection::{FrameReader, FrameWriter, GOODBYE_ID, Turns, was_rejected_before_request};
 use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireError};
 
 /// Maximum number of requests that wait to be written to one stream. Beyond it, callers wait.
 const FRAMES_QUEUED_MAX: usize = 256;
-/// Time limit for receiving an answer, from its first byte to its last.
+/// Time limit for receiving the next piece of an answer that has begun.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One request stream to one node. A separate task writes to it, so a caller that gives up in the middle of a frame
@@ -23,6 +23,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub(in crate::quic) struct RequestStream {
     connection: Connection,
+    turns: Turns,
     frames: mpsc::Sender<Bytes>,
     waiting: Arc<Mutex<PendingRequests>>,
 }
@@ -40,20 +41,25 @@ struct PendingRequests {
 
 impl RequestStream {
     pub(in crate::quic) async fn open(connection: Connection) -> Result<RequestStream, String> {
+        RequestStream::open_with(connection, Turns::default(), 0).await
+    }
+
+    async fn open_with(connection: Connection, turns: Turns, priority: i32) -> Result<RequestStream, String> {
         let (stream, replies) = connection.open_bi().await.map_err(|error| error.to_string())?;
+        let _ = stream.set_priority(priority);
         let waiting = Arc::new(Mutex::new(PendingRequests::default()));
         let (frames, queue) = mpsc::channel(FRAMES_QUEUED_MAX);
-        tokio::spawn(write_frames(stream, queue));
+        tokio::spawn(write_frames(FrameWriter::new(stream, turns.clone(), None), queue));
         tokio::spawn(deliver(
             FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX),
             Arc::clone(&waiting),
         ));
-        Ok(RequestStream { connection, frames, waiting })
+        Ok(RequestStream { connection, turns, frames, waiting })
     }
 
     /// Opens another stream on the same connection.
-    pub(in crate::quic) async fn open_another(&self) -> Result<RequestStream, String> {
-        RequestStream::open(self.connection.clone()).await
+    pub(in crate::quic) async fn open_another(&self, priority: i32) -> Result<RequestStream, String> {
+        RequestStream::open_with(self.connection.clone(), self.turns.clone(), priority).await
     }
 
     /// Returns the number of requests that wait for an answer.
@@ -113,9 +119,9 @@ impl Drop for PendingRequest<'_> {
     }
 }
 
-async fn write_frames(mut stream: SendStream, mut queue: mpsc::Receiver<Bytes>) {
+async fn write_frames(mut stream: FrameWriter, mut queue: mpsc::Receiver<Bytes>) {
     while let Some(frame) = queue.recv().await {
-        if stream.write_chunk(frame).await.is_err() {
+        if stream.write(frame).await != Ok(true) {
             return;
         }
     }

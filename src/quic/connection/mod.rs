@@ -7,6 +7,7 @@ pub(super) mod names;
 pub(super) mod quota;
 pub(super) mod reason;
 pub(super) mod renewal;
+mod writer;
 
 use core::time::Duration;
 
@@ -17,12 +18,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::quota::Reservation;
 use self::reason::Reason;
+pub(super) use self::writer::{BULK_PRIORITY, FrameWriter, Turns};
 use super::{Identity, IdentityError};
 use crate::id::ClusterName;
 use crate::wire::{self, Decoded, Frame, HEADER_BYTES, WireError};
 
-/// Maximum number of bytes that are read from a stream at once.
-const READ_BYTES: usize = 64 * 1024;
+/// Maximum number of bytes that are read or written at once. A timeout applies to each such piece of a frame.
+const PIECE_BYTES: usize = 64 * 1024;
 /// Number of bytes per stream that may be in memory without being counted by the quota.
 const UNCOUNTED_BYTES: usize = 4 * 1024;
 
@@ -162,9 +164,9 @@ pub(super) struct FrameReader {
     buffer: BytesMut,
     /// Maximum size of a frame's body in bytes.
     longest: usize,
-    /// Maximum time from the first to the last byte of a frame.
+    /// Maximum time for each piece of a frame that has begun.
     patience: Duration,
-    /// Deadline for the current frame; `None` until its first byte has arrived.
+    /// Deadline for the current piece; `None` until its first byte has arrived.
     due: Option<Instant>,
     /// Memory reserved for a long frame; `None` if memory is not counted. It is reserved for the whole frame at once.
     /// Otherwise many unfinished frames could wait for each other's memory.
@@ -221,7 +223,7 @@ impl FrameReader {
     fn forget(&mut self, length: usize) {
         self.due = None;
         self.last = length - self.buffer.len();
-        if self.buffer.is_empty() && length > READ_BYTES {
+        if self.buffer.is_empty() && length > PIECE_BYTES {
             self.buffer = BytesMut::new();
         }
     }
@@ -235,8 +237,11 @@ impl FrameReader {
             let grown = timeout_at(due, reservation.grow_to(whole)).await;
             grown.map_err(|_| CloseReason::NoRoom(self.patience))?;
         }
-        let most =
-            if self.reservation.is_some() { missing.clamp(UNCOUNTED_BYTES, READ_BYTES) } else { READ_BYTES };
+        let most = if self.reservation.is_some() {
+            missing.clamp(UNCOUNTED_BYTES, PIECE_BYTES)
+        } else {
+            PIECE_BYTES
+        };
         let read = self.stream.read_chunk(most, true);
         let read = if self.buffer.is_empty() {
             read.await
@@ -245,6 +250,9 @@ impl FrameReader {
             timeout_at(due, read).await.map_err(|_| CloseReason::Stalled(self.patience))?
         };
         let Ok(Some(chunk)) = read else { return Ok(false) };
+        if (self.buffer.len() % PIECE_BYTES) + chunk.bytes.len() >= PIECE_BYTES {
+            self.due = None;
+        }
         self.buffer.extend_from_slice(&chunk.bytes);
         Ok(true)
     }

@@ -27,7 +27,7 @@ pub struct ConnectionLimits {
     /// At the limit, the node stops reading from the stream, which applies backpressure.
     pub requests_per_stream_max: usize,
     /// The maximum number of requests in progress, at least 1. Further requests are rejected as busy. Defaults to
-    /// 8,192.
+    /// 8,192. The requests of consumers are counted separately, against the same number.
     ///
     /// The node's [`Limits`](crate::node::Limits) should have room for half of this number. Otherwise one host can
     /// starve all others.
@@ -36,9 +36,10 @@ pub struct ConnectionLimits {
     ///
     /// It must be at least 33 MiB, which fits two responses of the maximum size. At the limit, a large request waits,
     /// and a small one is rejected as busy. A response that does not fit is dropped: the client gets `Busy` for a read,
-    /// and `Unknown` for a write. In addition, each connection may have 1 MiB in flight in each direction.
+    /// and `Unknown` for a write. In addition, each connection may have 1 MiB in flight in each direction, and distant
+    /// clients that move records share another 64 MiB.
     pub callers_bytes_max: usize,
-    /// The timeout for receiving a whole frame, and for a caller to read a response. Defaults to 30 s.
+    /// The timeout for receiving each 64 KiB of a frame, and for a caller to read each 64 KiB of a response. Defaults to 30 s.
     ///
     /// When it expires, the node closes the connection.
     pub frame_timeout: Duration,

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::partition::metadata::Metadata;
-use rivven_cluster::partition::records;
 use rivven_cluster::partition::replica::io::{Batch, Stamp};
 use rivven_cluster::partition::replicas::Replicas;
 
 use super::{Records, Verdict, violation, who_commits};
+use crate::workload::records::records_in;
 
 /// An answer that a producer or a consumer received.
 #[derive(Clone, Debug)]
@@ -176,7 +176,7 @@ impl Records {
     fn committed_value(&self, id: PartitionId, offset: Offset) -> Option<Bytes> {
         let (first, (place, _)) = self.committed.get(&id)?.batches.range(..=offset).next_back()?;
         let written = self.written.get(&(id, *first, place.epoch))?;
-        let records = records::decode(written, place.count).ok()?;
+        let records = records_in(written, place.count)?;
         let at = usize::try_from(offset.value() - first.value()).ok()?;
         records.get(at).map(|record| record.value.clone())
     }

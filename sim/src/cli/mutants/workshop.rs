@@ -59,6 +59,7 @@ impl Stage {
             Stage::Store | Stage::Group | Stage::Load => STORE_SEEDS,
             Stage::Pure
             | Stage::Turmoil
+            | Stage::Links
             | Stage::Swim
             | Stage::SmallMembers
             | Stage::SmallReplicas
@@ -69,6 +70,7 @@ impl Stage {
     fn control_seeds(self) -> u64 {
         match self {
             Stage::Turmoil => 10,
+            Stage::Links => rivven_sim::links::CORNERS,
             Stage::Pure
             | Stage::Swim
             | Stage::Replicas
@@ -283,6 +285,7 @@ impl Workshop {
             Stage::Swim => hunt.args(["swim", "--hunt", &seeds]),
             Stage::Replicas => hunt.args(["replicas", "--hunt", "--seeds", &seeds]),
             Stage::Group => hunt.args(["groups", "--hunt", "--seeds", &seeds]),
+            Stage::Links => hunt.args(["links", "--hunt", "--seeds", &seeds]),
             Stage::Load => hunt.args(["load", "--hunt", "--seeds", &seeds]),
             Stage::Store => hunt.args(["stores", "--hunt", "--seeds", &seeds]),
             Stage::SmallMembers => hunt.args(["explore", "--hunt", "--world", "members"]),

@@ -139,7 +139,7 @@ impl<A: Application> World<A> {
                     let (now, node) = (self.instant(), Address::of(&to).node);
                     let client = &mut self.clients[place];
                     self.checkers.note(client.attempts.sends(now, (id, attempt), &to, &request));
-                    let attempt = Attempt::new(client.number, (id, attempt), node, &request);
+                    let attempt = Attempt::new(client.number, (id, attempt), node);
                     let is_local = client.own == Some(node);
                     let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
                     client.last_command = is_in_session.then(|| (attempt, request.clone()));

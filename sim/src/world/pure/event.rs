@@ -1,7 +1,7 @@
 //! The events of the pure world.
 
 use rivven_cluster::client::Failure;
-use rivven_cluster::id::{PartitionId, WriteId};
+use rivven_cluster::id::WriteId;
 use rivven_cluster::node::{Caller, Input, Message, Reply, Request};
 use rivven_cluster::swim::{CallId, Question};
 
@@ -108,15 +108,12 @@ pub(super) struct Attempt {
     pub(super) caller: Caller,
     /// Whether the client runs in the process of that node, so that there is no network between them.
     pub(super) is_local: bool,
-    /// Partition whose records the request concerns.
-    pub(super) partition: Option<PartitionId>,
 }
 
 impl Attempt {
     /// Creates an attempt of an ordinary client, over the network.
-    pub(super) fn new(client: u64, (request, number): (u64, u64), node: u64, content: &Request) -> Attempt {
-        let partition = if let Request::Ask { partition, .. } = content { Some(*partition) } else { None };
-        Attempt { client, request, number, node, caller: Caller::Client, is_local: false, partition }
+    pub(super) fn new(client: u64, (request, number): (u64, u64), node: u64) -> Attempt {
+        Attempt { client, request, number, node, caller: Caller::Client, is_local: false }
     }
 
     /// Returns the lane of its client in the report. All programs share one.

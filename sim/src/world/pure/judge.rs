@@ -20,7 +20,9 @@ pub(super) fn concerns_partitions(output: &Output) -> bool {
         Output::Send { message, .. } => {
             matches!(message, Message::Records(_) | Message::Alterations(_) | Message::Beat(_))
         }
-        Output::Reply { reply, .. } => matches!(reply, Reply::Told(_) | Reply::Followed { .. }),
+        Output::Reply { reply, .. } => {
+            matches!(reply, Reply::Told(_) | Reply::Followed { .. }) || reply.is_exchanged()
+        }
         Output::Event(event) => matches!(event, Event::Metadata { .. }),
         _ => false,
     }

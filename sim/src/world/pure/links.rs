@@ -1,19 +1,21 @@
 //! The bandwidth and the send queues of one direction of a connection.
 //!
 //! As in QUIC, a few milliseconds of data are on their way in the order of sending. The rest waits in one queue for each lane,
-//! and a lane with a higher priority interrupts a long message of a lower one.
+//! and a lane with a higher priority interrupts a long message of a lower one. Records and snapshots take turns.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Lane, Message, Reply, Request, SnapshotMessage};
 use rivven_cluster::partition::replica::io::Batch;
-use rivven_cluster::partition::replicas::io::{self, Answer, PartitionRequest};
+use rivven_cluster::partition::replicas::exchange::Question;
+use rivven_cluster::partition::replicas::io::{self, Answer, PartitionRequest, Produce};
 use rivven_cluster::raft::{self, Body};
 use rivven_cluster::wire::codec;
 
 use super::event::Attempt;
 use super::{MILLISECOND, SECOND};
+use crate::observe::questions::{answers, questions};
 
 /// Longest time for which a message waits behind those of other lanes, in nanoseconds.
 const WINDOW: u64 = 8 * MILLISECOND;
@@ -41,8 +43,10 @@ pub(super) enum Parcel {
 enum Piece {
     Entry(u64, u64),
     SnapshotPart(u64, u64),
-    /// A batch for a client or, with 0, for a follower.
-    Batch(u64, PartitionId, Offset),
+    /// A batch for a follower.
+    Batch(PartitionId, Offset),
+    /// A batch for a client, by its checksum.
+    Consumed(u64, [u8; 8]),
     Produced(PartitionId, u64, u64),
 }
 
@@ -64,16 +68,16 @@ impl Parcel {
     fn lane(&self) -> Lane {
         match self {
             Parcel::Message(_, message) => message.lane(),
-            Parcel::Request(_, Request::Ask { .. }, _) | Parcel::Reply(_, Reply::Told(_)) => Lane::Records,
+            Parcel::Request(_, request, _) if request.is_of_records() => Lane::Records,
+            Parcel::Reply(_, reply) if matches!(reply, Reply::Told(_)) || reply.is_exchanged() => {
+                Lane::Records
+            }
             _ => Lane::Log,
         }
     }
 
     /// Returns the pieces of its payload, with their lengths.
     fn pieces(&self) -> Vec<(Piece, usize)> {
-        let of_batch = |client, partition, batch: &Batch| {
-            (Piece::Batch(client, partition, batch.first), batch.records.len())
-        };
         match self {
             Parcel::Message(_, Message::Raft(raft::Message { body: Body::Append { entries, .. }, .. })) => {
                 entries
@@ -88,24 +92,35 @@ impl Parcel {
             }
             Parcel::Message(_, Message::Records(io::Message::Fetched(all))) => {
                 let each = all.iter().flat_map(|delivery| {
-                    delivery.records.iter().map(|batch| of_batch(0, delivery.partition, batch))
+                    delivery
+                        .records
+                        .iter()
+                        .map(|batch| (Piece::Batch(delivery.partition, batch.first), batch.records.len()))
                 });
                 each.collect()
             }
-            Parcel::Request(
-                _,
-                Request::Ask { partition, ask: PartitionRequest::Produce(produce), .. },
-                _,
-            ) => {
-                let piece = produce
-                    .stamp
-                    .map(|stamp| Piece::Produced(*partition, stamp.producer.value(), stamp.sequence));
-                piece.map(|piece| (piece, produce.records.len())).into_iter().collect()
+            Parcel::Request(_, request, _) => {
+                let piece = |(_, partition, question): (u64, PartitionId, Question)| {
+                    let PartitionRequest::Produce(Produce { stamp, records, .. }) = question.plain() else {
+                        return None;
+                    };
+                    Some((
+                        Piece::Produced(partition, stamp?.producer.value(), stamp?.sequence),
+                        records.len(),
+                    ))
+                };
+                questions(request).into_iter().filter_map(piece).collect()
             }
-            Parcel::Reply(
-                Attempt { client, partition: Some(partition), .. },
-                Reply::Told(Ok(Answer::Consumed { batches, .. })),
-            ) => batches.iter().map(|batch| of_batch(*client, *partition, batch)).collect(),
+            Parcel::Reply(Attempt { client, .. }, reply) => {
+                let batches = answers(reply).into_iter().flat_map(|(_, answer)| match answer {
+                    Some(Answer::Consumed { batches, .. }) => batches,
+                    _ => Vec::new(),
+                });
+                let piece = |batch: Batch| {
+                    Some((Piece::Consumed(*client, *batch.records.first_chunk()?), batch.records.len()))
+                };
+                batches.filter_map(piece).collect()
+            }
             _ => Vec::new(),
         }
     }
@@ -130,6 +145,8 @@ pub(super) struct Link {
     lanes: BTreeMap<Lane, VecDeque<(u64, Parcel)>>,
     /// Whether [`Link::take`] will be called.
     is_scheduled: bool,
+    /// Whether snapshots come before records in the present window.
+    prefers_snapshot: bool,
     /// Number of copies of each piece that waits.
     copies: BTreeMap<Piece, u64>,
     /// Bytes of these pieces, with all copies and with one.
@@ -159,7 +176,7 @@ impl Link {
         for (piece, length) in parcel.pieces() {
             let copies = self.copies.entry(piece).or_default();
             *copies += 1;
-            if let (Piece::Batch(0, partition, first), true) = (piece, *copies > REPETITIONS_MAX) {
+            if let (Piece::Batch(partition, first), true) = (piece, *copies > REPETITIONS_MAX) {
                 self.repeated = Some((partition, first));
             }
             self.waiting += size(length);
@@ -172,7 +189,10 @@ impl Link {
     /// Fills the next window. Returns the parcels that end in it, with their times, and when to call it again.
     pub(super) fn take(&mut self, now: u64) -> (Vec<(u64, Parcel)>, Option<u64>) {
         let (mut done, mut at, end) = (Vec::new(), now, now + WINDOW);
-        for lane in self.lanes.values_mut() {
+        self.prefers_snapshot = !self.prefers_snapshot;
+        let mut lanes: Vec<_> = self.lanes.iter_mut().collect();
+        lanes.sort_by_key(|(lane, _)| **lane == Lane::Records && self.prefers_snapshot);
+        for (_, lane) in lanes {
             while let Some((takes, parcel)) = lane.pop_front_if(|(takes, _)| at + *takes <= end) {
                 at += takes;
                 done.push((at, parcel));
@@ -218,7 +238,7 @@ impl Link {
         let (what, when) = match piece {
             Piece::Entry(..) => ("log entries", when),
             Piece::SnapshotPart(..) => ("snapshot parts", ""),
-            Piece::Batch(..) | Piece::Produced(..) => ("records", ""),
+            Piece::Batch(..) | Piece::Consumed(..) | Piece::Produced(..) => ("records", ""),
         };
         Some(format!("{waiting} bytes of {what} wait, of which only {distinct} are distinct{when}"))
     }

@@ -19,7 +19,7 @@ use rivven_cluster::time::Instant;
 use rivven_cluster::wire::codec;
 
 use super::event::Attempt;
-use super::requests::Claim;
+use super::requests::Claims;
 use crate::checkers::ReplicaState;
 use crate::releases::ReleasedNode;
 use crate::releases::protocol::{self, Files, Turn};
@@ -43,7 +43,8 @@ pub(super) struct Process<M> {
     /// Recording of the latest inputs and outputs, if it was requested.
     ring: Option<Ring>,
     /// Clients that wait for an answer, by request.
-    pub(super) requests: BTreeMap<RequestId, (Attempt, Option<Claim>)>,
+    pub(super) requests: BTreeMap<RequestId, Attempt>,
+    pub(super) claims: Claims,
     /// Watches that the driver holds back.
     held: HeldQueries,
     /// Whether the state machine runs off the node's task, and whether the end of its order is scheduled.
@@ -108,6 +109,7 @@ impl<M: StateMachine> Process<M> {
             program,
             ring: None,
             requests: BTreeMap::new(),
+            claims: Claims::default(),
             held: HeldQueries::default(),
             is_offloaded: false,
             is_executing: false,
@@ -135,6 +137,7 @@ impl<M: StateMachine> Process<M> {
             program: Program::Present(Box::new(node)),
             ring: None,
             requests: self.requests.clone(),
+            claims: self.claims.clone(),
             held: self.held.clone(),
             is_offloaded: self.is_offloaded,
             is_executing: self.is_executing,
@@ -363,7 +366,7 @@ impl<M: StateMachine> Process<M> {
 
     /// Returns all clients that wait for a reply.
     pub(super) fn callers(&self) -> impl Iterator<Item = Attempt> {
-        self.requests.values().map(|(attempt, _)| *attempt)
+        self.requests.values().copied()
     }
 
     /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
@@ -412,7 +415,8 @@ impl<M: StateMachine> Process<M> {
     /// Assigns an ID to the request of a client and records who waits for the answer.
     pub(super) fn admit(&mut self, attempt: Attempt, request: &Request) -> RequestId {
         self.last_request = self.last_request.next();
-        self.requests.insert(self.last_request, (attempt, Claim::of(request)));
+        self.requests.insert(self.last_request, attempt);
+        self.claims.note(self.last_request, request);
         self.last_request
     }
 

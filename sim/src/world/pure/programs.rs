@@ -83,7 +83,7 @@ impl SimulatedTransport for Transport {
         if !self.is_closed.load(Ordering::Relaxed) {
             let mut mail = lock(&self.outbox.0);
             mail.requests += 1;
-            let attempt = Attempt::new(self.client, (mail.requests, 1), Address::of(to).node, &request);
+            let attempt = Attempt::new(self.client, (mail.requests, 1), Address::of(to).node);
             mail.unsent.push((Attempt { caller: self.caller, ..attempt }, request, connected_by, sender));
         }
         Box::pin(async {

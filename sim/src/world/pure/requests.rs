@@ -2,16 +2,20 @@
 //!
 //! Lost packets are sent again, as QUIC does. A connection breaks if nothing arrives for some time.
 
+use std::collections::BTreeMap;
+
 use rivven_cluster::client::Failure;
-use rivven_cluster::id::{Offset, RequestId};
+use rivven_cluster::id::{Offset, PartitionId, RequestId};
 use rivven_cluster::node::{Input, Reply, Request};
 use rivven_cluster::partition::replica::io::{Acks, Stamp};
+use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, Produce};
 
 use super::event::{Attempt, Event};
 use super::links::Parcel;
 use super::{MICROSECOND, MILLISECOND, World, client_key};
 use crate::checkers::Told;
+use crate::observe::questions::{answers, questions};
 use crate::runtime::choice::Draw;
 use crate::workload::app::Application;
 
@@ -23,34 +27,54 @@ const RETRANSMISSIONS: [u64; 4] = [0, 100, 300, 700];
 /// While the network has a fault, the stream of one in this many commands stalls.
 const STALL_IN: u64 = 16;
 
-/// What the reply to a request claims about committed records.
+/// What the answer to a question claims about committed records.
 #[derive(Clone, Copy)]
-pub(super) enum Claim {
+enum Claim {
     Has(Stamp),
     From(Offset),
 }
 
-impl Claim {
-    pub(super) fn of(request: &Request) -> Option<Claim> {
-        let Request::Ask { ask, .. } = request else { return None };
-        match ask {
-            PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Has),
-            PartitionRequest::Consume(consume) => Some(Claim::From(consume.from)),
-            PartitionRequest::Produce(_) | PartitionRequest::Offsets => None,
+/// The claims of the questions that one process has not answered yet.
+#[derive(Clone, Default)]
+pub(super) struct Claims {
+    /// The session of each request. One that travels alone has its ID instead.
+    sessions: BTreeMap<RequestId, u64>,
+    /// Claims by session and tag.
+    open: BTreeMap<(u64, u64), (PartitionId, Claim)>,
+}
+
+impl Claims {
+    pub(super) fn note(&mut self, id: RequestId, request: &Request) {
+        if !request.is_of_records() {
+            return;
+        }
+        let session = request.exchange().map_or(id.value(), |exchange| exchange.session);
+        self.sessions.insert(id, session);
+        for (tag, partition, question) in questions(request) {
+            let claim = match question.plain() {
+                _ if matches!(question, Question::Epoch(_)) => None,
+                PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Has),
+                PartitionRequest::Consume(consume) => Some(Claim::From(consume.from)),
+                PartitionRequest::Produce(_) | PartitionRequest::Offsets => None,
+            };
+            self.open.extend(claim.map(|claim| ((session, tag), (partition, claim))));
         }
     }
 
-    fn with_reply(self, attempt: Attempt, reply: &Reply) -> Option<Told> {
-        let partition = attempt.partition?;
-        match (self, reply) {
-            (Claim::Has(stamp), Reply::Told(Ok(Answer::Produced { first }))) => {
-                Some(Told::Acknowledged { partition, first: (*first)?, stamp })
+    /// Returns what a reply claims.
+    fn of_reply(&mut self, id: RequestId, reply: &Reply) -> Vec<Told> {
+        let Some(session) = self.sessions.remove(&id) else { return Vec::new() };
+        let told = |(tag, answer): (u64, Option<Answer>)| match (self.open.remove(&(session, tag))?, answer?)
+        {
+            ((partition, Claim::Has(stamp)), Answer::Produced { first }) => {
+                Some(Told::Acknowledged { partition, first: first?, stamp })
             }
-            (Claim::From(from), Reply::Told(Ok(Answer::Consumed { batches, .. }))) if !batches.is_empty() => {
-                Some(Told::Read { partition, from, batches: batches.clone() })
+            ((partition, Claim::From(from)), Answer::Consumed { batches, .. }) if !batches.is_empty() => {
+                Some(Told::Read { partition, from, batches })
             }
             (_, _) => None,
-        }
+        };
+        answers(reply).into_iter().filter_map(told).collect()
     }
 }
 
@@ -94,13 +118,19 @@ impl<A: Application> World<A> {
         }
     }
 
-    /// Returns the time for which the stream of a command stalls while others overtake it, which is 0 for most. An answer on
+    /// Returns the time for which the stream of a command or an exchange stalls while others overtake it, which is 0 for most. An answer on
     /// such a stream is lost.
     fn stall(&mut self, parcel: &Parcel) -> u64 {
-        let (Parcel::Request(attempt, Request::Propose(_), _) | Parcel::Reply(attempt, Reply::Done { .. })) =
-            parcel
-        else {
-            return 0;
+        let attempt = match parcel {
+            Parcel::Request(attempt, request, _)
+                if matches!(request, Request::Propose(_)) || request.is_of_records() =>
+            {
+                attempt
+            }
+            Parcel::Reply(attempt, reply) if matches!(reply, Reply::Done { .. }) || reply.is_exchanged() => {
+                attempt
+            }
+            Parcel::Request(..) | Parcel::Reply(..) | Parcel::Message(..) => return 0,
         };
         let key = client_key(attempt.client);
         let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
@@ -130,6 +160,7 @@ impl<A: Application> World<A> {
         };
         let id = process.admit(attempt, &request);
         self.connected.insert((attempt.client, node));
+        self.marks.observe_request(&request);
         self.trace.draw(|picture| picture.client_reaches(attempt.lane(), node, attempt.tells()));
         self.deliver(node, Input::Request { id, from: attempt.caller, request });
     }
@@ -142,10 +173,8 @@ impl<A: Application> World<A> {
         if process.holds(id, host.clock.local(at)) {
             return;
         }
-        let Some((attempt, claim)) = process.requests.remove(&id) else { return };
-        if let Some(answer) =
-            claim.filter(|_| self.is_watched).and_then(|claim| claim.with_reply(attempt, &reply))
-        {
+        let Some(attempt) = process.requests.remove(&id) else { return };
+        for answer in process.claims.of_reply(id, &reply).into_iter().filter(|_| self.is_watched) {
             self.checkers.told(key, answer);
         }
         self.answer(attempt, reply);

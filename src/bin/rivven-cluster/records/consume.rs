@@ -2,6 +2,7 @@
 
 mod in_group;
 mod position_file;
+mod printing;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::position_file::PositionFile;
-use super::{Form, print, start_at};
+use self::printing::Printer;
+use super::{Form, start_at};
 use crate::Failure;
 use crate::access::Access;
 
@@ -42,6 +44,9 @@ pub struct ConsumeOptions {
     /// Wait for new records until interrupted, and retry while the cluster is unavailable.
     #[arg(long)]
     follow: bool,
+    /// Stop after this many records. The stored position is then the one after the last of them.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
     /// Resume from the position in this file, and update it.
     ///
     /// Delivery is at least once: after a crash, some records may be printed again, but none is skipped.
@@ -54,7 +59,8 @@ pub struct ConsumeOptions {
     group: Option<String>,
     /// What to do if the log has diverged from the records already printed.
     ///
-    /// A log can diverge after a restore or an unclean election, or when the topic is recreated.
+    /// A log can diverge after a restore or an unclean election, when the topic is recreated, or when the position
+    /// belongs to another cluster.
     #[arg(long, value_name = "ACTION", default_value = "continue")]
     on_difference: OnDifference,
     /// Print one JSON object per line: partition, offset, time (Unix seconds, 0 if unknown), key and value.
@@ -123,6 +129,7 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
     // A partition that the file does not know was added since. All its records are new.
     let from = if file.is_empty() || options.partition.is_some() { options.from } else { StartAt::Earliest };
     let mut readers: JoinSet<_> = numbers.clone().map(|number| reader(number, from, &file)).collect();
+    let mut printer = Printer::start(options.form(), options.count)?;
     let mut ticks = tokio::time::interval(STORED_EVERY);
     let ended = loop {
         tokio::select! {
@@ -134,13 +141,10 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
                     readers.extend(numbers.clone().map(|number| reader(number, StartAt::Earliest, &file)));
                 }
             }
-            Some((position, consumed)) = receiver.recv() => {
-                if !print(position.partition().number, &consumed, options.form())? {
-                    // The reader closed the pipe.
-                    break Ok(());
-                }
-                file.note(position);
-            }
+            Some(read) = receiver.recv() => match print(&mut printer, &mut file, read).await {
+                Ok(true) => {}
+                ended => break ended.map(drop),
+            },
             ended = readers.join_next(), if receiver.is_empty() => match ended.transpose()? {
                 Some(Ok(())) => {}
                 Some(Err(failure)) => break Err(failure),
@@ -150,6 +154,27 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
     };
     file.write()?;
     ended
+}
+
+/// Prints records, and notes the position after those that were written. Returns whether more may follow.
+async fn print(
+    printer: &mut Printer,
+    file: &mut PositionFile,
+    (position, records): (RecordPosition, Vec<Consumed>),
+) -> Result<bool, Failure> {
+    if records.is_empty() {
+        file.note(position);
+        return Ok(true);
+    }
+    printer.begin(position.partition().number, records);
+    loop {
+        let ended = printer.ended(STORED_EVERY).await;
+        file.note(position.before(printer.written()));
+        match ended? {
+            Some(continues) => return Ok(continues),
+            None => file.write()?,
+        }
+    }
 }
 
 /// Rejects an offset beyond the end of all partitions. Accepts any while the cluster does not answer.

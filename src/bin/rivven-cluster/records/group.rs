@@ -80,11 +80,11 @@ impl Named {
 
 /// One partition in the description of a group. The end and the lag are unknown without a leader.
 #[derive(Serialize)]
-struct Row {
-    partition: u32,
+pub(super) struct Row {
+    pub(super) partition: u32,
     position: Option<u64>,
     end: Option<u64>,
-    lag: Option<u64>,
+    pub(super) lag: Option<u64>,
     owner: Option<String>,
 }
 
@@ -119,20 +119,25 @@ fn list(groups: &[(String, String)], json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn describe(partitions: &Arc<PartitionManager>, named: &Named, json: bool) -> Result<(), Failure> {
-    let positions = named.positions(partitions);
+/// Returns the members of a group and a row for each partition, or no rows if the group does not exist.
+pub(super) async fn rows(
+    partitions: &Arc<PartitionManager>,
+    group: &str,
+    topic: &str,
+) -> Result<(Vec<GroupMember>, Vec<Row>), Failure> {
+    let positions = GroupPositions::new(partitions.clone(), group, topic);
     let (mut committed, members) = (positions.committed().await?, positions.members().await?);
     if committed.is_empty() && members.is_empty() {
-        return Err(named.unknown());
+        return Ok((members, Vec::new()));
     }
     let mut rows = JoinSet::new();
-    for partition in 0..partitions.partitions(&named.topic)? {
+    for partition in 0..partitions.partitions(topic)? {
         let owns = |member: &&GroupMember| member.partitions.contains(&partition);
         let (owner, stored) = (
             members.iter().find(owns).map(|member| member.name.clone()),
             committed.remove(&partition).flatten(),
         );
-        let mut consumer = Consumer::new(partitions.clone(), &named.topic, partition, StartAt::Earliest);
+        let mut consumer = Consumer::new(partitions.clone(), topic, partition, StartAt::Earliest);
         rows.spawn(async move {
             let log = timeout(END_TIMEOUT, consumer.offsets()).await.ok().and_then(Result::ok);
             // A position in an earlier topic of this name does not count.
@@ -148,6 +153,14 @@ async fn describe(partitions: &Arc<PartitionManager>, named: &Named, json: bool)
     }
     let mut rows = rows.join_all().await;
     rows.sort_by_key(|row| row.partition);
+    Ok((members, rows))
+}
+
+async fn describe(partitions: &Arc<PartitionManager>, named: &Named, json: bool) -> Result<(), Failure> {
+    let (members, rows) = rows(partitions, &named.group, &named.topic).await?;
+    if rows.is_empty() {
+        return Err(named.unknown());
+    }
     if json {
         print_json(&json!({ "members": members, "partitions": rows }))?;
         return Ok(());

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rivven_cluster::partition::records::Record;
+use rivven_cluster::partition::records::{OpaqueBatch, Record};
 use rivven_cluster::partition::replica::io::Acks;
 use rivven_cluster::quic::{ProduceFailure, Producer, ProducerSettings, RouteBy, Written};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::Exact;
+use super::{Exact, Opaque};
 use crate::Failure;
 use crate::access::Access;
 
@@ -97,15 +97,18 @@ impl ProduceOptions {
         }
     }
 
-    /// Returns the record in a line, and the partition that it is for, if it is fixed.
-    fn read(&self, line: &[u8], partitions: u32) -> Result<(Option<u32>, Record), String> {
+    /// Returns the record in a line, the partition that it is for if that is fixed, and whether its value is an opaque batch.
+    fn read(&self, line: &[u8], partitions: u32) -> Result<(Option<u32>, Record, Option<Opaque>), String> {
         if !self.base64 {
-            return Ok((self.partition, split(line, self.key_separator.as_deref())));
+            return Ok((self.partition, split(line, self.key_separator.as_deref()), None));
         }
         let exact: Exact = serde_json::from_slice(line)
             .map_err(|error| format!("not a line that `consume --base64` prints: {error}"))?;
         let partition = self.partition.or(exact.partition.filter(|number| *number < partitions));
-        Ok((partition, exact.record()?))
+        if exact.opaque.is_some() && partition.is_none() {
+            return Err("the topic lacks the partition of this opaque batch: use `--partition`".to_owned());
+        }
+        Ok((partition, exact.record()?, exact.opaque))
     }
 }
 
@@ -139,19 +142,13 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
                 number += 1;
                 match options.read(&line, count) {
                     Err(problem) => tally.note(number, Err(problem)),
-                    Ok((partition, record)) => {
+                    Ok((partition, record, opaque)) => {
                         has_key |= record.key.is_some();
                         if sends.is_empty() {
                             tally.quiet_until = Instant::now() + QUIET;
                         }
                         let producer = producer.clone();
-                        sends.spawn(async move {
-                            let result = match partition {
-                                Some(partition) => producer.send_to(partition, record).await,
-                                None => producer.send(record).await,
-                            };
-                            (number, result)
-                        });
+                        sends.spawn(async move { (number, send(&producer, partition, record, opaque).await) });
                     }
                 }
             }
@@ -170,6 +167,21 @@ pub async fn produce(options: &ProduceOptions) -> Result<(), Failure> {
     match tally.failed {
         0 => Ok(()),
         failed => Err(Failure(format!("{failed} of {number} lines failed, or may not have been written"))),
+    }
+}
+
+async fn send(
+    producer: &Producer,
+    partition: Option<u32>,
+    record: Record,
+    opaque: Option<Opaque>,
+) -> Result<Written, ProduceFailure> {
+    match (partition, opaque) {
+        (Some(partition), Some(Opaque { format, count })) => {
+            producer.send_batch(partition, OpaqueBatch::new(format, count, record.value)).await
+        }
+        (Some(partition), None) => producer.send_to(partition, record).await,
+        (None, _) => producer.send(record).await,
     }
 }
 

@@ -7,9 +7,8 @@ use rivven_cluster::driver::{Folder, ReadOnly, Salvage, Storage as _, SystemFold
 use rivven_cluster::id::PartitionId;
 use rivven_cluster::partition::log::{Log, Read};
 use rivven_cluster::partition::metadata::Metadata;
-use rivven_cluster::quic::Consumed;
 
-use super::{Form, print};
+use super::print_exactly;
 use crate::Failure;
 use crate::offline::Place;
 
@@ -102,7 +101,7 @@ fn print_records(store: &mut Store, partition: PartitionId, log: &Log<()>) -> Re
     loop {
         let batches = store.read(&Read { partition, from, until: log.end(), bytes: READ_BYTES })?;
         let Some(last) = batches.last() else { return Ok(()) };
-        if !print(partition.number, &Consumed::decode(&batches, from)?, Form::Exact)? {
+        if !print_exactly(partition.number, &batches, from)? {
             return Ok(());
         }
         from = last.end();

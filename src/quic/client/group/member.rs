@@ -8,21 +8,16 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, sleep_until};
 
-use super::{GroupEvent, GroupFailure, Shared};
-use crate::client::{
-    Answered, ClientError, Discontinuity, Group, GroupInput, GroupOutput, GroupRecords, PartitionError,
-    StartAt, WatchPosition,
-};
-use crate::id::LogIndex;
+use super::reader::PartitionReader;
+use super::{GroupEvent, GroupFailure, Shared, State};
+use crate::client::{Answered, ClientError, Group, GroupInput, GroupOutput, WatchPosition};
 use crate::machine::Machine as _;
 use crate::quic::client::Client;
-use crate::quic::client::consumer::{BYTES, ConsumeFailure, Consumer};
+use crate::quic::client::consumer::BYTES;
 use crate::quic::client::lease::Lease;
 
 /// Pause after a failure, and between two looks at the number of partitions.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Time for which a node holds the read of a partition without new records.
-const IDLE_WAIT: Duration = Duration::from_secs(4);
 /// Bytes of records that the members of a group read ahead together, unless one batch of each partition is more.
 const READ_AHEAD_BYTES: u32 = 64 * 1024 * 1024;
 
@@ -31,20 +26,29 @@ pub(super) async fn run(shared: Arc<Shared>) {
         let ended = take_part(&shared).await;
         {
             let mut state = shared.state();
-            state.member = None;
-            state.committed = state.committed.take().or(ended.clone().err().map(Err));
+            state.has_uncommitted |= state.member.take().is_some_and(|(group, _)| group.has_uncommitted());
+            state.lags.clear();
+            state.committed.get_or_insert(Err(ended.clone().err().unwrap_or(GroupFailure::Lost)));
             shared.wakes_program.notify_one();
             if state.is_closing {
                 return state.closed = Some(ended);
             }
         }
         sleep(PAUSE).await;
+        while is_evicted(&shared, &shared.state()) {
+            shared.wakes_task.notified().await;
+        }
     }
+}
+
+/// Returns whether the application has not called for records for too long.
+fn is_evicted(shared: &Shared, state: &State) -> bool {
+    shared.evicts_at(state).is_some_and(|at| at <= shared.now())
 }
 
 /// Takes part in the group for one session.
 async fn take_part(shared: &Arc<Shared>) -> Result<(), GroupFailure> {
-    let lease = shared.positions.map().lease(shared.settings.lifetime).await;
+    let lease = shared.positions.map().lease(shared.options.settings.lifetime).await;
     let lease = lease.inspect_err(|error| shared.report(error.clone().into()))?;
     let mut session = Session { shared, lease, tasks: JoinSet::new(), readers: BTreeMap::new() };
     let ended = session.drive().await;
@@ -71,14 +75,23 @@ impl Session<'_> {
         let shared = self.shared;
         let (positions, client) = (&shared.positions, shared.positions.map());
         let count = || positions.partitions.partitions(&positions.topic);
-        let (mut partitions, mut input) = (count()?, None);
+        let (mut partitions, mut input, mut is_leaving) = (count()?, None, false);
         let (keys, session) = (positions.keys.clone(), self.lease.session().id());
-        let group = Group::join(keys, session, shared.settings.clone(), partitions, client.now());
+        let group = Group::join(keys, session, shared.options.settings.clone(), partitions, client.now());
         shared.state().member = Some((group, self.lease.clone()));
         loop {
             let wake_at = {
                 let state = &mut *shared.state();
+                let evicts_at = shared.evicts_at(state).filter(|_| !is_leaving);
                 let (group, _) = state.member.as_mut().expect("only this task removes it");
+                if evicts_at.is_some_and(|at| at <= client.now()) {
+                    tracing::warn!(
+                        "leaving the group of topic {}: the application has stopped calling for records",
+                        positions.topic
+                    );
+                    is_leaving = true;
+                    group.handle(client.now(), GroupInput::Leave);
+                }
                 match input.take() {
                     Some(input) => group.handle(client.now(), input),
                     None => group.handle_timeout(client.now()),
@@ -94,10 +107,13 @@ impl Session<'_> {
                         let is_removed = ended == Err(ClientError::LeaseLost);
                         return if is_removed { Err(GroupFailure::Lost) } else { Ok(ended?) };
                     } else {
+                        if let GroupOutput::Stop(number) = output {
+                            state.lags.remove(number);
+                        }
                         self.carry_out(output, partitions);
                     }
                 }
-                group.deadline().into_iter().fold(client.now() + PAUSE, Ord::min)
+                group.deadline().into_iter().chain(evicts_at).fold(client.now() + PAUSE, Ord::min)
             };
             shared.wakes_program.notify_one();
             tokio::select! {
@@ -127,15 +143,10 @@ impl Session<'_> {
                 });
             }
             GroupOutput::Start { number, token, position } => {
-                let (manager, topic) = (shared.positions.partitions.clone(), &shared.positions.topic);
-                let consumer = match position {
-                    Some(position) => Consumer::resume(manager, topic, position),
-                    None => Consumer::new(manager, topic, number, StartAt::Earliest),
-                };
                 let (continues, bytes) = (Arc::default(), BYTES.min(READ_AHEAD_BYTES / partitions.max(1)));
-                let reader = PartitionReader { shared: Arc::clone(shared), consumer, number, token, bytes };
-                self.readers
-                    .insert(number, (self.tasks.spawn(reader.run(Arc::clone(&continues))), continues));
+                let reader = PartitionReader { shared: Arc::clone(shared), number, token, bytes };
+                let task = self.tasks.spawn(reader.run(position, Arc::clone(&continues)));
+                self.readers.insert(number, (task, continues));
                 let _ = shared.news.send(GroupEvent::Gained(number));
             }
             GroupOutput::Continue(number) => {
@@ -162,54 +173,4 @@ async fn watch(client: &Client, mut position: WatchPosition) -> GroupInput {
         sleep(PAUSE).await;
     }
     GroupInput::Watched(changes)
-}
-
-struct PartitionReader {
-    shared: Arc<Shared>,
-    consumer: Consumer,
-    number: u32,
-    token: LogIndex,
-    bytes: u32,
-}
-
-impl PartitionReader {
-    async fn run<T>(mut self, continues: Arc<Notify>) -> T {
-        // The first read after records does not wait, so that the member learns at once that it is at the end.
-        let mut wait = Duration::ZERO;
-        loop {
-            let records = match self.consumer.read(self.bytes, wait).await {
-                Ok(records) => records,
-                Err(failure) => {
-                    self.on_failure(failure).await;
-                    continue;
-                }
-            };
-            let has_records = !records.is_empty();
-            wait = if has_records { Duration::ZERO } else { IDLE_WAIT };
-            if let Some(position) = self.consumer.position().filter(|_| self.consumer.is_checked()) {
-                let read = GroupRecords { records, position: position.clone(), token: self.token };
-                self.shared.pass(&mut self.shared.state(), GroupInput::Read(read));
-            }
-            if has_records {
-                continues.notified().await;
-            }
-        }
-    }
-
-    async fn on_failure(&mut self, failure: ConsumeFailure) {
-        let (number, shared) = (self.number, &self.shared);
-        let differs = matches!(
-            failure,
-            ConsumeFailure::Differs { .. } | ConsumeFailure::Partition(PartitionError::TopicReplaced(_))
-        );
-        let went_on: Option<Discontinuity> =
-            if differs && shared.settings.stops_at_difference { None } else { self.consumer.skip_to_valid() };
-        if let Some(discontinuity) = went_on {
-            tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
-            let _ = shared.news.send(GroupEvent::WentOn(number, discontinuity));
-        } else {
-            shared.report(GroupFailure::Partition { number, failure });
-            sleep(IDLE_WAIT).await;
-        }
-    }
 }

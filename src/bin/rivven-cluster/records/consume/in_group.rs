@@ -5,13 +5,20 @@ use std::time::Duration;
 
 use rivven_cluster::client::{GroupConsumer, GroupRecords, GroupSettings, PartitionManager, StartAt};
 use tokio::signal::unix::SignalKind;
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep};
 
+use super::printing::Printer;
 use super::{ConsumeOptions, OnDifference};
 use crate::Failure;
-use crate::records::print;
+use crate::records::group::rows;
 use crate::signals::Signals;
+
+/// Interval at which the member notes what it has written, and checks that it still owns the partition.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+/// Time after a signal in which the record that is being printed must be complete. Otherwise the next owner gets it, too.
+const LAST_RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval at which a member at the end of its partitions looks at those of the others.
+const OTHERS_INTERVAL: Duration = Duration::from_millis(500);
 
 pub async fn consume(
     options: &ConsumeOptions,
@@ -29,53 +36,97 @@ pub async fn consume(
         stops_at_difference: options.on_difference == OnDifference::Stop,
         ..GroupSettings::default()
     };
-    let mut consumer = GroupConsumer::join(partitions, group, &options.topic, settings).await?;
-    let mut stops =
-        Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
-    let printed = print_all(options, &mut consumer, &mut stops).await;
-    let closed = consumer.close().await;
+    let printer = Printer::start(options.form(), options.count)?;
+    let lifetime = settings.lifetime;
+    let consumer = GroupConsumer::join(Arc::clone(&partitions), group, &options.topic, settings).await?;
+    let stops = Signals::listen(&[SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()])?;
+    let takes_over_by = Instant::now() + lifetime + LAST_RECORD_TIMEOUT;
+    let mut member = Member { options, group, partitions, consumer, printer, stops, takes_over_by };
+    let printed = member.print_all().await;
+    let closed = member.consumer.close().await;
     printed.and(closed.map_err(Failure::from))
 }
 
-async fn print_all(
-    options: &ConsumeOptions,
-    consumer: &mut GroupConsumer,
-    stops: &mut Signals,
-) -> Result<(), Failure> {
-    let form = options.form();
-    loop {
-        let next = async {
-            if options.follow { consumer.next().await.map(Some) } else { consumer.next_before_end().await }
-        };
-        let next = tokio::select! {
-            biased;
-            _ = stops.next() => return Ok(()),
-            next = next => next,
-        };
-        let GroupRecords { records, position, .. } = match next {
-            Ok(Some(records)) => records,
-            Ok(None) => return Ok(()),
-            Err(failure) if options.follow && failure.is_temporary() => {
-                eprintln!("cannot read, retrying: {failure}");
-                continue;
-            }
-            Err(failure) => return Err(failure.into()),
-        };
-        // The lease is renewed on this thread, also while the pipe is full.
-        let mut printing = spawn_blocking(move || print(position.partition().number, &records, form));
-        let (printed, is_stopped) = tokio::select! {
-            printed = &mut printing => (printed, false),
-            _ = stops.next() => (timeout(LAST_RECORDS_TIMEOUT, printing).await.unwrap_or(Ok(Ok(false))), true),
-        };
-        if !printed?? {
-            return Ok(());
-        }
-        consumer.finish();
-        if is_stopped {
-            return Ok(());
-        }
-    }
+struct Member<'a> {
+    options: &'a ConsumeOptions,
+    group: &'a str,
+    partitions: Arc<PartitionManager>,
+    consumer: GroupConsumer,
+    printer: Printer,
+    stops: Signals,
+    /// Time by which the lease of a member that had crashed before this one joined has expired.
+    takes_over_by: Instant,
 }
 
-/// Time after a signal in which the records that are being printed must be complete. Otherwise the next owner gets them, too.
-const LAST_RECORDS_TIMEOUT: Duration = Duration::from_secs(2);
+impl Member<'_> {
+    async fn print_all(&mut self) -> Result<(), Failure> {
+        let follows = self.options.follow;
+        loop {
+            let consumer = &mut self.consumer;
+            let next = async {
+                if follows { consumer.next().await.map(Some) } else { consumer.next_before_end().await }
+            };
+            let next = tokio::select! {
+                biased;
+                _ = self.stops.next() => return Ok(()),
+                next = next => next,
+            };
+            let continues = match next {
+                Ok(Some(records)) => self.print(records).await?,
+                Ok(None) => self.may_take_over().await?,
+                Err(failure) if follows && failure.is_temporary() => {
+                    eprintln!("cannot read, retrying: {failure}");
+                    true
+                }
+                Err(failure) => return Err(failure.into()),
+            };
+            if !continues {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Prints records while the member owns their partition, and finishes those that were written. Returns whether more may
+    /// follow.
+    async fn print(&mut self, mut records: GroupRecords) -> Result<bool, Failure> {
+        self.printer.begin(records.position.partition().number, core::mem::take(&mut records.records));
+        loop {
+            let ended = tokio::select! {
+                biased;
+                _ = self.stops.next() => {
+                    self.printer.stop();
+                    self.printer.ended(LAST_RECORD_TIMEOUT).await.map(|_| Some(false))
+                }
+                ended = self.printer.ended(PROGRESS_INTERVAL) => ended,
+            };
+            self.consumer.finish_before(self.printer.written());
+            match ended? {
+                Some(continues) => return Ok(continues),
+                None if !self.consumer.owns(&records) => self.printer.stop(),
+                None => {}
+            }
+        }
+    }
+
+    /// Waits a moment if other members own partitions with a lag, since they may have crashed. Returns whether it has waited.
+    async fn may_take_over(&mut self) -> Result<bool, Failure> {
+        let own = self.consumer.partitions();
+        if u32::try_from(own.len()).ok() == self.partitions.partitions(&self.options.topic).ok() {
+            return Ok(false);
+        }
+        let (_, rows) = rows(&self.partitions, self.group, &self.options.topic).await?;
+        let others = rows.iter().filter(|row| own.binary_search(&row.partition).is_err());
+        let lag: u64 = others.filter_map(|row| row.lag).sum();
+        if lag > 0 && Instant::now() < self.takes_over_by {
+            return Ok(tokio::select! {
+                _ = self.stops.next() => false,
+                () = sleep(OTHERS_INTERVAL) => true,
+            });
+        }
+        if lag > 0 {
+            eprintln!("{lag} records are left to other members of the group");
+        }
+        // Its share may have grown meanwhile.
+        Ok(self.consumer.partitions() != own)
+    }
+}

@@ -29,19 +29,19 @@ pub struct PositionFile {
 
 impl PositionFile {
     pub fn read(path: Option<&Path>, topic: &str) -> Result<PositionFile, Failure> {
-        let new = PositionFile {
-            topic: topic.to_owned(),
-            path: path.map(Path::to_owned),
-            ..PositionFile::default()
-        };
+        let new = PositionFile { topic: topic.to_owned(), ..PositionFile::default() };
         let Some(path) = path else { return Ok(new) };
         let problem = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", path.display()));
-        let text = match std::fs::read_to_string(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(new),
-            read => read.map_err(|error| problem(&error))?,
-        };
-        let found: PositionFile =
-            serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| problem(&error))?;
+        let unwritable = |error: io::Error| problem(&format_args!("cannot store a position there: {error}"));
+        let new = PositionFile { path: Some(writable_target(path).map_err(unwritable)?), ..new };
+        let text = std::fs::read_to_string(path).map_err(|error| problem(&error))?;
+        let text = text.trim_start_matches('\u{feff}').trim();
+        if text.is_empty() {
+            return Ok(new);
+        }
+        let found: PositionFile = serde_json::from_str(text).map_err(|error| {
+            problem(&format_args!("this is no position file ({error}): use another file"))
+        })?;
         if found.topic != topic {
             return Err(problem(&format_args!(
                 "the file has a position in topic {:?}: use another file",
@@ -80,13 +80,49 @@ impl PositionFile {
     pub fn write(&mut self) -> Result<(), Failure> {
         let has_changed = core::mem::take(&mut self.has_changed);
         let Some(path) = self.path.as_ref().filter(|_| has_changed) else { return Ok(()) };
-        let beside = path.with_added_extension("new");
-        let write = || -> io::Result<()> {
-            let mut file = File::create(&beside)?;
-            file.write_all(&serde_json::to_vec(self)?)?;
-            file.sync_data()?;
-            std::fs::rename(&beside, path)
+        let json = serde_json::to_vec(self)?;
+        let written = match std::fs::metadata(path) {
+            // A device such as `/dev/null` must stay what it is.
+            Ok(found) if !found.is_file() => Ok(()),
+            _ => replace(path, &json).or_else(|error| match error.kind() {
+                ErrorKind::ResourceBusy
+                | ErrorKind::PermissionDenied
+                | ErrorKind::ReadOnlyFilesystem
+                | ErrorKind::CrossesDevices => overwrite(path, json),
+                _ => Err(error),
+            }),
         };
-        write().map_err(|error| Failure(format!("{}: {error}", path.display())))
+        written.map_err(|error| Failure(format!("{}: {error}", path.display())))
     }
+}
+
+/// Creates the file if it is missing, and returns its path without symbolic links. Fails if it cannot be written.
+fn writable_target(path: &Path) -> io::Result<PathBuf> {
+    let opened = File::options().append(true).create(true).open(path);
+    let target = path.canonicalize();
+    match (opened, target) {
+        (Ok(_), target) => target,
+        // A read-only file can still be replaced.
+        (Err(_), Ok(target)) if target.is_file() => {
+            replace(&target, &std::fs::read(&target)?).map(|()| target)
+        }
+        (Err(error), _) => Err(error),
+    }
+}
+
+/// Replaces a file atomically.
+fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
+    let beside = path.with_added_extension("new");
+    let mut file = File::create(&beside)?;
+    let replaced =
+        file.write_all(content).and_then(|()| file.sync_data()).and_then(|()| std::fs::rename(&beside, path));
+    replaced.inspect_err(|_| drop(std::fs::remove_file(&beside)))
+}
+
+/// Overwrites a file that cannot be replaced, such as a bind mount. It is padded instead of truncated, so it is never empty.
+fn overwrite(path: &Path, mut content: Vec<u8>) -> io::Result<()> {
+    let mut file = File::options().write(true).open(path)?;
+    content.resize(content.len().max(usize::try_from(file.metadata()?.len()).unwrap_or_default()), b' ');
+    file.write_all(&content)?;
+    file.sync_data()
 }

@@ -1,0 +1,128 @@
+//! Prints records on another thread, so that a slow reader of the output holds up neither commits nor signals.
+//!
+//! The thread writes only when the output has room, and only as much as a pipe takes at once. So it can stop between two
+//! records, and knows exactly which ones it has written.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use rivven_cluster::client::Consumed;
+use rivven_cluster::id::Offset;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::{Errno, write};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use crate::records::{Form, add_line};
+use crate::{Failure, output};
+
+/// Bytes that a pipe with room takes without blocking (`PIPE_BUF` on Linux).
+const PIECE_BYTES: usize = 4096;
+/// Time for which the thread waits for room before it checks whether it is to stop.
+const WAIT: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+
+type Job = (u32, Vec<Consumed>, oneshot::Sender<Result<bool, Failure>>);
+
+/// Prints one batch of records at a time, up to a total number.
+pub struct Printer {
+    jobs: std::sync::mpsc::Sender<Job>,
+    shared: Arc<Shared>,
+    /// Result of the batch in progress, and the offset of its first record.
+    running: Option<(oneshot::Receiver<Result<bool, Failure>>, Offset)>,
+    /// Number of records that may still be printed.
+    left: u64,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// Offset after the last record that was written completely.
+    written: AtomicU64,
+    stops: AtomicBool,
+}
+
+impl Printer {
+    pub fn start(form: Form, count: Option<u64>) -> Result<Printer, Failure> {
+        let (jobs, queue) = std::sync::mpsc::channel::<Job>();
+        let shared = Arc::new(Shared::default());
+        let own = Arc::clone(&shared);
+        // The process does not wait for this thread, which a terminal can block.
+        std::thread::Builder::new().name("rivven output".to_owned()).spawn(move || {
+            for (partition, records, done) in queue {
+                let _ = done.send(own.print(partition, &records, form));
+            }
+        })?;
+        Ok(Printer { jobs, shared, running: None, left: count.unwrap_or(u64::MAX) })
+    }
+
+    /// Begins to print records. There must be at least one.
+    pub fn begin(&mut self, partition: u32, mut records: Vec<Consumed>) {
+        let (first, (done, result)) = (records[0].offset, oneshot::channel());
+        records.truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
+        self.shared.written.store(first.value(), Ordering::Release);
+        self.shared.stops.store(false, Ordering::Release);
+        let _ = self.jobs.send((partition, records, done));
+        self.running = Some((result, first));
+    }
+
+    /// Returns the offset after the last record that was written.
+    pub fn written(&self) -> Offset {
+        Offset::new(self.shared.written.load(Ordering::Acquire))
+    }
+
+    /// Makes the thread stop after the record that it is writing.
+    pub fn stop(&self) {
+        self.shared.stops.store(true, Ordering::Release);
+    }
+
+    /// Waits up to `patience` until the batch has ended. Then returns whether more records may follow: the pipe is open, and the
+    /// total is not reached. This is cancel safe.
+    pub async fn ended(&mut self, patience: Duration) -> Result<Option<bool>, Failure> {
+        let Some((result, first)) = &mut self.running else { return Ok(Some(self.left > 0)) };
+        let first = *first;
+        let Ok(result) = timeout(patience, result).await else { return Ok(None) };
+        self.running = None;
+        self.left -= self.written().value() - first.value();
+        Ok(Some(result?? && self.left > 0))
+    }
+}
+
+impl Shared {
+    /// Returns `false` if the output is closed.
+    fn print(&self, partition: u32, records: &[Consumed], form: Form) -> Result<bool, Failure> {
+        let (mut piece, mut end) = (Vec::new(), 0);
+        for record in records {
+            let before = piece.len();
+            add_line(&mut piece, partition, record, form)?;
+            if before > 0 && piece.len() > PIECE_BYTES {
+                match self.write(&piece[..before], end) {
+                    Ok(true) => piece.drain(..before),
+                    stopped => return Ok(output::note(stopped.map(drop))),
+                };
+            }
+            end = record.offset.next().value();
+        }
+        Ok(output::note(self.write(&piece, end).map(drop)))
+    }
+
+    /// Writes the lines before the offset `end`. Returns `false` if it was stopped before the first byte.
+    fn write(&self, lines: &[u8], end: u64) -> io::Result<bool> {
+        let (out, mut rest) = (io::stdout(), lines);
+        while !rest.is_empty() {
+            let has_room = poll(&mut [PollFd::new(&out, PollFlags::OUT)], Some(&WAIT));
+            if rest.len() == lines.len() && self.stops.load(Ordering::Acquire) {
+                return Ok(false);
+            }
+            match has_room.and_then(|ready| {
+                if ready == 0 { Ok(0) } else { write(&out, &rest[..rest.len().min(PIECE_BYTES)]) }
+            }) {
+                Ok(length) => rest = &rest[length..],
+                Err(Errno::INTR | Errno::AGAIN) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.written.store(end, Ordering::Release);
+        Ok(true)
+    }
+}

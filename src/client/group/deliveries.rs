@@ -1,0 +1,126 @@
+//! The records of a group member on their way to the application, which takes and finishes them in pieces.
+
+use std::collections::VecDeque;
+
+use super::GroupRecords;
+use crate::client::position::RecordPosition;
+use crate::client::reader::Consumed;
+use crate::id::{LogIndex, Offset};
+
+/// Records that were read and are not processed yet.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Deliveries {
+    /// Records that wait for the application. Partitions take turns.
+    ready: VecDeque<Run>,
+    /// The unfinished records that the application has taken.
+    in_work: Option<Run>,
+    /// Whether the application has finished or committed only a part of them. It then gets the rest again.
+    is_partial: bool,
+}
+
+/// Consecutive records of one partition.
+#[derive(Clone, Debug)]
+struct Run {
+    records: VecDeque<Consumed>,
+    /// Position after the last record.
+    position: RecordPosition,
+    token: LogIndex,
+    /// Whether the partition's reader waits until these are taken.
+    blocks_reader: bool,
+}
+
+impl Run {
+    fn number(&self) -> u32 {
+        self.position.partition().number
+    }
+
+    /// Returns the position before the first record.
+    fn start(&self) -> RecordPosition {
+        self.records.front().map_or_else(|| self.position.clone(), |first| self.position.before(first.offset))
+    }
+}
+
+impl Deliveries {
+    pub(super) fn push(&mut self, GroupRecords { records, position, token }: GroupRecords) {
+        self.ready.push_back(Run { records: records.into(), position, token, blocks_reader: true });
+    }
+
+    /// Returns up to `most` records, and whether their reader may continue. The rest of a partly finished piece comes first,
+    /// if its partition `is_wanted`.
+    pub(super) fn take(
+        &mut self,
+        most: usize,
+        is_wanted: impl Fn(u32) -> bool,
+    ) -> Option<(GroupRecords, bool)> {
+        if let Some(rest) = self.in_work.take_if(|_| self.is_partial)
+            && !rest.records.is_empty()
+            && is_wanted(rest.number())
+        {
+            self.ready.push_front(rest);
+        }
+        let mut run = self.ready.pop_front_if(|_| self.in_work.is_none())?;
+        let records: Vec<Consumed> = run.records.drain(..run.records.len().min(most.max(1))).collect();
+        let (position, token) = (run.start(), run.token);
+        let continues = run.blocks_reader && run.records.is_empty();
+        match (run.records.is_empty(), run.blocks_reader) {
+            (true, _) => {}
+            (false, true) => self.ready.push_back(run),
+            (false, false) => self.ready.push_front(run),
+        }
+        let copy =
+            Run { records: records.clone().into(), position: position.clone(), token, blocks_reader: false };
+        (self.in_work, self.is_partial) = (Some(copy), false);
+        Some((GroupRecords { records, position, token }, continues))
+    }
+
+    /// Returns the position after the taken records.
+    pub(super) fn in_work(&self) -> Option<&RecordPosition> {
+        self.in_work.as_ref().map(|run| &run.position)
+    }
+
+    /// Returns the partition of the taken records, unless the application has finished all of them one by one.
+    pub(super) fn busy(&self) -> Option<u32> {
+        self.in_work.as_ref().filter(|run| !self.is_partial || !run.records.is_empty()).map(Run::number)
+    }
+
+    pub(super) fn is_partial(&self) -> bool {
+        self.is_partial && self.in_work.is_some()
+    }
+
+    pub(super) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Returns the position before the taken record at `offset`, but not before a finished one.
+    pub(super) fn split_at(&mut self, offset: Offset) -> Option<RecordPosition> {
+        let run = self.in_work.as_ref()?;
+        self.is_partial = true;
+        Some(run.position.before(offset.max(run.start().offset())))
+    }
+
+    /// Drops the taken records before a position. Returns whether there were any.
+    pub(super) fn drop_before(&mut self, position: &RecordPosition) -> bool {
+        let Some(run) = self.in_work.as_mut().filter(|run| run.number() == position.partition().number)
+        else {
+            return false;
+        };
+        let count = run.records.partition_point(|record| record.offset < position.offset());
+        run.records.drain(..count);
+        count > 0
+    }
+
+    /// Ends the work on the taken records. Returns the position after them, unless it is finished or committed already.
+    pub(super) fn finish(&mut self) -> Option<RecordPosition> {
+        self.in_work.take().filter(|run| !run.records.is_empty()).map(|run| run.position)
+    }
+
+    /// Drops the waiting records of the partitions that are not wanted.
+    pub(super) fn retain(&mut self, is_wanted: impl Fn(u32) -> bool) {
+        self.ready.retain(|run| is_wanted(run.number()));
+    }
+
+    /// Forgets the taken records if they belong to this partition.
+    pub(super) fn give_up(&mut self, number: u32) {
+        self.in_work.take_if(|run| run.number() == number);
+    }
+}

@@ -1,0 +1,256 @@
+//! Requests of consumers, which wait at their partition until it has committed records for them.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::hosted::Hosted;
+use super::io::{Answer, Consume, PartitionRequestError, offset_error};
+use super::reading::{Found, Reader};
+use super::tail::length;
+use super::{Due as _, Replicas};
+use crate::id::{Offset, PartitionId, ReadId, RequestId};
+use crate::partition::replica::io::{Batch, OffsetError};
+use crate::time::{Instant, WallSeconds};
+
+/// Minimum and maximum time that a consumer waits for records.
+const WAIT_MIN: Duration = Duration::from_millis(1);
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Factor by which more reads may wait in exchanges than as requests of their own. They take far less memory.
+const QUESTIONS_PER_REQUEST: usize = 32;
+
+/// A consumer that waits.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Consumer {
+    pub(super) consume: Consume,
+    pub(super) wants: Wanted,
+    until: Instant,
+    pub(super) reading: Option<ReadId>,
+    /// Whether it waits for a grant of its session.
+    is_queued: bool,
+    /// High watermark at the last disk read for this consumer.
+    read_to: Option<Offset>,
+}
+
+/// What a consumer waits for.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Wanted {
+    /// The batches that end at or before an offset, or any.
+    Records(Option<Offset>),
+    /// The leader epoch of a record.
+    Epoch,
+    /// The start of the batch with a record, so that the batches before it can be deleted.
+    Boundary,
+    /// That the log starts at an offset on all in-sync replicas.
+    Deletion(Offset),
+}
+
+impl Replicas {
+    /// Lets a consumer wait, unless its request cannot succeed.
+    pub(super) fn consume(
+        &mut self,
+        now: Instant,
+        (id, request): (PartitionId, RequestId),
+        consume: Consume,
+        wants: Wanted,
+    ) -> Result<(), PartitionRequestError> {
+        let (waiting, most) = match self.mailboxes.asked(request) {
+            Some(_) => (self.patience.len(), self.settings.waiting_max.saturating_mul(QUESTIONS_PER_REQUEST)),
+            None => {
+                (self.patience.len().saturating_sub(self.mailboxes.questions()), self.settings.waiting_max)
+            }
+        };
+        if waiting + self.reads.len() >= most {
+            return Err(PartitionRequestError::Busy);
+        }
+        let hosted = self.hosted.get_mut(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
+        let until = now + consume.wait.clamp(WAIT_MIN, WAIT_MAX);
+        let consumer = Consumer { consume, wants, until, reading: None, is_queued: false, read_to: None };
+        hosted.check(&consumer)?;
+        hosted.consumers.insert(request, consumer);
+        self.patience.insert((until, (request, id)));
+        self.touched.insert(id);
+        Ok(())
+    }
+
+    /// Sends committed records to waiting consumers. Returns the number of bytes of records.
+    pub(super) fn answer_consumers(&mut self, id: PartitionId) -> usize {
+        let Some(hosted) = self.hosted.get(&id) else { return 0 };
+        let all: Vec<RequestId> = hosted.consumers.keys().copied().collect();
+        all.into_iter().map(|request| self.answer_consumer((id, request), false)).sum()
+    }
+
+    /// Answers a consumer if the partition has records for it, and its session has room. Returns their bytes.
+    pub(super) fn answer_consumer(
+        &mut self,
+        (id, request): (PartitionId, RequestId),
+        is_its_turn: bool,
+    ) -> usize {
+        let Some(hosted) = self.hosted.get_mut(&id) else { return 0 };
+        let Some(consumer) = hosted.consumers.get_mut(&request) else { return 0 };
+        consumer.is_queued &= !is_its_turn;
+        let (consumer, end) = (*consumer, hosted.replica.high_watermark());
+        let Consumer { consume: Consume { from, bytes, .. }, wants, reading, read_to, is_queued, .. } =
+            consumer;
+        let checked = hosted.check(&consumer);
+        if checked.is_err() || self.mailboxes.is_orphan(request) {
+            self.complete_consumer(id, request, Err(checked.err().unwrap_or(PartitionRequestError::Busy)));
+            return 0;
+        }
+        let until = match wants {
+            Wanted::Deletion(start) => {
+                self.delete_before(id, request, start);
+                return 0;
+            }
+            _ if from >= end || reading.is_some() || is_queued || read_to == Some(end) => return 0,
+            Wanted::Epoch => {
+                let batches = Vec::from_iter(hosted.head_at(from));
+                self.complete_consumer(id, request, Ok(Answer::Consumed { batches, high_watermark: end }));
+                return 0;
+            }
+            Wanted::Records(until) => until.map_or(end, |until| until.clamp(from.next(), end)),
+            Wanted::Boundary => end,
+        };
+        if !is_its_turn && self.mailboxes.queue(id, request) {
+            hosted.consumers.insert(request, Consumer { is_queued: true, ..consumer });
+            return 0;
+        }
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX).min(self.settings.answer_bytes);
+        match hosted.find(id, from..until, bytes) {
+            Found::InMemory(batches) => {
+                let bytes = length(&batches);
+                self.send_batches(id, request, batches);
+                bytes
+            }
+            Found::OnDisk(read) => {
+                self.begin_read(Reader::Consumer(request), read);
+                0
+            }
+        }
+    }
+
+    /// Handles the batches that were read from the disk for a consumer.
+    pub(super) fn take_read(&mut self, id: PartitionId, request: RequestId, batches: Vec<Batch>) {
+        let Some(hosted) = self.hosted.get_mut(&id) else { return };
+        let Some(consumer) = hosted.consumers.get_mut(&request) else { return };
+        if batches.first().is_some_and(|batch| consumer.consume.from < batch.first) {
+            // The log was trimmed meanwhile. The consumer gets its error when the partition is next processed.
+            return;
+        }
+        consumer.read_to = Some(hosted.replica.high_watermark());
+        self.send_batches(id, request, batches);
+    }
+
+    fn send_batches(&mut self, id: PartitionId, request: RequestId, mut batches: Vec<Batch>) {
+        let Some(hosted) = self.hosted.get_mut(&id) else { return };
+        let Some(consumer) = hosted.consumers.get_mut(&request) else { return };
+        let high_watermark = hosted.replica.high_watermark();
+        // Reads return at least one batch, even one that is not committed. Those may still be lost, so they are not
+        // sent.
+        batches.retain(|batch| batch.end() <= high_watermark);
+        let Some(first) = batches.first() else { return };
+        if consumer.wants == Wanted::Boundary {
+            consumer.wants = Wanted::Deletion(first.first);
+            self.touched.insert(id);
+            return;
+        }
+        if let Wanted::Records(Some(until)) = consumer.wants {
+            batches.retain(|batch| batch.end() <= until);
+        }
+        self.complete_consumer(id, request, Ok(Answer::Consumed { batches, high_watermark }));
+    }
+
+    /// Answers a waiting consumer, and removes it.
+    pub(super) fn complete_consumer(
+        &mut self,
+        id: PartitionId,
+        request: RequestId,
+        answer: Result<Answer, PartitionRequestError>,
+    ) {
+        let Some(hosted) = self.hosted.get_mut(&id) else { return };
+        let Some(consumer) = hosted.consumers.remove(&request) else { return };
+        self.patience.remove(&(consumer.until, (request, id)));
+        self.reply(request, answer);
+    }
+
+    /// Sends an empty answer to at most `most` consumers whose waiting time is over. A consumer for which there are records
+    /// keeps waiting.
+    pub(super) fn expire_consumers(&mut self, now: Instant, most: usize) {
+        for _ in 0..most {
+            let Some((_, (request, id))) = self.patience.pop_first_if_due(now) else { return };
+            let Some(hosted) = self.hosted.get_mut(&id) else { continue };
+            let Some(consumer) = hosted.consumers.get_mut(&request) else { continue };
+            let high_watermark = hosted.replica.high_watermark();
+            let answer = match consumer.wants {
+                Wanted::Boundary | Wanted::Deletion(_) => Err(PartitionRequestError::NotAvailable),
+                _ if (consumer.consume.from < high_watermark && consumer.read_to != Some(high_watermark))
+                    && !self.mailboxes.is_orphan(request) =>
+                {
+                    consumer.until = now + WAIT_MAX;
+                    self.patience.insert((consumer.until, (request, id)));
+                    self.touched.insert(id);
+                    continue;
+                }
+                Wanted::Records(_) | Wanted::Epoch => {
+                    Ok(Answer::Consumed { batches: Vec::new(), high_watermark })
+                }
+            };
+            self.complete_consumer(id, request, answer);
+        }
+    }
+
+    /// Sends an error to all waiting consumers of a replica that ends.
+    pub(super) fn fail_consumers(&mut self, id: PartitionId, hosted: &mut Hosted) {
+        let record = &hosted.replica.view().partition;
+        let (leader, epoch) = (record.leader.filter(|leader| *leader != self.own), record.leader_epoch);
+        for (request, consumer) in core::mem::take(&mut hosted.consumers) {
+            self.patience.remove(&(consumer.until, (request, id)));
+            self.reply(request, Err(PartitionRequestError::NotLeader { leader, address: None, epoch }));
+        }
+    }
+
+    pub(super) fn offsets(&self, id: PartitionId) -> Result<Answer, PartitionRequestError> {
+        let hosted = self.hosted.get(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
+        let (replica, record) = (&hosted.replica, &hosted.replica.view().partition);
+        let high_watermark = match replica.latest() {
+            // Nothing more is committed while too few replicas are in sync, but the committed records can be read.
+            Err(OffsetError::NotAvailable) if record.in_sync.len() < replica.view().min_in_sync => {
+                replica.high_watermark()
+            }
+            latest => latest.map_err(|error| offset_error(error, record.leader, record.leader_epoch))?,
+        };
+        let (log, followers) = (replica.log(), replica.followers());
+        Ok(Answer::Offsets { start: log.start, high_watermark, end: log.end, followers })
+    }
+}
+
+impl Hosted {
+    /// Checks that a consumer can read from its offset, now or after the next commit.
+    fn check(&self, Consumer { consume, wants, .. }: &Consumer) -> Result<(), PartitionRequestError> {
+        let replica = &self.replica;
+        let record = &replica.view().partition;
+        let not_leader = |error| offset_error(error, record.leader, record.leader_epoch);
+        let latest = replica.latest();
+        if replica.leads().is_none() && !consume.from_anybody {
+            return Err(latest.map_or_else(not_leader, |_| PartitionRequestError::NotAvailable));
+        }
+        let (start, end) = (replica.log().start, replica.high_watermark());
+        let is_too_early = consume.from < start;
+        // A new leader does not know yet whether there is more, and neither does a follower.
+        let is_too_late = consume.from > end && latest.is_ok();
+        match wants {
+            Wanted::Deletion(_) => Ok(()),
+            // Retention has overtaken the search. A retry finds nothing to delete.
+            Wanted::Boundary if is_too_early => Err(PartitionRequestError::NotAvailable),
+            _ if is_too_early || is_too_late => Err(PartitionRequestError::OutOfRange { start, end }),
+            Wanted::Records(_) | Wanted::Epoch | Wanted::Boundary => Ok(()),
+        }
+    }
+
+    /// Returns a batch without records that has the leader epoch of the record at `first`.
+    fn head_at(&self, first: Offset) -> Option<Batch> {
+        let epoch = self.replica.epochs().of_last_record(first.next())?;
+        Some(Batch { first, epoch, count: 1, stamp: None, time: WallSeconds::UNKNOWN, records: Bytes::new() })
+    }
+}

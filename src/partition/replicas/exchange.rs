@@ -1,0 +1,145 @@
+//! Exchanges: one request between a client and a node for any number of partitions.
+//!
+//! ```text
+//!   client                                       node: a mailbox for each session
+//!     ├─ exchange: questions 1 … 512 ──────────►│  the questions wait at their partitions
+//!     ├─ exchange: questions 513 … 900 ────────►│
+//!     │◄──────────────────────── no answers ────┤  one exchange is enough to wait for all
+//!     │◄──────────────────── answer to 317 ─────┤  a record was committed
+//!     ├─ exchange: question 901 ───────────────►│
+//! ```
+//!
+//! A question has a tag, and is answered once, in the reply to any exchange of its session. So the cost of a record does not
+//! depend on the number of idle partitions, and a slow partition does not delay the others.
+//!
+//! Each exchange grants a number of bytes for answers. The node reads records only within that grant, so the client's
+//! [window](crate::flow) bounds both the link's queue and the node's memory.
+//!
+//! A session needs no setup. The node creates its mailbox on demand, and drops it after some time without an exchange. Each reply
+//! identifies the mailbox, so the client notices when its questions are gone.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::io::{Answer, Consume, PartitionRequest, PartitionRequestError, Produce};
+use crate::id::{ClusterId, LeaderEpoch, NodeEpoch, Offset, PartitionId};
+use crate::knobs::Knob;
+use crate::partition::replica::io::Stamp;
+
+/// Lowest feature level with exchanges, opaque batches, and followers that accept several responses to one fetch.
+pub const EXCHANGES: u16 = 5;
+
+/// Returns the maximum number of questions in an exchange, and of answers in its reply.
+pub(crate) fn questions_max() -> usize {
+    Knob::ExchangeQuestions.or(512)
+}
+
+/// The questions of a client, and a long poll for the answers of its session.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Exchange {
+    /// Random ID of the session.
+    pub session: u64,
+    /// Bytes of records in the reply. The last answer may exceed them.
+    pub bytes: u32,
+    /// Time after which the node replies without answers.
+    pub wait: Duration,
+    /// New questions, with their tags.
+    pub questions: Vec<(u64, Addressed)>,
+}
+
+/// A question, and the leader for which it is meant.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Addressed {
+    /// ID of the partition.
+    pub partition: PartitionId,
+    /// The leader epoch that the client expects.
+    pub epoch: LeaderEpoch,
+    /// The question.
+    pub question: Question,
+}
+
+/// A request for one partition.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub enum Question {
+    /// A request that can also be sent alone.
+    Plain(PartitionRequest),
+    /// Append a batch if the log contains the one with this stamp. Otherwise fail with `NotAvailable`.
+    After(Stamp, Produce),
+    /// Read the batches that end at or before this offset. There may be none.
+    Range(Consume, Offset),
+    /// Return a batch without records, with the leader epoch of the record at the offset. It works for damaged records, too.
+    Epoch(Consume),
+    /// Delete the batches that end at or before this offset, and return the offsets of the log.
+    Delete(Offset),
+}
+
+impl Question {
+    /// Returns the closest request that can be sent alone.
+    #[must_use]
+    pub fn plain(&self) -> PartitionRequest {
+        match self {
+            Question::Plain(request) => request.clone(),
+            Question::After(_, produce) => PartitionRequest::Produce(produce.clone()),
+            Question::Range(consume, _) | Question::Epoch(consume) => PartitionRequest::Consume(*consume),
+            Question::Delete(_) => PartitionRequest::Offsets,
+        }
+    }
+
+    /// Returns the batch that it appends, if any.
+    pub(crate) fn produce(&self) -> Option<&Produce> {
+        match self {
+            Question::Plain(PartitionRequest::Produce(produce)) | Question::After(_, produce) => {
+                Some(produce)
+            }
+            Question::Plain(_) | Question::Range(..) | Question::Epoch(_) | Question::Delete(_) => None,
+        }
+    }
+
+    /// Returns the read that it contains, if any.
+    pub(crate) fn consume(&self) -> Option<&Consume> {
+        match self {
+            Question::Plain(PartitionRequest::Consume(consume))
+            | Question::Range(consume, _)
+            | Question::Epoch(consume) => Some(consume),
+            Question::Plain(_) | Question::After(..) | Question::Delete(_) => None,
+        }
+    }
+
+    /// Returns the bytes of records that it asks for without waiting for new ones.
+    pub(crate) fn backlog(&self) -> usize {
+        let consume = self.consume().filter(|consume| consume.wait.is_zero());
+        consume.map_or(0, |consume| usize::try_from(consume.bytes).unwrap_or(usize::MAX))
+    }
+
+    /// Returns whether its answer is due soon, so that it is worth an exchange of its own.
+    pub(crate) fn is_urgent(&self) -> bool {
+        self.produce().is_some() || self.backlog() > 0
+    }
+}
+
+/// Identifies a mailbox among those of all processes of a node.
+pub(crate) type MailboxId = (Option<NodeEpoch>, u64);
+
+/// The reply to an [`Exchange`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Exchanged {
+    /// ID of the cluster.
+    pub cluster: ClusterId,
+    /// The mailbox of the session. If it changes, the questions that were sent earlier get no answer.
+    pub mailbox: MailboxId,
+    /// Answers, with the tags of their questions.
+    pub answers: Vec<(u64, Result<Answer, PartitionRequestError>)>,
+}
+
+/// Returns the bytes of records in an answer.
+pub(crate) fn bytes_of(answer: &Result<Answer, PartitionRequestError>) -> usize {
+    match answer {
+        Ok(Answer::Consumed { batches, .. }) => super::tail::length(batches),
+        Ok(Answer::Produced { .. } | Answer::Offsets { .. }) | Err(_) => 0,
+    }
+}

@@ -1,0 +1,258 @@
+//! The node's side of [exchanges](super::exchange): collects the answers of each session, and replies with them.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::Due as _;
+use super::exchange::{Exchange, MailboxId, Question, bytes_of, questions_max};
+use super::io::{Answer, PartitionRequestError};
+use crate::effort;
+use crate::flow;
+use crate::id::{NodeEpoch, PartitionId, RequestId};
+use crate::time::Instant;
+
+/// Maximum time for which an exchange waits.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Time without an exchange after which a mailbox is dropped.
+const LIFETIME: Duration = Duration::from_secs(30);
+/// Maximum number of questions of a session that wait, or whose answers do. Beyond it, exchanges with questions are rejected.
+const OPEN_MAX: usize = 65_536;
+/// Bit that sets the IDs of questions apart from those of a driver's requests.
+const QUESTION_BIT: u64 = 1 << 63;
+
+/// Answers, with the tags of their questions.
+pub(crate) type Answers = Vec<(u64, Result<Answer, PartitionRequestError>)>;
+
+/// The mailboxes of all sessions.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Mailboxes {
+    of: BTreeMap<u64, Mailbox>,
+    /// Questions without an answer.
+    questions: BTreeMap<RequestId, Asked>,
+    /// Last number of a mailbox or a question.
+    last: u64,
+    timers: BTreeSet<(Instant, u64)>,
+    /// Sessions that may have a read to admit, or a reply to send.
+    changed: BTreeSet<u64>,
+    replies: VecDeque<(RequestId, MailboxId, Answers)>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+struct Mailbox {
+    id: MailboxId,
+    /// Exchanges that wait for answers, the oldest first.
+    polls: VecDeque<Poll>,
+    ready: VecDeque<(u64, Result<Answer, PartitionRequestError>)>,
+    ready_bytes: usize,
+    /// Bytes of the disk reads in progress.
+    reserved: usize,
+    /// Reads whose records wait for a grant.
+    queued: VecDeque<(PartitionId, RequestId)>,
+    /// Number of questions without an answer, and of the urgent ones among them.
+    open: usize,
+    urgent: usize,
+    timer: Instant,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Poll {
+    request: RequestId,
+    bytes: usize,
+    until: Instant,
+}
+
+/// The origin of a question.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Asked {
+    session: u64,
+    mailbox: u64,
+    tag: u64,
+    is_urgent: bool,
+}
+
+impl Mailbox {
+    /// Returns whether the exchanges that wait have room for more records.
+    fn has_grant(&self) -> bool {
+        self.ready_bytes + self.reserved < self.polls.iter().map(|poll| poll.bytes).sum()
+    }
+
+    /// Returns whether the oldest exchange gets its reply now.
+    fn is_due(&self, poll: &Poll, now: Instant) -> bool {
+        let is_full = self.ready_bytes >= poll.bytes || self.ready.len() >= questions_max();
+        let is_complete = !self.ready.is_empty() && self.reserved == 0 && self.queued.is_empty();
+        let wanted = self.urgent.clamp(self.open.min(1), 2 * flow::PIECES) + self.ready.len();
+        is_full || is_complete || self.polls.len() > wanted || self.polls.iter().any(|poll| poll.until <= now)
+    }
+
+    fn take(&mut self, most: usize) -> Answers {
+        let (mut answers, mut bytes) = (Vec::new(), 0);
+        while bytes < most
+            && answers.len() < questions_max()
+            && let Some((tag, answer)) = self.ready.pop_front()
+        {
+            bytes += bytes_of(&answer);
+            answers.push((tag, answer));
+        }
+        self.ready_bytes -= bytes;
+        answers
+    }
+}
+
+impl Mailboxes {
+    /// Queues an exchange without its questions, and returns whether there is room for it. `most` limits the sessions.
+    pub(super) fn admit(
+        &mut self,
+        now: Instant,
+        (own, most): (Option<NodeEpoch>, usize),
+        request: RequestId,
+        exchange: &Exchange,
+    ) -> bool {
+        let count = exchange.questions.len();
+        let has_room = match self.of.get(&exchange.session) {
+            Some(mailbox) => count == 0 || mailbox.open + mailbox.ready.len() + count <= OPEN_MAX,
+            None => self.of.len() < most,
+        };
+        if !has_room || count > questions_max() {
+            return false;
+        }
+        self.last += 1;
+        let new = || Mailbox { id: (own, self.last), ..Mailbox::default() };
+        let bytes =
+            usize::try_from(exchange.bytes).unwrap_or(usize::MAX).clamp(1, flow::BYTES_MAX / flow::PIECES);
+        let poll = Poll { request, bytes, until: now + exchange.wait.min(WAIT_MAX) };
+        self.of.entry(exchange.session).or_insert_with(new).polls.push_back(poll);
+        self.changed.insert(exchange.session);
+        true
+    }
+
+    /// Notes a question of an admitted exchange, and returns the ID under which it is to be answered.
+    pub(super) fn open(&mut self, session: u64, tag: u64, question: &Question) -> RequestId {
+        let mailbox = self.of.get_mut(&session).expect("its exchange was admitted");
+        let is_urgent = question.is_urgent();
+        mailbox.open += 1;
+        mailbox.urgent += usize::from(is_urgent);
+        self.last += 1;
+        let id = RequestId::new(QUESTION_BIT | self.last);
+        self.questions.insert(id, Asked { session, mailbox: mailbox.id.1, tag, is_urgent });
+        id
+    }
+
+    /// Returns the origin of a request, if it is a question of an exchange.
+    pub(super) fn asked(&self, request: RequestId) -> Option<Asked> {
+        self.questions.get(&request).copied()
+    }
+
+    /// Returns the mailbox of a question, unless it was dropped, and notes that it changes.
+    fn change(&mut self, asked: Asked) -> Option<&mut Mailbox> {
+        let mailbox = self.of.get_mut(&asked.session).filter(|mailbox| mailbox.id.1 == asked.mailbox)?;
+        self.changed.insert(asked.session);
+        Some(mailbox)
+    }
+
+    /// Puts an answer into its mailbox. Returns it if the request is no question of an exchange.
+    pub(super) fn deliver(
+        &mut self,
+        request: RequestId,
+        answer: Result<Answer, PartitionRequestError>,
+    ) -> Option<Result<Answer, PartitionRequestError>> {
+        let Some(asked) = self.questions.remove(&request) else { return Some(answer) };
+        let mailbox = self.change(asked)?;
+        mailbox.open -= 1;
+        mailbox.urgent -= usize::from(asked.is_urgent);
+        mailbox.ready_bytes += bytes_of(&answer);
+        mailbox.ready.push_back((asked.tag, answer));
+        None
+    }
+
+    /// Returns whether a question's mailbox was dropped.
+    pub(super) fn is_orphan(&self, request: RequestId) -> bool {
+        let is_gone =
+            |asked: Asked| self.of.get(&asked.session).is_none_or(|mailbox| mailbox.id.1 != asked.mailbox);
+        self.asked(request).is_some_and(is_gone)
+    }
+
+    /// Queues a read that has records until its session has room for them. Returns `false` if it need not wait.
+    pub(super) fn queue(&mut self, partition: PartitionId, request: RequestId) -> bool {
+        let Some(mailbox) = self.asked(request).and_then(|asked| self.change(asked)) else { return false };
+        let waits = !mailbox.has_grant() || !mailbox.queued.is_empty();
+        mailbox.queued.extend(waits.then_some((partition, request)));
+        waits
+    }
+
+    /// Counts the bytes of a disk read against the grant of its session.
+    pub(super) fn reserve(&mut self, asked: Asked, bytes: usize) {
+        self.change(asked).into_iter().for_each(|mailbox| mailbox.reserved += bytes);
+    }
+
+    /// Undoes [`reserve`](Self::reserve).
+    pub(super) fn release(&mut self, asked: Asked, bytes: usize) {
+        self.change(asked).into_iter().for_each(|mailbox| mailbox.reserved -= bytes);
+    }
+
+    /// Sends the replies that are due, and returns the next queued read that has a grant.
+    pub(super) fn next_admitted(&mut self, now: Instant) -> Option<(PartitionId, RequestId)> {
+        while let Some(session) = self.changed.first().copied() {
+            if let Some(mailbox) = self.of.get_mut(&session) {
+                if mailbox.has_grant()
+                    && mailbox.ready.len() < questions_max()
+                    && let Some(next) = mailbox.queued.pop_front()
+                {
+                    return Some(next);
+                }
+                if let Some(poll) = mailbox.polls.front().copied().filter(|poll| mailbox.is_due(poll, now)) {
+                    effort::spend(10);
+                    mailbox.polls.pop_front();
+                    self.replies.push_back((poll.request, mailbox.id, mailbox.take(poll.bytes)));
+                    continue;
+                }
+                let timer = mailbox.polls.iter().map(|poll| poll.until).min().unwrap_or(now + LIFETIME);
+                self.timers.remove(&(core::mem::replace(&mut mailbox.timer, timer), session));
+                self.timers.insert((timer, session));
+            }
+            self.changed.remove(&session);
+        }
+        None
+    }
+
+    /// Returns whether [`next_admitted`](Self::next_admitted) has work.
+    pub(super) fn has_changed(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    /// Ends the exchanges that have waited long enough, and drops the mailboxes without any.
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        while let Some((_, session)) = self.timers.pop_first_if_due(now) {
+            if self.of.get(&session).is_some_and(|mailbox| mailbox.polls.is_empty()) {
+                self.of.remove(&session);
+            } else {
+                self.changed.insert(session);
+            }
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// Replies to all exchanges with the answers that are ready.
+    pub(super) fn abandon(&mut self) {
+        for mut mailbox in core::mem::take(&mut self.of).into_values() {
+            while let Some(poll) = mailbox.polls.pop_front() {
+                self.replies.push_back((poll.request, mailbox.id, mailbox.take(poll.bytes)));
+            }
+        }
+        self.timers.clear();
+    }
+
+    /// Takes the next reply.
+    pub(super) fn poll(&mut self) -> Option<(RequestId, MailboxId, Answers)> {
+        self.replies.pop_front()
+    }
+
+    /// Returns the number of questions without an answer.
+    pub(super) fn questions(&self) -> usize {
+        self.questions.len()
+    }
+}

@@ -1,0 +1,147 @@
+//! Finds records for followers and consumers, in memory or on the disk.
+
+use core::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::Replicas;
+use super::hosted::Hosted;
+use super::io::Output;
+use super::mailboxes::Asked;
+use crate::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
+use crate::knobs::Knob;
+use crate::partition::log::Read;
+use crate::partition::records::RecordsError;
+use crate::partition::replica::io::Batch;
+
+/// Maximum number of disk reads in progress. Their results stay in memory until they are sent.
+const READS_MAX: usize = 32;
+
+/// Source of records.
+pub(super) enum Found {
+    InMemory(Vec<Batch>),
+    OnDisk(Read),
+}
+
+/// A disk read in progress: its reader, and the state of the log when it began.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Reading {
+    partition: PartitionId,
+    life: u64,
+    truncations: u64,
+    reader: Reader,
+    /// Bytes that it takes from the window of its follower, or from the grant of its exchange.
+    reserved: usize,
+    asked: Option<Asked>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Reader {
+    Follower(NodeId),
+    Consumer(RequestId),
+}
+
+impl Hosted {
+    /// Finds the records at these offsets.
+    pub(super) fn find(&self, partition: PartitionId, offsets: Range<Offset>, bytes: usize) -> Found {
+        let Range { start: from, end: until } = offsets;
+        match self.tail.read(from, until, bytes) {
+            Some(batches) => Found::InMemory(batches),
+            None => {
+                // Only the part that is not in memory is read.
+                let until = until.min(self.tail.first().unwrap_or(until));
+                Found::OnDisk(Read { partition, from, until, bytes })
+            }
+        }
+    }
+
+    /// Returns the disk read in progress for a reader.
+    fn reading(&mut self, reader: Reader) -> Option<&mut Option<ReadId>> {
+        match reader {
+            Reader::Follower(node) => self.parked.get_mut(&node).map(|parked| &mut parked.reading),
+            Reader::Consumer(request) => {
+                self.consumers.get_mut(&request).map(|consumer| &mut consumer.reading)
+            }
+        }
+    }
+}
+
+impl Replicas {
+    pub(super) fn begin_read(&mut self, reader: Reader, read: Read) {
+        let Some(hosted) = self.hosted.get_mut(&read.partition) else { return };
+        self.last_read = self.last_read.next();
+        let (id, reserved) = (self.last_read, read.bytes);
+        if let Some(reading) = hosted.reading(reader) {
+            *reading = Some(id);
+        }
+        let asked = match reader {
+            Reader::Follower(node) => {
+                self.windows.reserve(node, reserved);
+                None
+            }
+            Reader::Consumer(request) => self.mailboxes.asked(request),
+        };
+        asked.into_iter().for_each(|asked| self.mailboxes.reserve(asked, reserved));
+        let (life, truncations) = (hosted.life, hosted.replica.truncations());
+        self.reads
+            .insert(id, Reading { partition: read.partition, life, truncations, reader, reserved, asked });
+        self.later_reads.push_back((id, read));
+        self.read_next();
+    }
+
+    /// Starts the next waiting read, unless the maximum is in progress.
+    fn read_next(&mut self) {
+        if self.reads.len() - self.later_reads.len() < Knob::DiskReads.or(READS_MAX)
+            && let Some((id, read)) = self.later_reads.pop_front()
+        {
+            self.outputs.push_back(Output::Read { id, read });
+        }
+    }
+
+    /// Ends a disk read, and returns it if its reader still waits for it.
+    fn end_read(&mut self, id: ReadId) -> Option<Reading> {
+        let reading = self.reads.remove(&id)?;
+        self.read_next();
+        if let Reader::Follower(node) = reading.reader {
+            self.windows.release(node, reading.reserved);
+        }
+        reading.asked.into_iter().for_each(|asked| self.mailboxes.release(asked, reading.reserved));
+        let hosted = self.hosted.get_mut(&reading.partition).filter(|hosted| hosted.life == reading.life)?;
+        // The reader may have sent another request since, for which another read has begun.
+        hosted.reading(reading.reader)?.take_if(|read| *read == id).map(|_| reading)
+    }
+
+    /// Handles the result of a disk read.
+    pub fn handle_read(&mut self, id: ReadId, batches: Vec<Batch>) {
+        let Some(Reading { partition, truncations, reader, .. }) = self.end_read(id) else { return };
+        self.touched.insert(partition);
+        if self.replica(partition).is_none_or(|replica| replica.truncations() != truncations)
+            || batches.is_empty()
+        {
+            return;
+        }
+        match reader {
+            Reader::Follower(node) => self.send_read(node, partition, batches),
+            Reader::Consumer(request) => self.take_read(partition, request, batches),
+        }
+    }
+
+    /// Handles that the disk cannot read some records. A consumer gets an error, and a follower repeats its fetch.
+    pub(crate) fn handle_unreadable(&mut self, id: ReadId) {
+        let Some(Reading { partition, reader, .. }) = self.end_read(id) else { return };
+        match reader {
+            Reader::Follower(node) => drop(self.hosted.get_mut(&partition).map(|it| it.parked.remove(&node))),
+            Reader::Consumer(request) => {
+                self.complete_consumer(partition, request, Err(RecordsError::Checksum.into()))
+            }
+        }
+    }
+
+    /// Returns the partition and the offset at which a follower waits for this read, if one does.
+    pub(crate) fn awaited_by_follower(&self, id: ReadId) -> Option<(PartitionId, Offset)> {
+        let Reading { partition, reader: Reader::Follower(node), .. } = self.reads.get(&id)? else {
+            return None;
+        };
+        Some((*partition, self.hosted.get(partition)?.parked.get(node)?.fetch.at))
+    }
+}

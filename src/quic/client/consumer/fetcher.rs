@@ -1,0 +1,166 @@
+//! The requests of a consumer. They outlast a call that is cancelled or times out, so that no transfer is repeated.
+//!
+//! A consumer with a backlog reads ahead, because one request at a time cannot fill a long, fast link:
+//!
+//! ```text
+//!   position                                                     high watermark
+//!      ├── range ──┼── range ──┼── range ──┤                            │
+//!      │ ▭▭▭ ▭▭▭▭ ▭▭▭▭ ▭▭▭ ▭▭▭▭▭ ▭▭▭ ▭▭▭▭ ▭▭▭▭      a batch belongs to the range in which it ends
+//! ```
+//!
+//! The length of a range is estimated from the last records. If an answer is cut short, the gap is read next.
+
+use core::mem::discriminant;
+use core::time::Duration;
+use std::collections::VecDeque;
+
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::client::Unanswered;
+use crate::flow::PIECES;
+use crate::id::{Offset, PartitionId};
+use crate::node::extension::exchange::Direction;
+use crate::partition::log::BATCHES_PER_READ;
+use crate::partition::replica::io::Batch;
+use crate::partition::replicas::exchange::Question;
+use crate::partition::replicas::io::{Answer, Consume};
+use crate::quic::Route;
+use crate::quic::client::leader_request::{Ended, LeaderRequest, Target};
+
+/// The requests in progress.
+#[derive(Default)]
+pub(super) struct Fetcher {
+    /// The request at the position.
+    next: Option<LeaderRequest>,
+    /// Consecutive ranges after it.
+    ahead: VecDeque<Ahead>,
+}
+
+struct Ahead {
+    request: LeaderRequest,
+    until: Offset,
+    /// Its share of the manager's memory for reading ahead, in bytes.
+    memory: OwnedSemaphorePermit,
+}
+
+/// Sends a read, which may wait for records beyond the client's timeout.
+pub(super) fn begin(target: &Target, id: Option<PartitionId>, question: Question) -> LeaderRequest {
+    let until = target.partitions.client().now() + patience(target, &question);
+    LeaderRequest::begin(target, id, question, (until, Duration::MAX))
+}
+
+/// Waits until a read has ended.
+pub(super) async fn wait(target: &Target, request: &mut LeaderRequest) -> Result<(), Unanswered> {
+    request.wait(target, Some(patience(target, request.question()))).await
+}
+
+fn patience(target: &Target, question: &Question) -> Duration {
+    target.partitions.client().patience() + question.consume().map(|consume| consume.wait).unwrap_or_default()
+}
+
+/// Returns whether an earlier read can stand in for this one: it reads the same, and waits no longer.
+fn serves(earlier: &Question, question: &Question) -> bool {
+    let is_same = |(earlier, now): (&Consume, &Consume)| earlier.from == now.from && earlier.wait <= now.wait;
+    discriminant(earlier) == discriminant(question)
+        && earlier.consume().zip(question.consume()).is_some_and(is_same)
+}
+
+fn batches_of(request: &LeaderRequest) -> Option<&[Batch]> {
+    if let Some(Ok(Answer::Consumed { batches, .. })) = request.result() { Some(batches) } else { None }
+}
+
+impl Fetcher {
+    /// Returns the answer to a question. `checked` is the consumer's offset, if it reads on in a log that it has validated.
+    pub(super) async fn fetch(
+        &mut self,
+        target: &Target,
+        id: Option<PartitionId>,
+        question: Question,
+        checked: Option<Offset>,
+    ) -> Result<Ended, Unanswered> {
+        if let Some(from) = checked
+            && let Some(ended) = self.take_ahead(target, from).await?
+        {
+            return Ok(ended);
+        }
+        self.ahead.clear();
+        if let Some(earlier) = self.next.as_mut().filter(|earlier| serves(earlier.question(), &question)) {
+            wait(target, earlier).await?;
+            // Any other result may be old.
+            if let Some(earlier) = self.next.take_if(|it| batches_of(it).is_some_and(|all| !all.is_empty())) {
+                return Ok(earlier.end());
+            }
+        }
+        wait(target, self.next.insert(begin(target, id, question))).await?;
+        Ok(self.next.take().expect("it was just inserted").end())
+    }
+
+    /// Returns the answer that continues at `from`, unless nothing was read ahead or that has failed.
+    async fn take_ahead(&mut self, target: &Target, from: Offset) -> Result<Option<Ended>, Unanswered> {
+        while let Some(ahead) = self.ahead.front_mut() {
+            wait(target, &mut ahead.request).await?;
+            let Some(batches) = batches_of(&ahead.request) else { break };
+            let Some(first) =
+                batches.first().filter(|_| batches.last().is_some_and(|last| from < last.end()))
+            else {
+                self.ahead.pop_front();
+                continue;
+            };
+            if first.first <= from {
+                return Ok(self.ahead.pop_front().map(|ahead| ahead.request.end()));
+            }
+            let gap = range(from, first.first, ahead.memory.num_permits());
+            self.next.take_if(|earlier| *earlier.question() != gap);
+            wait(target, self.next.get_or_insert_with(|| begin(target, None, gap))).await?;
+            return Ok(self
+                .next
+                .take()
+                .filter(|gap| batches_of(gap).is_some_and(|all| !all.is_empty()))
+                .map(LeaderRequest::end));
+        }
+        Ok(None)
+    }
+
+    /// Asks for the records between `last` and the high watermark, as far as the window has room.
+    pub(super) fn read_ahead(
+        &mut self,
+        target: &Target,
+        route: &Route,
+        last: &[Batch],
+        high_watermark: Offset,
+    ) {
+        let Some(end) = last.last().map(Batch::end).filter(|end| *end < high_watermark) else { return };
+        let link = target.partitions.exchanges().link(Direction::Read, &route.address);
+        let (limit, _) = link.window();
+        let batch_bytes =
+            last.iter().map(|batch| batch.records.len()).sum::<usize>().div_ceil(last.len()).max(1);
+        let batch_records =
+            last.iter().map(|batch| u64::from(batch.count)).sum::<u64>().div_ceil(count(last.len()));
+        // Half a piece leaves room for larger records.
+        let batches = (limit / PIECES / 2 / batch_bytes).clamp(1, BATCHES_PER_READ / 2);
+        let (bytes, records) = (batches * batch_bytes, count(batches) * batch_records);
+        let mut from = self.ahead.back().map_or(end, |ahead| ahead.until.max(end));
+        let mut held: usize = self.ahead.iter().map(|ahead| ahead.memory.num_permits()).sum();
+        while from < high_watermark
+            && (held < limit || self.ahead.len() < 2)
+            && self.ahead.len() < 8 * PIECES
+            && link.window().1
+            && let Some(memory) = target.partitions.memory_to_read_ahead(bytes)
+        {
+            let until = from.plus(records).min(high_watermark);
+            let request = begin(target, Some(route.partition), range(from, until, bytes));
+            self.ahead.push_back(Ahead { request, until, memory });
+            (from, held) = (until, held + bytes);
+        }
+    }
+}
+
+fn count(number: usize) -> u64 {
+    u64::try_from(number).unwrap_or(u64::MAX)
+}
+
+/// Returns the question for a range that has about this many bytes.
+fn range(from: Offset, until: Offset, bytes: usize) -> Question {
+    let bytes = u32::try_from(2 * bytes).unwrap_or(u32::MAX);
+    Question::Range(Consume { from, bytes, wait: Duration::ZERO, from_anybody: false }, until)
+}

@@ -1,0 +1,127 @@
+//! Requests of a [`Consumer`] that do not move it: offsets, searches and deletions.
+
+use core::time::Duration;
+
+use super::{ConsumeFailure, Consumer, fetcher};
+use crate::client::Unanswered;
+use crate::id::{NodeId, Offset};
+use crate::partition::replica::io::Batch;
+use crate::partition::replicas::exchange::Question;
+use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
+use crate::time::WallSeconds;
+
+/// Time for which a search waits until a new leader knows that a record is committed.
+const SEARCH_WAIT: Duration = Duration::from_secs(3);
+
+/// The offsets of a partition's log and its replicas, returned by [`Consumer::offsets`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Offsets {
+    /// Offset of the first record.
+    pub start: Offset,
+    /// Offset after the last committed record.
+    pub high_watermark: Offset,
+    /// Offset after the last record in the leader's log.
+    pub end: Offset,
+    /// End of each follower's log, as last reported to the leader.
+    pub followers: Vec<(NodeId, Offset)>,
+}
+
+impl Consumer {
+    /// Fetches the start, the high watermark and the end of the partition's log from its leader.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Consumer::next`].
+    pub async fn offsets(&mut self) -> Result<Offsets, ConsumeFailure> {
+        offsets_in(self.ask(Question::Plain(PartitionRequest::Offsets)).await?)
+    }
+
+    /// Returns the offset of the first record that was written at or after `time`, or the high watermark if there is none.
+    ///
+    /// Pass the result to [`seek`](Self::seek). The time is that of the leader's clock, in whole seconds. A record without a
+    /// timestamp counts as late enough.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Consumer::next`].
+    #[doc(alias("offsets_for_times", "timestamp"))]
+    pub async fn offset_at(&mut self, time: WallSeconds) -> Result<Offset, ConsumeFailure> {
+        self.find_offset(|batch| time <= batch.time).await
+    }
+
+    /// Returns the offset of the first batch that satisfies `is_late_enough`, or the high watermark if there is none.
+    ///
+    /// Use it to search by the timestamps in your own [format](crate::proto::partition::records::OpaqueBatch). This is a binary
+    /// search that reads one batch per step, so the condition must also hold for all later batches.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Consumer::next`].
+    pub async fn find_offset(
+        &mut self,
+        mut is_late_enough: impl FnMut(&Batch) -> bool,
+    ) -> Result<Offset, ConsumeFailure> {
+        let Offsets { start: mut low, high_watermark: mut high, .. } = self.offsets().await?;
+        while low < high {
+            let from = Offset::new(low.value().midpoint(high.value()));
+            let consume = Consume { from, bytes: 1, wait: SEARCH_WAIT, from_anybody: false };
+            match self.ask(Question::Plain(PartitionRequest::Consume(consume))).await {
+                Ok(Answer::Consumed { batches, .. }) if !batches.is_empty() => {
+                    if is_late_enough(&batches[0]) {
+                        high = batches[0].first.min(from);
+                    } else {
+                        low = batches[0].end().max(from.next());
+                    }
+                }
+                Ok(_) => {
+                    return Err(ConsumeFailure::TooLate(PartitionRequestError::NotAvailable.to_string()));
+                }
+                Err(ConsumeFailure::Refused(PartitionRequestError::OutOfRange { start, .. }))
+                    if from < start =>
+                {
+                    low = start
+                }
+                Err(ConsumeFailure::Refused(PartitionRequestError::Malformed(error))) => {
+                    return Err(ConsumeFailure::Damaged { offset: from, error });
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(low)
+    }
+
+    /// Deletes the records before `offset` for all consumers, and returns the new start of the log.
+    ///
+    /// Only whole batches are deleted, so the log may start before `offset`. The call returns when all in-sync replicas have the
+    /// new start. It needs feature level 5, and is safe to repeat.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`PartitionRequestError::OutOfRange`] if `offset` is beyond the high watermark. Otherwise fails like
+    /// [`Consumer::next`]; after [`ConsumeFailure::TooLate`], the records may have been deleted.
+    #[doc(alias("delete_records", "truncate", "trim"))]
+    pub async fn delete_before(&mut self, offset: Offset) -> Result<Offset, ConsumeFailure> {
+        Ok(offsets_in(self.ask(Question::Delete(offset)).await?)?.start)
+    }
+
+    async fn ask(&mut self, question: Question) -> Result<Answer, ConsumeFailure> {
+        let mut request = fetcher::begin(&self.target, self.id, question);
+        fetcher::wait(&self.target, &mut request).await?;
+        let ended = request.end();
+        if matches!(ended.result, Ok(_) | Err(Unanswered::Refused(_))) {
+            self.id = ended.route.map(|route| route.partition).or(self.id);
+        }
+        Ok(ended.result?)
+    }
+}
+
+fn offsets_in(answer: Answer) -> Result<Offsets, ConsumeFailure> {
+    match answer {
+        Answer::Offsets { start, high_watermark, end, followers } => {
+            Ok(Offsets { start, high_watermark, end, followers })
+        }
+        Answer::Produced { .. } | Answer::Consumed { .. } => {
+            Err(ConsumeFailure::TooLate("unexpected answer".to_owned()))
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Sends the questions of all producers and consumers of a manager, with one [`Channel`] for each node and direction.
+//!
+//! Below the feature level of exchanges, each question is a request of its own.
+
+use core::pin::Pin;
+use core::task::{Context, Poll};
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::{AbortHandle, JoinSet, yield_now};
+use tokio::time::{Instant, sleep_until};
+
+use super::Client;
+use crate::client::{Channel, Failure, Outcome};
+use crate::id::PeerName;
+use crate::node::extension::exchange::Direction;
+use crate::node::{Reply, Request};
+use crate::partition::replicas::exchange::Addressed;
+
+/// Time after which a node that keeps its connection alive, but does not reply, counts as lost. No transfer takes that long.
+const SILENCE_MAX: Duration = Duration::from_secs(300);
+
+/// The channels of one manager.
+pub(super) struct Exchanges {
+    client: Client,
+    /// The runtime of the manager. That of a caller may end before it.
+    runtime: Handle,
+    links: Mutex<BTreeMap<(Direction, PeerName), (Arc<Link>, AbortHandle)>>,
+}
+
+/// A channel, and the callers that wait for it.
+pub(super) struct Link {
+    state: Mutex<State>,
+    wakes_task: Notify,
+}
+
+struct State {
+    channel: Channel,
+    callers: BTreeMap<u64, oneshot::Sender<Outcome>>,
+    /// Time at which the node has last sent records.
+    progressed: Option<Instant>,
+}
+
+/// A question on its way, which resolves to its outcome. Dropping it withdraws the question.
+pub(super) struct Ticket {
+    link: Arc<Link>,
+    outcome: oneshot::Receiver<Outcome>,
+    way: Option<Way>,
+}
+
+enum Way {
+    Tagged(u64),
+    Alone(AbortHandle),
+}
+
+impl Exchanges {
+    pub(super) fn new(client: Client) -> Exchanges {
+        Exchanges { client, runtime: Handle::current(), links: Mutex::default() }
+    }
+
+    /// Returns the channel to a node, and starts its task if there is none.
+    pub(super) fn link(&self, direction: Direction, address: &PeerName) -> Arc<Link> {
+        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let start = || {
+            let channel = Channel::new(direction, self.client.stream("exchanges"));
+            let state = Mutex::new(State { channel, callers: BTreeMap::new(), progressed: None });
+            let link = Arc::new(Link { state, wakes_task: Notify::new() });
+            let task = self.runtime.spawn(Arc::clone(&link).run(self.client.clone(), address.clone()));
+            (link, task.abort_handle())
+        };
+        Arc::clone(&links.entry((direction, address.clone())).or_insert_with(start).0)
+    }
+
+    /// Sends a question to a node once, in an exchange or alone.
+    pub(super) fn send(&self, address: &PeerName, addressed: Addressed, is_alone: bool) -> Ticket {
+        let direction =
+            if addressed.question.produce().is_some() { Direction::Write } else { Direction::Read };
+        let (link, (caller, outcome)) = (self.link(direction, address), oneshot::channel());
+        let way = if is_alone {
+            let Addressed { partition, epoch, question } = addressed;
+            let request = Request::Ask { partition, epoch: Some(epoch), ask: question.plain() };
+            let (client, address, link) = (self.client.clone(), address.clone(), Arc::clone(&link));
+            let task = self.runtime.spawn(async move {
+                let outcome = client.attempt(&address, request, Instant::now() + SILENCE_MAX).await;
+                link.state().deliver(caller, (None, outcome));
+            });
+            Way::Alone(task.abort_handle())
+        } else {
+            let mut state = link.state();
+            let tag = state.channel.submit(addressed);
+            state.callers.insert(tag, caller);
+            link.wakes_task.notify_one();
+            Way::Tagged(tag)
+        };
+        Ticket { link, outcome, way: Some(way) }
+    }
+}
+
+impl Drop for Exchanges {
+    fn drop(&mut self) {
+        self.links
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner)
+            .values()
+            .for_each(|(_, task)| task.abort());
+    }
+}
+
+impl State {
+    fn deliver(&mut self, caller: oneshot::Sender<Outcome>, outcome: Outcome) {
+        if outcome.1.as_ref().is_ok_and(|reply| reply.bulk() > 0) {
+            self.progressed = Some(Instant::now());
+        }
+        // The caller may have given up.
+        let _ = caller.send(outcome);
+    }
+}
+
+impl Link {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the size of the window in bytes, and whether it has room for reading ahead.
+    pub(super) fn window(&self) -> (usize, bool) {
+        let state = self.state();
+        (state.channel.limit(), state.channel.has_room())
+    }
+
+    async fn run(self: Arc<Link>, client: Client, address: PeerName) {
+        let mut calls = JoinSet::new();
+        loop {
+            let wake_at = self.state().channel.deadline(client.now());
+            tokio::select! {
+                biased;
+                Some(Ok((number, outcome))) = calls.join_next() => self.answered(&client, number, outcome),
+                () = self.wakes_task.notified() => {}
+                () = async { sleep_until(client.wake_at(wake_at.unwrap_or_default())).await }, if wake_at.is_some() => {}
+            }
+            // Callers that were woken together ask together.
+            yield_now().await;
+            loop {
+                let Some((number, request)) = self.state().channel.next_exchange(client.now()) else { break };
+                let (own, address) = (client.clone(), address.clone());
+                let mut call = Box::pin(async move {
+                    (number, own.attempt(&address, request, Instant::now() + SILENCE_MAX).await)
+                });
+                // The first poll queues the request at its stream. Tasks might do that in another order.
+                match core::future::poll_fn(|context| Poll::Ready(call.as_mut().poll(context))).await {
+                    Poll::Ready((number, outcome)) => self.answered(&client, number, outcome),
+                    Poll::Pending => drop(calls.spawn(call)),
+                }
+            }
+        }
+    }
+
+    fn answered(&self, client: &Client, number: u64, outcome: Result<Reply, Failure>) {
+        let mut state = self.state();
+        state.channel.answered(client.now(), number, outcome);
+        while let Some((tag, outcome)) = state.channel.poll() {
+            if let Some(caller) = state.callers.remove(&tag) {
+                state.deliver(caller, outcome);
+            }
+        }
+    }
+}
+
+impl Ticket {
+    /// Returns the time at which the node has last sent records, for any partition.
+    pub(super) fn progressed(&self) -> Option<Instant> {
+        self.link.state().progressed
+    }
+
+    /// Withdraws the question. Returns whether it certainly was not sent.
+    pub(super) fn withdraw(&mut self) -> bool {
+        match self.way.take() {
+            Some(Way::Tagged(tag)) => {
+                let mut state = self.link.state();
+                state.callers.remove(&tag);
+                return state.channel.withdraw(tag);
+            }
+            Some(Way::Alone(task)) => task.abort(),
+            None => {}
+        }
+        false
+    }
+}
+
+impl Future for Ticket {
+    type Output = Outcome;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Outcome> {
+        let outcome = core::task::ready!(Pin::new(&mut self.outcome).poll(context));
+        self.way = None;
+        Poll::Ready(
+            outcome.unwrap_or_else(|_| (None, Err(Failure::Lost("the runtime has stopped".to_owned())))),
+        )
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.withdraw();
+    }
+}

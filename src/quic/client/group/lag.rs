@@ -1,0 +1,67 @@
+//! The lag of a group member: the committed records of its partitions that it has not delivered yet.
+
+use std::collections::BTreeMap;
+
+use metrics::Gauge;
+
+use crate::id::Offset;
+
+/// The next offset to deliver and the high watermark of each partition.
+pub(super) struct Lags {
+    of: BTreeMap<u32, (Offset, Offset)>,
+    /// The sum for all members of the group in this process.
+    shown: Gauge,
+}
+
+fn lag((next, end): (Offset, Offset)) -> u64 {
+    end.value().saturating_sub(next.value())
+}
+
+impl Lags {
+    pub(super) fn new(group: &str, topic: &str) -> Lags {
+        let shown = metrics::gauge!("rivven_group_lag_records", "group" => group.to_owned(), "topic" => topic.to_owned());
+        shown.increment(0);
+        Lags { of: BTreeMap::new(), shown }
+    }
+
+    /// Notes a read that began at `first`. All earlier records are delivered.
+    pub(super) fn note_read(&mut self, number: u32, first: Offset, end: Offset) {
+        self.set(number, Some((first, end)));
+    }
+
+    pub(super) fn note_end(&mut self, number: u32, end: Offset) {
+        self.set(number, self.of.get(&number).map(|(next, known)| (*next, end.max(*known))));
+    }
+
+    pub(super) fn note_delivered(&mut self, number: u32, next: Offset) {
+        self.set(number, self.of.get(&number).map(|(_, end)| (next, *end)));
+    }
+
+    pub(super) fn remove(&mut self, number: u32) {
+        self.set(number, None);
+    }
+
+    pub(super) fn clear(&mut self) {
+        Vec::from_iter(self.of.keys().copied()).into_iter().for_each(|number| self.remove(number));
+    }
+
+    pub(super) fn all(&self) -> BTreeMap<u32, u64> {
+        self.of.iter().map(|(number, offsets)| (*number, lag(*offsets))).collect()
+    }
+
+    fn set(&mut self, number: u32, offsets: Option<(Offset, Offset)>) {
+        let before = match offsets {
+            Some(offsets) => self.of.insert(number, offsets),
+            None => self.of.remove(&number),
+        };
+        let [before, after] =
+            [before, offsets].map(|it| u32::try_from(it.map_or(0, lag)).unwrap_or(u32::MAX));
+        self.shown.increment(f64::from(after) - f64::from(before));
+    }
+}
+
+impl Drop for Lags {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}

@@ -1,0 +1,78 @@
+//! [`GroupOptions`]: the configuration of a group member, beyond its [`GroupSettings`].
+
+use core::fmt;
+use core::time::Duration;
+use std::sync::Arc;
+
+use crate::client::{GroupSettings, RecordPosition};
+use crate::id::LogIndex;
+use crate::quic::BoxFuture;
+
+/// Looks up the application's position in a partition.
+type Lookup = dyn Fn(u32, LogIndex) -> BoxFuture<Result<Option<RecordPosition>, String>> + Send + Sync;
+
+/// The configuration for [`GroupConsumer::join_with`](crate::GroupConsumer::join_with).
+///
+/// Start with the default, and change its fields.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct GroupOptions {
+    /// The name of the member, its timeouts, and where a new group starts.
+    pub settings: GroupSettings,
+    /// The maximum number of records that one call of `next` returns, at least 1. Defaults to 500.
+    #[doc(alias = "max_poll_records")]
+    pub records_max: usize,
+    /// The maximum time between two calls of `next`. Defaults to `None`, which is no limit.
+    ///
+    /// A member that exceeds it commits its processed records and leaves the group. It rejoins at its next call.
+    #[doc(alias = "max_poll_interval")]
+    pub poll_interval_max: Option<Duration>,
+    pub(super) lookup: Option<Arc<Lookup>>,
+}
+
+impl GroupOptions {
+    /// Makes the member start each partition at a position that the application has stored with its results.
+    ///
+    /// The member calls `lookup` with the partition's number and the fencing token whenever it gains a partition, before it
+    /// delivers any record. Store the token and read the position in one transaction, so that the previous owner cannot
+    /// advance it afterwards. Return `None` to use the group's committed position.
+    ///
+    /// The position is validated against the log like a committed one. If `lookup` fails, the member reports
+    /// [`GroupFailure::Lookup`](crate::client::GroupFailure::Lookup) and calls it again.
+    #[must_use]
+    #[doc(alias("on_partitions_assigned", "seek"))]
+    pub fn with_positions<F, E>(
+        self,
+        lookup: impl Fn(u32, LogIndex) -> F + Send + Sync + 'static,
+    ) -> GroupOptions
+    where
+        F: Future<Output = Result<Option<RecordPosition>, E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        let boxed = move |number, token| -> BoxFuture<_> {
+            let found = lookup(number, token);
+            Box::pin(async move { found.await.map_err(|error| error.to_string()) })
+        };
+        GroupOptions { lookup: Some(Arc::new(boxed)), ..self }
+    }
+}
+
+impl Default for GroupOptions {
+    fn default() -> GroupOptions {
+        GroupSettings::default().into()
+    }
+}
+
+impl From<GroupSettings> for GroupOptions {
+    fn from(settings: GroupSettings) -> GroupOptions {
+        GroupOptions { settings, records_max: 500, poll_interval_max: None, lookup: None }
+    }
+}
+
+impl fmt::Debug for GroupOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut debug = f.debug_struct("GroupOptions");
+        debug.field("settings", &self.settings).field("records_max", &self.records_max);
+        debug.field("poll_interval_max", &self.poll_interval_max).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,142 @@
+//! The task that reads one partition for a group member.
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::{GroupEvent, GroupFailure, Shared};
+use crate::client::{Discontinuity, GroupInput, GroupRecords, PartitionError, RecordPosition, StartAt};
+use crate::id::{LogIndex, Offset};
+use crate::quic::client::consumer::{ConsumeFailure, Consumer};
+
+/// Time for which a node holds the read of a partition without new records.
+const IDLE_WAIT: Duration = Duration::from_secs(20);
+/// Pause after a failure, and between two looks at the end of a partition whose records wait for the application.
+const PAUSE: Duration = Duration::from_secs(4);
+/// Pause while a new leader does not know the high watermark.
+const SHORT_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) struct PartitionReader {
+    pub(super) shared: Arc<Shared>,
+    pub(super) number: u32,
+    pub(super) token: LogIndex,
+    /// Maximum size of one read.
+    pub(super) bytes: u32,
+}
+
+impl PartitionReader {
+    /// Reads from the group's position on, and waits for `continues` after each batch.
+    pub(super) async fn run<T>(self, committed: Option<RecordPosition>, continues: Arc<Notify>) -> T {
+        let supplied = self.look_up().await;
+        let delivered = self.shared.state().delivered.get(&self.number).cloned();
+        let is_ahead = |it: &RecordPosition| committed.as_ref().is_none_or(|own| own.offset() < it.offset());
+        if let Some(delivered) = delivered.filter(|delivered| supplied.is_none() && is_ahead(delivered)) {
+            self.validate(delivered).await;
+        }
+        let mut consumer = self.consumer(supplied.or(committed));
+        // The first read after records does not wait, so that the member learns at once that it is at the end.
+        let mut wait = Duration::ZERO;
+        loop {
+            let records = match consumer.read_records(self.bytes, wait).await {
+                Ok(records) => records,
+                Err(failure) => {
+                    if !self.continues_after(&mut consumer, failure) {
+                        sleep(PAUSE).await;
+                    }
+                    wait = Duration::ZERO;
+                    continue;
+                }
+            };
+            let has_records = !records.is_empty();
+            let Some(position) = consumer.position().filter(|_| consumer.is_checked()) else {
+                wait = PAUSE;
+                continue;
+            };
+            wait = if has_records { Duration::ZERO } else { IDLE_WAIT };
+            {
+                let mut state = self.shared.state();
+                let next = records.first().map_or(position.offset(), |first| first.offset);
+                state.lags.note_read(self.number, next, consumer.high_watermark().max(position.offset()));
+                let read = GroupRecords { records, position: position.clone(), token: self.token };
+                self.shared.pass(&mut state, GroupInput::Read(read));
+            }
+            while has_records && timeout(PAUSE, continues.notified()).await.is_err() {
+                let end = timeout(PAUSE, consumer.offsets()).await.ok().and_then(Result::ok);
+                self.shared
+                    .state()
+                    .lags
+                    .note_end(self.number, end.map_or(Offset::default(), |end| end.high_watermark));
+            }
+        }
+    }
+
+    fn consumer(&self, position: Option<RecordPosition>) -> Consumer {
+        let (manager, topic) = (self.shared.positions.partitions.clone(), &self.shared.positions.topic);
+        match position {
+            Some(position) => Consumer::resume(manager, topic, position),
+            None => Consumer::new(manager, topic, self.number, StartAt::Earliest),
+        }
+    }
+
+    /// Returns the position that the application supplies, if it does.
+    async fn look_up(&self) -> Option<RecordPosition> {
+        let (lookup, number) = (Arc::clone(self.shared.options.lookup.as_ref()?), self.number);
+        loop {
+            // A task of its own turns a panic into an error.
+            let (lookup, token, mut task) = (Arc::clone(&lookup), self.token, tokio::task::JoinSet::new());
+            task.spawn(async move { lookup(number, token).await });
+            let reason = match task.join_next().await? {
+                Ok(Ok(Some(other))) if other.partition().number != number => {
+                    format!("it belongs to partition {}", other.partition().number)
+                }
+                Ok(Ok(position)) => return position,
+                Ok(Err(reason)) => reason,
+                Err(error) => error.to_string(),
+            };
+            self.shared.report(GroupFailure::Lookup { number, reason });
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Reports it if the log lacks records that this member has delivered earlier. A restore rolls the group's position back with
+    /// the log, so only the member can notice that.
+    async fn validate(&self, delivered: RecordPosition) {
+        let mut consumer = self.consumer(Some(delivered));
+        while !consumer.is_checked() {
+            match consumer.probe().await {
+                Ok(true) | Err(ConsumeFailure::TooLate(_)) => sleep(SHORT_PAUSE).await,
+                Ok(false) => {}
+                Err(failure @ ConsumeFailure::Differs { .. }) => {
+                    self.continues_after(&mut consumer, failure);
+                    break;
+                }
+                // The read at the group's position finds these itself, if they matter.
+                Err(_) => break,
+            }
+        }
+        self.shared.state().delivered.remove(&self.number);
+    }
+
+    /// Moves the consumer to a valid position if the settings allow it, and reports the failure otherwise.
+    fn continues_after(&self, consumer: &mut Consumer, failure: ConsumeFailure) -> bool {
+        let (number, shared) = (self.number, &self.shared);
+        let differs = matches!(
+            failure,
+            ConsumeFailure::Differs { .. } | ConsumeFailure::Partition(PartitionError::TopicReplaced(_))
+        );
+        let went_on: Option<Discontinuity> = if differs && shared.options.settings.stops_at_difference {
+            None
+        } else {
+            consumer.skip_to_valid()
+        };
+        if let Some(discontinuity) = went_on {
+            tracing::warn!("partition {number} of topic {}: {discontinuity}", shared.positions.topic);
+            let _ = shared.news.send(GroupEvent::WentOn(number, discontinuity));
+        } else {
+            shared.report(GroupFailure::Partition { number, failure });
+        }
+        went_on.is_some()
+    }
+}

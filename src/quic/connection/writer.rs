@@ -1,0 +1,66 @@
+//! Writes frames to a stream, so that a long frame does not hold up the other streams of its connection.
+//!
+//! All streams of a connection share its flow control window, and quinn gives free room to whichever writer runs first. So the
+//! writers take turns, one piece at a time. Priorities then decide which of the written pieces is sent first.
+
+use core::pin::pin;
+use core::time::Duration;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quinn::SendStream;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::{CloseReason, PIECE_BYTES};
+
+/// Priority of a client's streams of records. All other requests and replies overtake them.
+pub(in crate::quic) const BULK_PRIORITY: i32 = -1;
+
+/// The queue in which the writers of one connection wait.
+#[derive(Clone, Default)]
+pub(in crate::quic) struct Turns(Arc<Mutex<()>>);
+
+/// The sending side of a stream.
+pub(in crate::quic) struct FrameWriter {
+    pub(in crate::quic) stream: SendStream,
+    turns: Turns,
+    /// Time within which the peer must make room for each piece.
+    patience: Option<Duration>,
+}
+
+impl FrameWriter {
+    pub(in crate::quic) fn new(stream: SendStream, turns: Turns, patience: Option<Duration>) -> FrameWriter {
+        FrameWriter { stream, turns, patience }
+    }
+
+    /// Writes a frame. Returns `false` if the stream is closed.
+    pub(in crate::quic) async fn write(&mut self, frame: Bytes) -> Result<bool, CloseReason> {
+        if frame.len() <= PIECE_BYTES {
+            return self.write_piece(frame).await;
+        }
+        // Without the copies, unacknowledged data would keep the whole frame in memory after its quota has stopped counting it.
+        for piece in frame.chunks(PIECE_BYTES) {
+            if !self.write_piece(Bytes::copy_from_slice(piece)).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn write_piece(&mut self, piece: Bytes) -> Result<bool, CloseReason> {
+        let _turn = self.turns.0.lock().await;
+        let mut write = pin!(self.stream.write_chunk(piece));
+        let Some(patience) = self.patience else { return Ok(write.await.is_ok()) };
+        // Most pieces are written at once, and need no timer.
+        tokio::select! {
+            biased;
+            written = &mut write => return Ok(written.is_ok()),
+            () = core::future::ready(()) => {}
+        }
+        timeout(patience, write)
+            .await
+            .map(|written| written.is_ok())
+            .map_err(|_| CloseReason::Unread(patience))
+    }
+}

@@ -1,0 +1,43 @@
+//! Widens the flow control windows of a distant client that moves records.
+//!
+//! A window of 1 MiB carries only 40 Mbit/s over a round trip of 200 ms. Wider windows hold more memory, so they come from a
+//! quota, and a client keeps its share until its connection ends.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quinn::{Connection, VarInt};
+
+use crate::quic::connection::endpoint::{CALLER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::quic::connection::quota::Reservation;
+
+/// Size of the quota in bytes.
+pub(super) const WIDE_WINDOWS_BYTES: usize = 64 * 1024 * 1024;
+/// Bytes of a window for each millisecond of the round trip. They fill a link of 300 Mbit/s.
+const BYTES_PER_MILLISECOND: u128 = 40_000;
+
+/// The windows of one client connection.
+#[derive(Clone)]
+pub(super) struct Distance {
+    connection: Connection,
+    /// The size of each window, and the reservation of what exceeds the default.
+    window: Arc<Mutex<(u32, Reservation)>>,
+}
+
+impl Distance {
+    pub(super) fn new(connection: Connection, reservation: Reservation) -> Distance {
+        Distance { connection, window: Arc::new(Mutex::new((CALLER_WINDOW_BYTES, reservation))) }
+    }
+
+    /// Widens the windows if the round trip needs that, and the quota has room.
+    pub(super) fn adapt(&self) {
+        let wanted =
+            u32::try_from(self.connection.rtt().as_millis() * BYTES_PER_MILLISECOND).unwrap_or(u32::MAX);
+        let wanted = wanted.min(STREAM_WINDOW_BYTES);
+        let (bytes, reservation) = &mut *self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        if wanted > *bytes && reservation.try_grow(usize::try_from(wanted - *bytes).unwrap_or(usize::MAX)) {
+            *bytes = wanted;
+            self.connection.set_send_window(wanted.into());
+            self.connection.set_receive_window(VarInt::from_u32(wanted));
+        }
+    }
+}
