@@ -106,7 +106,7 @@ number! {
     ProducerId
 }
 number! {
-    /// Random ID of a cluster, which it gets at feature level 5. A restore and a forced recovery keep it.
+    /// Random ID of a cluster with partitioning, which it gets at feature level 5. A restore and a forced recovery keep it.
     ClusterId
 }
 number! {

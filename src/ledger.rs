@@ -22,7 +22,6 @@ use crate::directory::Directory;
 use crate::enrollment::Enrollment;
 use crate::id::{ClusterId, LogIndex, NodeId, PeerName};
 use crate::partition::metadata::{Command, Metadata, Refusal, Shared};
-use crate::partition::replicas::exchange::EXCHANGES;
 use crate::raft::{Change, Entry, Position};
 use crate::session::{
     Applied, Call, ClusterTime, LEASES, Note, Sessions, commands_only, time_of_cluster_entry,
@@ -84,7 +83,7 @@ impl ClusterState {
         self.rules.as_ref()
     }
 
-    /// Returns the ID of the cluster, or `None` below feature level 5.
+    /// Returns the ID of the cluster, or `None` without partitioning or below feature level 5.
     #[must_use]
     pub fn id(&self) -> Option<ClusterId> {
         self.id
@@ -153,15 +152,14 @@ impl ClusterState {
             }
             if let Call::Note(Note::Enroll(change)) = wanted {
                 self.enrollment.apply(time.elapsed(), change);
+            } else if let Call::Note(Note::Identify(id)) = wanted {
+                self.id.get_or_insert(*id);
             }
             call(context_of(wanted, at.index, (level, version_of(rules.as_ref())), time), wanted)
         };
         let applied = self.sessions.apply_by(level, (at, entry), in_context, order);
         if let Applied::Listed(node, listing) = &applied {
             self.directory.list(*node, listing.clone());
-        }
-        if self.id.is_none() && self.metadata.feature_level() >= EXCHANGES {
-            self.id = Some(id_of(&self.metadata));
         }
         applied
     }
@@ -274,14 +272,6 @@ fn parts_of(snapshot: &[u8]) -> Result<Parts<'_>, RestoreError> {
     }
     let (rules, used) = codec::decode_prefix(ledger).map_err(|error| RestoreError(error.to_string()))?;
     Ok((Some(rules), &ledger[used..], state))
-}
-
-/// Derives the ID of a cluster from the tokens of its nodes, which they have drawn at random.
-///
-/// It has 48 bits, so that every JSON parser keeps it exactly in a position.
-fn id_of(metadata: &Metadata) -> ClusterId {
-    let tokens: Vec<_> = metadata.nodes().map(|(_, record)| record.token).collect();
-    ClusterId::new(xxhash_rust::xxh3::xxh3_64(&codec::encode(&tokens)) >> 16)
 }
 
 fn version_of(rules: Option<&RulesInForce>) -> u16 {

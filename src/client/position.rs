@@ -187,3 +187,41 @@ impl fmt::Display for Discontinuity {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::TopicId;
+    use crate::wire::codec;
+
+    /// Offset 100 in partition 0 of topic 8, read in epoch 1, as release 0.1.2 encodes it.
+    const RELEASED_JSON: &str =
+        r#"{"partition":{"topic":8,"number":0},"offset":100,"epochs":[[1,0]],"begun_in":1}"#;
+    const RELEASED_BYTES: [u8; 8] = [8, 0, 100, 1, 1, 0, 1, 1];
+
+    fn position() -> RecordPosition {
+        let (partition, epoch) = (PartitionId { topic: TopicId::new(8), number: 0 }, LeaderEpoch::new(1));
+        let mut position = RecordPosition::begin(partition, Offset::default(), epoch);
+        position.advance(epoch, Offset::new(100));
+        position
+    }
+
+    #[test]
+    fn position_without_a_cluster_has_the_released_form() {
+        assert_eq!(serde_json::from_str::<RecordPosition>(RELEASED_JSON).unwrap(), position());
+        assert_eq!(codec::decode(&RELEASED_BYTES), Ok(position()));
+        assert_eq!(codec::encode(&position()), RELEASED_BYTES);
+    }
+
+    #[test]
+    fn cluster_is_stored_where_earlier_releases_ignore_it() {
+        let mut bound = position();
+        bound.bind(Some(ClusterId::new(7)));
+        let bytes = codec::encode(&bound);
+        assert_eq!(codec::decode(&bytes), Ok(bound));
+        let Stored { epochs, .. } = codec::decode(&bytes).unwrap();
+        let as_released = RecordPosition { epochs, ..position() };
+        assert!(!as_released.contradicts(Offset::new(99), LeaderEpoch::new(1)));
+        assert!(as_released.contradicts(Offset::new(99), LeaderEpoch::new(2)));
+    }
+}

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterTime, Record};
 use crate::enrollment;
-use crate::id::{LogIndex, NodeId};
+use crate::id::{ClusterId, LogIndex, NodeId};
 use crate::state_machine::{Hashes, Rules, RulesInForce};
 use crate::wire::codec;
 
@@ -48,6 +48,8 @@ pub(crate) enum Note {
     Behind,
     /// Follows the introduction of a founder, with the hash of its initial state. Never stored in the log.
     InitialState(u64),
+    /// Gives the cluster this ID, unless it has one. Needs feature level 5.
+    Identify(ClusterId),
 }
 
 impl Note {

@@ -87,3 +87,41 @@ fn no_record_is_skipped_whatever_happens_to_the_topic() {
     nodes.shown(&["group", "delete", "billing", "orders"], 1);
     assert_eq!(nodes.shown(&["group", "list", "--json"], 1).trim(), "[]");
 }
+
+#[test]
+fn count_stops_at_a_stored_position_that_no_other_cluster_accepts() {
+    let start = || {
+        let mut nodes = Nodes::prepare("  partitioning: {replication_factor: 1}\n");
+        nodes.configure(1, &[]);
+        nodes.run(1);
+        nodes.until(&["node", "list"], 1, |all| active(all) == [1]);
+        nodes.shown(&["topic", "create", "orders", "--partitions", "1"], 1);
+        produce(&nodes, 0..10);
+        nodes
+    };
+    let (nodes, other) = (start(), start());
+    let [target, link] = ["target", "link"].map(|name| format!("{}.{name}", nodes.config(1)));
+    fs::write(&target, "").expect("it is ours");
+    std::os::unix::fs::symlink(&target, &link).expect("it is ours");
+    for source in [["--position", &link], ["--group", "billing"]] {
+        assert_eq!(consume(&nodes, &[&source[..], &["--count", "3"]].concat()), [0, 1, 2]);
+        assert_eq!(consume(&nodes, &[&source[..], &["--count", "2"]].concat()), [3, 4]);
+    }
+    assert!(fs::symlink_metadata(&link).expect("it is there").is_symlink());
+
+    let missing = format!("{target}.missing/position");
+    for (file, cause) in [(&target, "another cluster"), (&missing, "cannot store a position")] {
+        let config = other.config(1);
+        let failed = rivven(&[
+            "consume",
+            "orders",
+            "--position",
+            file,
+            "--on-difference",
+            "stop",
+            "--config",
+            &config,
+        ]);
+        assert!(failed.stdout.is_empty() && text(&failed.stderr).contains(cause), "{failed:?}");
+    }
+}

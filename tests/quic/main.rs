@@ -4,6 +4,8 @@
 #![cfg(feature = "cli")]
 
 mod admission;
+mod backlogs;
+mod broker;
 mod coordination;
 mod full_disk;
 mod groups;

@@ -42,6 +42,8 @@ use crate::runtime::panics::caught;
 pub const CORNERS: u64 = 36;
 /// Bytes of the records that a producer has in flight.
 const IN_FLIGHT_BYTES: u64 = 24 * 1024 * 1024;
+/// More bytes than a node receives to start, without records.
+const START_BYTES: u64 = 64 * 1024;
 /// Time limit for a write to the key-value store.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -98,7 +100,7 @@ impl Case {
 
     /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
     fn records(&self) -> u64 {
-        let millis = 1000 + 35 * u64::try_from(self.round_trip.as_millis()).unwrap_or_default();
+        let millis = 1000 + 45 * u64::try_from(self.round_trip.as_millis()).unwrap_or_default();
         let bytes = (self.mbits * 125 * millis).max(6_000_000);
         bytes.div_ceil(self.record_bytes * u64::from(self.partitions))
     }
@@ -163,11 +165,16 @@ async fn run(case: Case, seed: Seed) -> Measured {
     let partitions = manager(client.clone()).await;
     client.put("key", "value").await.expect("an idle cluster takes a write");
     let term = cluster.term().await;
+    let to_far = case.transfer != Transfer::Produce;
+    let before = cluster.wire.sent(to_far);
     if case.transfer == Transfer::CatchUp {
         cluster.start_node(FAR_NODE).await;
-        cluster.has_records(FAR_NODE, 1).await;
+        // The time counts from the first records on, after the node has connected and registered.
+        while cluster.wire.sent(to_far) < before + START_BYTES {
+            sleep(Duration::from_millis(1)).await;
+        }
     }
-    let (began, before) = (Instant::now(), cluster.wire.sent(case.transfer != Transfer::Produce));
+    let began = Instant::now();
     let transfer = async {
         match case.transfer {
             Transfer::Produce => produce(partitions, case).await,
@@ -183,7 +190,7 @@ async fn run(case: Case, seed: Seed) -> Measured {
         () = transfer => {}
         () = keep_writing(&client, &mut slowest_write) => {}
     }
-    let (took, sent) = (began.elapsed(), cluster.wire.sent(case.transfer != Transfer::Produce) - before);
+    let (took, sent) = (began.elapsed(), cluster.wire.sent(to_far) - before);
     assert_eq!(cluster.term().await, term, "Raft has held an election");
     let used = u64::try_from(case.ideal().as_micros() * 100 / took.as_micros()).unwrap_or(u64::MAX);
     Measured { used, sent: (sent * 100).div_ceil(case.payload()), slowest_write }

@@ -5,7 +5,7 @@
 
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use rivven_cluster::client::{
@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::stage::{Act, Actor, Phase};
 use crate::checkers::{Rule, Told};
 use crate::observe::coverage::Mark;
+use crate::runtime::lock::lock;
 use crate::scenario::conditions::Traffic;
 use crate::scenario::shape::RETRIES_WITHIN;
 
@@ -108,6 +109,7 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
     let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
     let settings = ProducerSettings { acks, timeout: RETRIES, patience, batch_bytes, batch_records: 3 };
     let (mut producers, mut sent, mut pending) = (BTreeMap::new(), 0, JoinSet::new());
+    let order = Order::default();
     while !actor.is_over() {
         if let Some((topic, partition)) = choose(&actor, &manager) {
             let open = |topic: &String| Arc::new(Producer::new(Arc::clone(&manager), topic, settings));
@@ -122,7 +124,8 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
                 let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
                 let (record, partition) =
                     (Record { key, value: value.into() }, Some(partition).filter(|_| !is_spread));
-                pending.spawn(send(actor.clone(), Arc::clone(producer), acks, partition, record));
+                let sending = send(actor.clone(), Arc::clone(producer), acks, partition, record);
+                pending.spawn(order.clone().check(actor.clone(), sent, sending));
             }
             // Beyond the bandwidth of a link, no implementation could keep up.
             let takes = (bytes * 8 * LINK_SHARE).checked_div(actor.shape().link_kbits).unwrap_or_default();
@@ -141,7 +144,34 @@ async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
     pending.join_all().await;
 }
 
-async fn send(actor: Actor, producer: Arc<Producer>, acks: Acks, partition: Option<u32>, record: Record) {
+/// The number and the offset of a producer's last committed record in each partition.
+#[derive(Clone, Default)]
+struct Order(Arc<Mutex<BTreeMap<PartitionId, (u64, Offset)>>>);
+
+impl Order {
+    /// Sends the record with this number, and compares its offset with that of the last one.
+    async fn check(
+        self,
+        actor: Actor,
+        number: u64,
+        sending: impl Future<Output = Option<(PartitionId, Offset)>>,
+    ) {
+        let Some((partition, offset)) = sending.await else { return };
+        let last = lock(&self.0).insert(partition, (number, offset));
+        if last.is_some_and(|last| (last.0 < number) != (last.1 < offset)) {
+            actor.report(Act::Told(Told::Reordered(partition)));
+        }
+    }
+}
+
+/// Sends a record, and returns its place if it is committed.
+async fn send(
+    actor: Actor,
+    producer: Arc<Producer>,
+    acks: Acks,
+    partition: Option<u32>,
+    record: Record,
+) -> Option<(PartitionId, Offset)> {
     let value = record.value.clone();
     let result = match partition {
         Some(partition) if actor.one_in(8) => {
@@ -155,13 +185,15 @@ async fn send(actor: Actor, producer: Arc<Producer>, acks: Acks, partition: Opti
     match result {
         Ok(written) => match written.offset.filter(|_| acks == Acks::All) {
             Some(offset) => {
-                actor.report(Act::Told(Told::Record { partition: written.partition, offset, value }))
+                actor.report(Act::Told(Told::Record { partition: written.partition, offset, value }));
+                return Some((written.partition, offset));
             }
             None => actor.reach(Mark::WrittenWithoutAll),
         },
         Err(ProduceFailure::Unknown(_) | ProduceFailure::Ended) => {}
         Err(_) => actor.report(Act::Told(Told::Unwritten(value))),
     }
+    None
 }
 
 /// A consumer, with the offset of the record that it must return next.

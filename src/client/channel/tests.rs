@@ -1,1 +1,79 @@
-//! Tests.
+//! One channel, whose exchanges are answered by hand.
+
+use super::*;
+use crate::id::{LeaderEpoch, Offset, PartitionId, TopicId};
+use crate::partition::replica::io::Acks;
+use crate::partition::replicas::exchange::Question;
+use crate::partition::replicas::io::{Consume, PartitionRequest, Produce};
+use crate::rng::Seed;
+
+const NOW: Instant = Instant::ORIGIN;
+
+fn channel(direction: Direction, questions: u32, request: &PartitionRequest) -> Channel {
+    let mut channel = Channel::new(direction, Seed::new(1).stream("sessions", 0));
+    for number in 0..questions {
+        let (partition, epoch) = (PartitionId { topic: TopicId::new(1), number }, LeaderEpoch::new(1));
+        channel.submit(Addressed { partition, epoch, question: Question::Plain(request.clone()) });
+    }
+    channel
+}
+
+fn idle_read() -> PartitionRequest {
+    PartitionRequest::Consume(Consume {
+        from: Offset::default(),
+        bytes: 1000,
+        wait: IDLE_WAIT,
+        from_anybody: false,
+    })
+}
+
+fn sent(channel: &mut Channel) -> Vec<u64> {
+    core::iter::from_fn(|| channel.next_exchange(NOW)).map(|(number, _)| number).collect()
+}
+
+fn empty(mailbox: u64) -> Reply {
+    Reply::of_exchanged(&Exchanged {
+        cluster: ClusterId::new(1),
+        mailbox: (None, mailbox),
+        answers: Vec::new(),
+    })
+}
+
+#[test]
+fn idle_reads_of_5000_partitions_hold_one_exchange() {
+    let mut channel = channel(Direction::Read, 5000, &idle_read());
+    let mut held = VecDeque::from(sent(&mut channel));
+    for _ in 0..20 {
+        channel.answered(NOW, held.pop_front().unwrap(), Ok(empty(1)));
+        held.extend(sent(&mut channel));
+    }
+    assert_eq!((held.len(), channel.open.len(), channel.poll()), (1, 5000, None));
+}
+
+#[test]
+fn batches_of_all_partitions_share_one_window() {
+    let records = vec![0; 100_000].into();
+    let produce = Produce { acks: Acks::All, timeout: IDLE_WAIT, count: 1, stamp: None, records };
+    let mut channel = channel(Direction::Write, 64, &PartitionRequest::Produce(produce));
+    let first = sent(&mut channel);
+    assert_eq!(first.len(), 3);
+    assert!(channel.next_exchange(NOW + Duration::from_secs(3600)).is_none(), "time alone sends nothing");
+    channel.answered(NOW, first[0], Ok(empty(1)));
+    assert_eq!(sent(&mut channel).len(), 2);
+    assert!(channel.withdraw(64) && !channel.withdraw(1), "only the last one is certainly unsent");
+}
+
+#[test]
+fn lost_reply_or_new_mailbox_fails_all_open_questions() {
+    for outcome in [Ok(empty(2)), Ok(Reply::Unknown), Err(Failure::NotSent(String::new()))] {
+        let mut channel = channel(Direction::Read, 3, &idle_read());
+        for outcome in [Ok(empty(1)), Ok(Reply::Rejected(Rejection::Busy)), outcome] {
+            assert_eq!(channel.poll(), None);
+            let (number, _) = channel.next_exchange(NOW + IDLE_WAIT).unwrap();
+            channel.answered(NOW, number, outcome);
+        }
+        let lost =
+            core::iter::from_fn(|| channel.poll()).filter(|(_, (_, it))| matches!(it, Err(Failure::Lost(_))));
+        assert_eq!(lost.count(), 3);
+    }
+}

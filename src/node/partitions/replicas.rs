@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::controller::Control;
-use crate::id::{LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
+use crate::id::{ClusterId, LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
 use crate::knobs::Knob;
 use crate::node::context::Context;
 use crate::node::part::Part;
@@ -23,9 +23,10 @@ use crate::partition::log::Logs;
 use crate::partition::metadata::{Alteration, Command, Delta, Outcome};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::Replicas;
-use crate::partition::replicas::exchange::Exchange;
+use crate::partition::replicas::exchange::{EXCHANGES, Exchange};
 use crate::partition::replicas::io::{Answer, Output as Wanted, PartitionRequest, PartitionRequestError};
-use crate::session::Ordered;
+use crate::raft;
+use crate::session::{Note, Ordered};
 use crate::time::{Instant, WallSeconds};
 
 /// Maximum number of changed partitions that are passed to the replicas in one turn.
@@ -50,6 +51,8 @@ pub(in crate::node) struct ReplicaHost {
     missing_room: Option<u64>,
     /// Index at which enough was deleted. A snapshot at or after it frees the space.
     released_at: Option<LogIndex>,
+    /// Time before which this leader does not propose an ID for the cluster again.
+    identifies_at: Instant,
 }
 
 impl ReplicaHost {
@@ -240,13 +243,19 @@ impl ReplicaHost {
 }
 
 impl Part for ReplicaHost {
-    fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.replicas.as_ref().and_then(Replicas::deadline)
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let identifies_at = lacks_id(cx).then_some(self.identifies_at);
+        self.replicas.as_ref()?.deadline().into_iter().chain(identifies_at).min()
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if let Some(replicas) = &mut self.replicas {
-            replicas.handle_timeout(cx.now);
+        let Some(replicas) = &mut self.replicas else { return };
+        replicas.handle_timeout(cx.now);
+        if lacks_id(cx) && self.identifies_at <= cx.now {
+            self.identifies_at = cx.now + cx.election_timeout();
+            // With 48 bits, every JSON parser keeps the ID in a position exactly.
+            let id = ClusterId::new(cx.seed.stream("cluster id", 0).draw() >> 16);
+            cx.handle_raft(raft::Input::Note(Note::Identify(id).seal(cx.cluster_time())));
         }
     }
 
@@ -305,6 +314,11 @@ impl Part for ReplicaHost {
         }
         answer_exchanges(cx, &mut replicas);
     }
+}
+
+/// Returns whether this node leads a cluster that needs an ID.
+fn lacks_id(cx: &Context) -> bool {
+    cx.cluster_state.id().is_none() && cx.metadata().feature_level() >= EXCHANGES && cx.leads()
 }
 
 /// Returns the epoch under which this process is registered in the metadata, if it is.

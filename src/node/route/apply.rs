@@ -178,7 +178,7 @@ impl<S: StateMachine> Node<S> {
                 self.report_audit();
             }
             Note::Enroll(_) => state.tracker.plan_review(cx),
-            Note::Introduction { .. } | Note::Behind | Note::InitialState(_) => {}
+            Note::Introduction { .. } | Note::Behind | Note::InitialState(_) | Note::Identify(_) => {}
         }
     }
 

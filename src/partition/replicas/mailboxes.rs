@@ -61,6 +61,8 @@ struct Poll {
     request: RequestId,
     bytes: usize,
     until: Instant,
+    /// Number of its own batches without an answer. Their answers share one reply.
+    batches: usize,
 }
 
 /// The origin of a question.
@@ -70,6 +72,8 @@ pub(super) struct Asked {
     mailbox: u64,
     tag: u64,
     is_urgent: bool,
+    /// The exchange that has carried it, if it is a batch.
+    carrier: Option<RequestId>,
 }
 
 impl Mailbox {
@@ -81,7 +85,8 @@ impl Mailbox {
     /// Returns whether the oldest exchange gets its reply now.
     fn is_due(&self, poll: &Poll, now: Instant) -> bool {
         let is_full = self.ready_bytes >= poll.bytes || self.ready.len() >= questions_max();
-        let is_complete = !self.ready.is_empty() && self.reserved == 0 && self.queued.is_empty();
+        let is_complete =
+            !self.ready.is_empty() && poll.batches + self.reserved == 0 && self.queued.is_empty();
         let wanted = self.urgent.clamp(self.open.min(1), 2 * flow::PIECES) + self.ready.len();
         is_full || is_complete || self.polls.len() > wanted || self.polls.iter().any(|poll| poll.until <= now)
     }
@@ -121,7 +126,7 @@ impl Mailboxes {
         let new = || Mailbox { id: (own, self.last), ..Mailbox::default() };
         let bytes =
             usize::try_from(exchange.bytes).unwrap_or(usize::MAX).clamp(1, flow::BYTES_MAX / flow::PIECES);
-        let poll = Poll { request, bytes, until: now + exchange.wait.min(WAIT_MAX) };
+        let poll = Poll { request, bytes, until: now + exchange.wait.min(WAIT_MAX), batches: 0 };
         self.of.entry(exchange.session).or_insert_with(new).polls.push_back(poll);
         self.changed.insert(exchange.session);
         true
@@ -133,9 +138,13 @@ impl Mailboxes {
         let is_urgent = question.is_urgent();
         mailbox.open += 1;
         mailbox.urgent += usize::from(is_urgent);
+        let carrier = mailbox.polls.back_mut().filter(|_| question.produce().is_some()).map(|poll| {
+            poll.batches += 1;
+            poll.request
+        });
         self.last += 1;
         let id = RequestId::new(QUESTION_BIT | self.last);
-        self.questions.insert(id, Asked { session, mailbox: mailbox.id.1, tag, is_urgent });
+        self.questions.insert(id, Asked { session, mailbox: mailbox.id.1, tag, is_urgent, carrier });
         id
     }
 
@@ -161,6 +170,11 @@ impl Mailboxes {
         let mailbox = self.change(asked)?;
         mailbox.open -= 1;
         mailbox.urgent -= usize::from(asked.is_urgent);
+        mailbox
+            .polls
+            .iter_mut()
+            .filter(|poll| Some(poll.request) == asked.carrier)
+            .for_each(|poll| poll.batches -= 1);
         mailbox.ready_bytes += bytes_of(&answer);
         mailbox.ready.push_back((asked.tag, answer));
         None

@@ -16,6 +16,7 @@ use crate::partition::replica::io::{Acks, Stamp};
 use crate::partition::retention::Retention;
 
 mod attacks;
+mod exchanges;
 mod keeping;
 mod links;
 mod reading;

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The records of a partition are written in the order in which they were sent. Records that arrive while a batch is in flight
-//! form the next one. Batches for one node leave [together](super::rounds), in one request.
+//! form the next one. Batches leave [together](super::rounds), in one request for each node.
 //!
 //! With [`Acks::All`], a batch carries a producer ID and a sequence number. The producer retries it at the current
 //! leader until it is acknowledged, and the leader drops duplicates. If the deadline passes first, the producer reports

@@ -1,25 +1,24 @@
-//! Rounds: a producer sends all of its batches for one node together.
+//! Rounds: a producer sends the batches of all its partitions together.
 //!
-//! The packet, step and disk sync for a small batch cost more than its records. So while batches are in flight to a
-//! node, those for its other partitions wait and grow, and are sent together when the earlier ones are acknowledged. An
-//! idle producer never waits.
+//! The packet, step and disk sync for a small batch cost more than its records. So while batches are in flight, those of other
+//! partitions wait and grow, and are sent together when the earlier ones are acknowledged. An idle producer never waits, and
+//! neither does a full batch.
 
 use core::time::Duration;
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
+use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use crate::id::NodeId;
 use crate::quic::signal::{SetOnDrop, Signal};
 
-/// Maximum time that a round waits for the one before, in which a partition may be unable to commit.
-const WAIT_MAX: Duration = Duration::from_millis(50);
+/// Maximum time that a round waits for the one before, in which a partition may be far away or unable to commit.
+const WAIT_MAX: Duration = Duration::from_millis(20);
 
-/// The last round for each node.
+/// The last round.
 #[derive(Default)]
-pub(super) struct Rounds(Mutex<BTreeMap<NodeId, Weak<Round>>>);
+pub(super) struct Rounds(Mutex<Weak<Round>>);
 
 /// Batches that leave together. The round is over when all of them have dropped it.
 pub(super) struct Round {
@@ -31,19 +30,21 @@ pub(super) struct Round {
 }
 
 impl Rounds {
-    /// Waits until the next round for this node leaves.
-    pub(super) async fn wait(&self, node: NodeId) -> Arc<Round> {
-        let round = self.join(node);
+    /// Waits until the next round leaves.
+    pub(super) async fn wait(&self) -> Arc<Round> {
+        let round = self.join();
         if let Some(before) = &round.before {
             let _ = timeout_at(round.leaves_by, before.raised()).await;
         }
+        // The callers that were just acknowledged queue their next records, and then their writers join.
+        yield_now().await;
+        yield_now().await;
         round.has_left.store(true, Ordering::Relaxed);
         round
     }
 
-    fn join(&self, node: NodeId) -> Arc<Round> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let last = all.entry(node).or_default();
+    fn join(&self) -> Arc<Round> {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = match last.upgrade() {
             Some(open) if !open.has_left.load(Ordering::Relaxed) => return open,
             before => before.map(|before| before.over.signal.clone()),
@@ -62,12 +63,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn batches_are_sent_together_and_a_stalled_batch_delays_them_once() {
         let (rounds, began) = (Rounds::default(), Instant::now());
-        let [node, other] = [1, 2].map(|id| NodeId::new(id).unwrap());
-        let _stuck = (rounds.wait(node).await, rounds.wait(other).await);
+        let _stuck = rounds.wait().await;
         assert_eq!(began.elapsed(), Duration::ZERO);
-        let (first, second) = tokio::join!(rounds.wait(node), rounds.wait(node));
+        let (first, second) = tokio::join!(rounds.wait(), rounds.wait());
         assert!(Arc::ptr_eq(&first, &second));
-        tokio::join!(rounds.wait(node), async { drop((first, second)) });
+        tokio::join!(rounds.wait(), async { drop((first, second)) });
         assert_eq!(began.elapsed(), WAIT_MAX);
     }
 }

@@ -1,6 +1,7 @@
 //! Shared by both ends of a connection: identification of the peer, reading of frames, and reasons for closing.
 
 pub(super) mod closing;
+mod congestion;
 pub(super) mod dial;
 pub(super) mod endpoint;
 pub(super) mod names;

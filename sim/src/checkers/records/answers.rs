@@ -52,6 +52,8 @@ pub enum Told {
     },
     /// The log of a partition lacks records that a consumer has read.
     Diverged(PartitionId),
+    /// The offsets of two acknowledged records are not in the order in which their producer has sent them.
+    Reordered(PartitionId),
 }
 
 impl Told {
@@ -61,7 +63,8 @@ impl Told {
             | Told::Read { partition, .. }
             | Told::Record { partition, .. }
             | Told::Trimmed { partition, .. }
-            | Told::Diverged(partition) => Some(*partition),
+            | Told::Diverged(partition)
+            | Told::Reordered(partition) => Some(*partition),
             Told::Unwritten(_) => None,
         }
     }
@@ -134,6 +137,9 @@ impl Records {
             )),
             Told::Diverged(_) => {
                 violation(format!("a consumer of {id} has found another log, although no record was lost"))
+            }
+            Told::Reordered(_) => {
+                violation(format!("records of one producer have changed their order in {id}"))
             }
             Told::Acknowledged { first, stamp, .. } => {
                 self.acknowledged += 1;

@@ -82,8 +82,8 @@ async fn measure(
     options: &Options,
 ) -> Result<Comparison, Failure> {
     let of_other = |failure: Failure| Failure(format!("{}: {failure}", program.display()));
-    let mut bench = Bench::start(cluster).await?;
-    let mut other = Bench::start(other).await.map_err(of_other)?;
+    let mut bench = Bench::start(cluster, options).await?;
+    let mut other = Bench::start(other, options).await.map_err(of_other)?;
     let (against, disk) = (program.display().to_string(), measure_disk(cluster).await?);
     if !options.json {
         println!("this build against {against}, in {} turns\n{disk}", options.turns);

@@ -1,7 +1,7 @@
 //! `bench`: measures the throughput and latency of three node processes with one client process.
 //!
-//! The benchmark is a closed loop: each caller sends its next operation when the previous one completes. It uses at
-//! most 16 connections with mutual TLS, 100,000 uniformly drawn keys, and values of 256 random bytes. A write is
+//! The benchmark is a closed loop: each caller sends its next operation when the previous one completes. It uses
+//! 16 connections by default, with mutual TLS, 100,000 uniformly drawn keys, and values of 256 random bytes. A write is
 //! acknowledged when a quorum has synced it, and a read is linearizable and confirmed by a quorum. A record of 256
 //! bytes is acknowledged when all three replicas of its partition have synced it. The callers of one connection share a
 //! producer, which batches their records.
@@ -28,8 +28,8 @@ use self::report::{Against, Disk, Report, Row};
 use crate::Failure;
 use crate::cluster::Cluster;
 
-/// Maximum number of connections to the cluster.
-const CONNECTIONS_MAX: usize = 16;
+/// Default number of connections to the cluster.
+const CONNECTIONS: usize = 16;
 /// Maximum time that a client waits for one operation.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Duration of the measurement of the disk alone.
@@ -76,6 +76,9 @@ pub struct Options {
     /// Measure only with this number of concurrent clients.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     clients: Option<u64>,
+    /// Number of connections that the clients share. Each has one producer.
+    #[arg(long, default_value_t = CONNECTIONS, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=256))]
+    connections: usize,
     /// Measurement time for each row, in seconds.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
@@ -174,8 +177,8 @@ struct Bench<'a> {
 }
 
 impl<'a> Bench<'a> {
-    async fn start(cluster: &'a Cluster) -> Result<Bench<'a>, Failure> {
-        let connections = (0..CONNECTIONS_MAX)
+    async fn start(cluster: &'a Cluster, options: &Options) -> Result<Bench<'a>, Failure> {
+        let connections = (0..options.connections)
             .map(|_| cluster.client(Caller::Client, CLIENT_TIMEOUT))
             .collect::<Result<Vec<Client>, Failure>>()?;
         let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
@@ -194,9 +197,9 @@ async fn measure(
     unrecorded: Option<&Cluster>,
     options: &Options,
 ) -> Result<Report, Failure> {
-    let mut bench = Bench::start(cluster).await?;
+    let mut bench = Bench::start(cluster, options).await?;
     let mut other = match unrecorded {
-        Some(unrecorded) => Some(Bench::start(unrecorded).await?),
+        Some(unrecorded) => Some(Bench::start(unrecorded, options).await?),
         None => None,
     };
     let disk = measure_disk(cluster).await?;

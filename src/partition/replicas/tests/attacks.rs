@@ -19,7 +19,7 @@ fn late_disk_read_does_not_complete_next_read() {
     let partition = world.partition(0);
     let leader_epoch = world.metadata.partition(partition).unwrap().leader_epoch;
     let (at, knows) = Default::default();
-    let fetch = |session| replica::io::Fetch { session, leader_epoch, at, last_epoch: None, knows };
+    let fetch = |session| Fetch { session, leader_epoch, at, last_epoch: None, knows };
     let mut reads = Vec::new();
     for boot in [1, 2] {
         // The same follower asks twice, as another process each time.

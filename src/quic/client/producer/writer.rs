@@ -84,12 +84,9 @@ impl Writer {
                 let Some(queued) = queue.recv().await else { return };
                 self.push(queued);
             } else {
-                let round = match self.target.route() {
-                    Ok(route) => Some(self.rounds.wait(route.leader).await),
-                    Err(_) => None,
-                };
+                let round = self.rounds.wait().await;
                 self.gather(&mut queue);
-                self.send(round);
+                self.send(Some(round));
             }
         }
     }

@@ -1,0 +1,80 @@
+//! Congestion control: quinn's CUBIC (RFC 9438), with two corrections.
+//!
+//! * Packets that were sent before the peer first answered do not count as congestion. A node dials its peers while they are
+//!   down, so each restart would otherwise end slow start, and a long link would then need many seconds to fill.
+//! * CUBIC reduces its window by 30% per round trip, however much was lost. After the large initial window on a slow link, that
+//!   takes many lossy round trips. Here, the window falls until it has shrunk by about the lost bytes.
+
+use core::any::Any;
+use core::time::Duration;
+use std::sync::Arc;
+use std::time::Instant;
+
+use quinn::congestion::{Controller, ControllerFactory, CubicConfig};
+use quinn_proto::RttEstimator;
+
+/// Maximum number of bytes in flight on a new connection until the network's capacity is known. quinn's default of
+/// 12,000 fits the internet. With it, a message of 100 KB waits for several acknowledgements, each of which the
+/// receiver may delay by 25 ms.
+const INITIAL_WINDOW_BYTES: u64 = 128 * 1024;
+
+/// Creates the controller of each connection.
+pub(super) struct Congestion;
+
+struct Corrected {
+    cubic: Box<dyn Controller>,
+    /// Time of the first acknowledgement.
+    answered: Option<Instant>,
+    /// Time of the last reduction, and the window before it less the bytes that were lost of it.
+    recovery: Option<(Instant, u64)>,
+}
+
+impl ControllerFactory for Congestion {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        let mut cubic = CubicConfig::default();
+        cubic.initial_window(INITIAL_WINDOW_BYTES);
+        Box::new(Corrected { cubic: Arc::new(cubic).build(now, mtu), answered: None, recovery: None })
+    }
+}
+
+impl Controller for Corrected {
+    fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+        self.answered.get_or_insert(now);
+        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+    }
+
+    fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
+        if self.answered.is_none_or(|answered| sent < answered) {
+            return;
+        }
+        let earlier = self.recovery.filter(|(began, _)| sent <= *began);
+        let (began, arrived) = earlier.unwrap_or((now, self.cubic.window()));
+        let arrived = arrived.saturating_sub(lost_bytes);
+        self.recovery = Some((began, arrived));
+        self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
+        // CUBIC reacts only to a packet that was sent after its last reduction.
+        if arrived < self.cubic.window() * 7 / 10 {
+            self.cubic.on_congestion_event(now, now + Duration::from_nanos(1), false, 0);
+        }
+    }
+
+    fn on_mtu_update(&mut self, mtu: u16) {
+        self.cubic.on_mtu_update(mtu);
+    }
+
+    fn window(&self) -> u64 {
+        self.cubic.window()
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(Corrected { cubic: self.cubic.clone_box(), ..*self })
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.cubic.initial_window()
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
