@@ -16,7 +16,7 @@ use quinn_proto::RttEstimator;
 /// Maximum number of bytes in flight on a new connection until the network's capacity is known. quinn's default of
 /// 12,000 fits the internet. With it, a message of 100 KB waits for several acknowledgements, each of which the
 /// receiver may delay by 25 ms.
-const INITIAL_WINDOW_BYTES: u64 = 128 * 1024;
+pub(super) const INITIAL_WINDOW_BYTES: u64 = 128 * 1024;
 
 /// Creates the controller of each connection.
 pub(super) struct Congestion;
