@@ -38,7 +38,6 @@ use self::deliveries::Deliveries;
 use self::share::{Share, share};
 use super::outcome::ClientError;
 use super::position::RecordPosition;
-use super::reader::Consumed;
 use crate::id::{LogIndex, Offset};
 use crate::knobs::Knob;
 use crate::kv::{
@@ -47,6 +46,7 @@ use crate::kv::{
 use crate::machine::Machine;
 use crate::time::Instant;
 
+pub use self::deliveries::GroupRecords;
 pub use self::keys::{GroupKeys, GroupMember};
 
 /// Returns the maximum number of positions in one transaction, beside the key of the member.
@@ -91,17 +91,6 @@ impl Default for GroupSettings {
             hand_over_within: Duration::from_secs(60),
         }
     }
-}
-
-/// A batch of consecutive records from one partition, as a group member receives it.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct GroupRecords {
-    /// The records, in offset order.
-    pub records: Vec<Consumed>,
-    /// The partition of the records, and the position after the last one.
-    pub position: RecordPosition,
-    /// The fencing token of this owner. Each later owner of the partition has a higher one.
-    pub token: LogIndex,
 }
 
 /// Input of a [`Group`].
@@ -268,15 +257,11 @@ impl Group {
     }
 
     /// Works as [`take`](Self::take) for a limited number of records.
-    ///
-    /// After [`finish_before`](Self::finish_before) or [`commit_before`](Self::commit_before), it first returns the records that
-    /// were left unfinished.
     pub fn take_at_most(&mut self, records: usize) -> Option<GroupRecords> {
         if self.is_committing() {
             return None;
         }
-        let is_wanted = |number| !self.is_leaving && !self.revoked.contains_key(&number);
-        let (next, continues) = self.deliveries.take(records, is_wanted)?;
+        let (next, continues) = self.deliveries.take(records)?;
         self.outputs.extend(continues.then_some(GroupOutput::Continue(next.position.partition().number)));
         Some(next)
     }
@@ -297,10 +282,10 @@ impl Group {
         self.handle_timeout(now);
     }
 
-    /// Returns whether the application has finished or committed the taken records in parts.
-    #[must_use]
-    pub fn is_partial(&self) -> bool {
-        self.deliveries.is_partial()
+    /// Ends the work on records that were finished or committed in part, so that the rest is taken again. It does nothing after
+    /// any other use of the taken records.
+    pub fn put_back(&mut self) {
+        self.deliveries.put_back(|number| !self.is_leaving && !self.revoked.contains_key(&number));
     }
 
     /// Returns whether the member still reads the partition under which it has received this token.
@@ -460,11 +445,7 @@ impl Group {
             }
             Step::Committing(operations, positions) => {
                 for position in positions.iter().filter(|_| done.is_met) {
-                    let number = position.partition().number;
-                    // The application may have finished further records meanwhile, if it has cancelled its call.
-                    self.finished
-                        .extract_if(number..=number, |_, it| it.offset() <= position.offset())
-                        .for_each(drop);
+                    self.finished.remove(&position.partition().number);
                     self.deliveries.drop_before(position);
                 }
                 done.outcomes.truncate(if done.is_met { operations } else { 0 });

@@ -239,7 +239,7 @@ mod tests {
         let write = |active_disguise: &dyn Disguise, bytes: &[u8]| active_disguise.records(bytes);
         is_kept("records", &packed("a value"), &packed("a valve"), write);
         is_kept("damaged records", &packed("a value")[1..], b"", write);
-        let lies = [&[u8::MAX; 4][..], &[1; 20]].concat();
+        let lies = [&[u8::MAX - 1; 4][..], &[1; 20]].concat();
         let lies = [&records::checksum(&lies).to_le_bytes()[..], &lies].concat();
         is_kept("records that lie about a length", &lies, b"", write);
         let disguise = Hashes::new(KEY).records(&lies);

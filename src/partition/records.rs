@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn invalid_lengths_are_rejected_despite_valid_checksum() {
         let mut body = vec![0; 8];
-        body.extend_from_slice(&u32::MAX.to_le_bytes());
+        body.extend_from_slice(&(u32::MAX - 1).to_le_bytes());
         body.extend_from_slice(&[1; 20]);
         let checksum = xxhash_rust::xxh3::xxh3_64(&body[8..]);
         body[..8].copy_from_slice(&checksum.to_le_bytes());

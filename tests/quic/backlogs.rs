@@ -57,6 +57,11 @@ async fn member_commits_in_parts_and_starts_at_a_supplied_position() {
     let lookup = move |_, _| std::future::ready(Ok::<_, Infallible>(Some(stored.clone())));
     let mut member = join(&partitions, GroupOptions::default().with_positions(lookup)).await;
     assert_eq!(next(&mut member).await, [8, 9]);
+    member.finish_before(Offset::new(9));
+    let again = member.next().await.expect("the rest");
+    member.finish_before(again.records[0].offset);
+    member.close().await.expect("it leaves");
+    assert_eq!(committed().await, Some(9));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

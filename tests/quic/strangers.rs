@@ -149,7 +149,7 @@ async fn peer_with_this_nodes_identity_or_client_acting_as_a_node_is_rejected() 
 }
 
 #[tokio::test]
-async fn peer_that_opens_ten_thousand_streams_gets_four_at_a_time() {
+async fn peer_that_opens_ten_thousand_streams_gets_six_at_a_time() {
     let cluster = Cluster::start(ConnectionLimits::default()).await;
     let connection = cluster.stranger(Caller::Client).connect(cluster.address()).await.expect("a handshake");
     let mut open = Vec::new();
@@ -158,9 +158,9 @@ async fn peer_that_opens_ten_thousand_streams_gets_four_at_a_time() {
         // The other side learns of a stream only when something is written to it.
         send.write_all(&[1]).await.expect("written");
         open.push((send, receive));
-        assert!(open.len() <= 4, "no more are open at a time");
+        assert!(open.len() <= 6, "no more are open at a time");
     }
-    assert_eq!(open.len(), 4);
+    assert_eq!(open.len(), 6);
     let mut waiting = JoinSet::new();
     for _ in 0..10_000 {
         let connection = connection.clone();

@@ -42,8 +42,8 @@ use crate::runtime::panics::caught;
 pub const CORNERS: u64 = 36;
 /// Bytes of the records that a producer has in flight.
 const IN_FLIGHT_BYTES: u64 = 24 * 1024 * 1024;
-/// More bytes than a node receives to start, without records.
-const START_BYTES: u64 = 64 * 1024;
+/// Part of a catch-up, as a divisor, after which its time counts. A node receives fewer bytes to connect and register.
+const START_SHARE: u32 = 50;
 /// Time limit for a write to the key-value store.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -166,11 +166,11 @@ async fn run(case: Case, seed: Seed) -> Measured {
     client.put("key", "value").await.expect("an idle cluster takes a write");
     let term = cluster.term().await;
     let to_far = case.transfer != Transfer::Produce;
-    let before = cluster.wire.sent(to_far);
+    let (before, mut ideal) = (cluster.wire.sent(to_far), case.ideal());
     if case.transfer == Transfer::CatchUp {
         cluster.start_node(FAR_NODE).await;
-        // The time counts from the first records on, after the node has connected and registered.
-        while cluster.wire.sent(to_far) < before + START_BYTES {
+        ideal -= ideal / START_SHARE;
+        while cluster.wire.sent(to_far) < before + case.payload() / u64::from(START_SHARE) {
             sleep(Duration::from_millis(1)).await;
         }
     }
@@ -192,7 +192,7 @@ async fn run(case: Case, seed: Seed) -> Measured {
     }
     let (took, sent) = (began.elapsed(), cluster.wire.sent(to_far) - before);
     assert_eq!(cluster.term().await, term, "Raft has held an election");
-    let used = u64::try_from(case.ideal().as_micros() * 100 / took.as_micros()).unwrap_or(u64::MAX);
+    let used = u64::try_from(ideal.as_micros() * 100 / took.as_micros()).unwrap_or(u64::MAX);
     Measured { used, sent: (sent * 100).div_ceil(case.payload()), slowest_write }
 }
 

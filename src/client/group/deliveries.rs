@@ -2,10 +2,20 @@
 
 use std::collections::VecDeque;
 
-use super::GroupRecords;
 use crate::client::position::RecordPosition;
 use crate::client::reader::Consumed;
 use crate::id::{LogIndex, Offset};
+
+/// A batch of consecutive records from one partition, as a group member receives it.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct GroupRecords {
+    /// The records, in offset order.
+    pub records: Vec<Consumed>,
+    /// The partition of the records, and the position after the last one.
+    pub position: RecordPosition,
+    /// The fencing token of this owner. Each later owner of the partition has a higher one.
+    pub token: LogIndex,
+}
 
 /// Records that were read and are not processed yet.
 #[derive(Clone, Debug, Default)]
@@ -45,19 +55,18 @@ impl Deliveries {
         self.ready.push_back(Run { records: records.into(), position, token, blocks_reader: true });
     }
 
-    /// Returns up to `most` records, and whether their reader may continue. The rest of a partly finished piece comes first,
-    /// if its partition `is_wanted`.
-    pub(super) fn take(
-        &mut self,
-        most: usize,
-        is_wanted: impl Fn(u32) -> bool,
-    ) -> Option<(GroupRecords, bool)> {
+    /// Queues the rest of a partly finished piece before all other records, if its partition `is_wanted`.
+    pub(super) fn put_back(&mut self, is_wanted: impl Fn(u32) -> bool) {
         if let Some(rest) = self.in_work.take_if(|_| self.is_partial)
             && !rest.records.is_empty()
             && is_wanted(rest.number())
         {
             self.ready.push_front(rest);
         }
+    }
+
+    /// Returns up to `most` records, and whether their reader may continue.
+    pub(super) fn take(&mut self, most: usize) -> Option<(GroupRecords, bool)> {
         let mut run = self.ready.pop_front_if(|_| self.in_work.is_none())?;
         let records: Vec<Consumed> = run.records.drain(..run.records.len().min(most.max(1))).collect();
         let (position, token) = (run.start(), run.token);
@@ -83,10 +92,6 @@ impl Deliveries {
         self.in_work.as_ref().filter(|run| !self.is_partial || !run.records.is_empty()).map(Run::number)
     }
 
-    pub(super) fn is_partial(&self) -> bool {
-        self.is_partial && self.in_work.is_some()
-    }
-
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -98,14 +103,13 @@ impl Deliveries {
         Some(run.position.before(offset.max(run.start().offset())))
     }
 
-    /// Drops the taken records before a position. Returns whether there were any.
+    /// Drops the records before a position that were taken, even if they were put back. Returns whether there were any.
     pub(super) fn drop_before(&mut self, position: &RecordPosition) -> bool {
-        let Some(run) = self.in_work.as_mut().filter(|run| run.number() == position.partition().number)
-        else {
-            return false;
-        };
+        let run = self.in_work.as_mut().or(self.ready.front_mut().filter(|run| !run.blocks_reader));
+        let Some(run) = run.filter(|run| run.number() == position.partition().number) else { return false };
         let count = run.records.partition_point(|record| record.offset < position.offset());
         run.records.drain(..count);
+        self.ready.pop_front_if(|run| run.records.is_empty());
         count > 0
     }
 

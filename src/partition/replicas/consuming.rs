@@ -3,14 +3,13 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use super::hosted::Hosted;
+use super::hosted::{Consumer, Hosted, Reader, Wanted};
 use super::io::{Answer, Consume, PartitionRequestError, offset_error};
-use super::reading::{Found, Reader};
+use super::reading::Found;
 use super::tail::length;
 use super::{Due as _, Replicas};
-use crate::id::{Offset, PartitionId, ReadId, RequestId};
+use crate::id::{Offset, PartitionId, RequestId};
 use crate::partition::replica::io::{Batch, OffsetError};
 use crate::time::{Instant, WallSeconds};
 
@@ -19,32 +18,6 @@ const WAIT_MIN: Duration = Duration::from_millis(1);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// Factor by which more reads may wait in exchanges than as requests of their own. They take far less memory.
 const QUESTIONS_PER_REQUEST: usize = 32;
-
-/// A consumer that waits.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Consumer {
-    pub(super) consume: Consume,
-    pub(super) wants: Wanted,
-    until: Instant,
-    pub(super) reading: Option<ReadId>,
-    /// Whether it waits for a grant of its session.
-    is_queued: bool,
-    /// High watermark at the last disk read for this consumer.
-    read_to: Option<Offset>,
-}
-
-/// What a consumer waits for.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum Wanted {
-    /// The batches that end at or before an offset, or any.
-    Records(Option<Offset>),
-    /// The leader epoch of a record.
-    Epoch,
-    /// The start of the batch with a record, so that the batches before it can be deleted.
-    Boundary,
-    /// That the log starts at an offset on all in-sync replicas.
-    Deletion(Offset),
-}
 
 impl Replicas {
     /// Lets a consumer wait, unless its request cannot succeed.

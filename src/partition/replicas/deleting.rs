@@ -6,7 +6,7 @@
 use core::time::Duration;
 
 use super::Replicas;
-use super::consuming::Wanted;
+use super::hosted::Wanted;
 use super::io::{Consume, PartitionRequestError, offset_error};
 use crate::id::{Offset, PartitionId, RequestId};
 use crate::time::Instant;

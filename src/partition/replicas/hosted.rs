@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::consuming::Consumer;
+use super::io::Consume;
+use super::mailboxes::Asked as Origin;
 use super::tail::{Tail, Tails};
-use crate::id::{NodeId, Offset, ReadId, RequestId};
+use crate::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
 use crate::partition::replica::io::Fetch;
 use crate::partition::replica::producers::Producers;
 use crate::partition::replica::{Mark, Replica};
@@ -71,7 +72,9 @@ impl Hosted {
             fetch,
             is_fresh: before.is_some_and(|before| before.fetch == fetch),
             is_queued: before.is_some_and(|before| before.is_queued),
-            reading: before.filter(|before| before.fetch.at == fetch.at).and_then(|before| before.reading),
+            reading: before
+                .filter(|before| Fetch { knows: fetch.knows, ..before.fetch } == fetch)
+                .and_then(|before| before.reading),
         };
         self.parked.insert(follower, parked);
     }
@@ -148,4 +151,48 @@ impl Parked {
     pub(super) fn new(fetch: Fetch) -> Parked {
         Parked { fetch, is_fresh: false, is_queued: false, reading: None }
     }
+}
+
+/// A consumer that waits.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Consumer {
+    pub(super) consume: Consume,
+    pub(super) wants: Wanted,
+    pub(super) until: Instant,
+    pub(super) reading: Option<ReadId>,
+    /// Whether it waits for a grant of its session.
+    pub(super) is_queued: bool,
+    /// High watermark at the last disk read for this consumer.
+    pub(super) read_to: Option<Offset>,
+}
+
+/// What a consumer waits for.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Wanted {
+    /// The batches that end at or before an offset, or any.
+    Records(Option<Offset>),
+    /// The leader epoch of a record.
+    Epoch,
+    /// The start of the batch with a record, so that the batches before it can be deleted.
+    Boundary,
+    /// That the log starts at an offset on all in-sync replicas.
+    Deletion(Offset),
+}
+
+/// A disk read in progress: its reader, and the state of the log when it began.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Reading {
+    pub(super) partition: PartitionId,
+    pub(super) life: u64,
+    pub(super) truncations: u64,
+    pub(super) reader: Reader,
+    /// Bytes that it takes from the window of its follower, or from the grant of its exchange.
+    pub(super) reserved: usize,
+    pub(super) asked: Option<Origin>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Reader {
+    Follower(NodeId),
+    Consumer(RequestId),
 }

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::Due as _;
 use super::exchange::{Exchange, MailboxId, Question, bytes_of, questions_max};
 use super::io::{Answer, PartitionRequestError};
 use crate::effort;
@@ -117,7 +116,11 @@ impl Mailboxes {
         let count = exchange.questions.len();
         let has_room = match self.of.get(&exchange.session) {
             Some(mailbox) => count == 0 || mailbox.open + mailbox.ready.len() + count <= OPEN_MAX,
-            None => self.of.len() < most,
+            // Sessions of consumers cannot take the room of producers.
+            None if exchange.questions.iter().any(|(_, it)| it.question.produce().is_some()) => {
+                self.make_room(most.saturating_mul(2))
+            }
+            None => self.make_room(most),
         };
         if !has_room || count > questions_max() {
             return false;
@@ -130,6 +133,16 @@ impl Mailboxes {
         self.of.entry(exchange.session).or_insert_with(new).polls.push_back(poll);
         self.changed.insert(exchange.session);
         true
+    }
+
+    /// Drops an empty mailbox if there are `most`. Returns whether there is room for another one.
+    fn make_room(&mut self, most: usize) -> bool {
+        if self.of.len() < most {
+            return true;
+        }
+        let is_empty = |it: &Mailbox| it.polls.is_empty() && it.ready.is_empty() && it.open == 0;
+        let is_idle = self.timers.last().and_then(|(_, session)| self.of.get(session)).is_some_and(is_empty);
+        is_idle && self.timers.pop_last().and_then(|(_, session)| self.of.remove(&session)).is_some()
     }
 
     /// Notes a question of an admitted exchange, and returns the ID under which it is to be answered.
@@ -237,7 +250,9 @@ impl Mailboxes {
 
     /// Ends the exchanges that have waited long enough, and drops the mailboxes without any.
     pub(super) fn handle_timeout(&mut self, now: Instant) {
-        while let Some((_, session)) = self.timers.pop_first_if_due(now) {
+        while self.deadline().is_some_and(|at| at <= now)
+            && let Some((_, session)) = self.timers.pop_first()
+        {
             if self.of.get(&session).is_some_and(|mailbox| mailbox.polls.is_empty()) {
                 self.of.remove(&session);
             } else {

@@ -84,10 +84,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use self::exchange::Exchanged;
-use self::hosted::Hosted;
+use self::hosted::{Hosted, Reading};
 use self::io::{Message, Output, PartitionRequestError};
 use self::mailboxes::Mailboxes;
-use self::reading::Reading;
 use self::tail::Tails;
 use self::upstreams::Upstreams;
 use self::wall::WallClock;

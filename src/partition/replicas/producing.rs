@@ -4,8 +4,8 @@ use core::cmp::Ordering;
 use core::time::Duration;
 
 use super::Replicas;
-use super::consuming::Wanted;
 use super::exchange::{Addressed, Exchange, Question};
+use super::hosted::Wanted;
 use super::io::{Answer, PartitionRequest, PartitionRequestError, Produce};
 use crate::id::{LeaderEpoch, Offset, PartitionId, RequestId};
 use crate::partition::records;

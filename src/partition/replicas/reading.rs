@@ -2,13 +2,10 @@
 
 use core::ops::Range;
 
-use serde::{Deserialize, Serialize};
-
 use super::Replicas;
-use super::hosted::Hosted;
+use super::hosted::{Hosted, Reader, Reading};
 use super::io::Output;
-use super::mailboxes::Asked;
-use crate::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
+use crate::id::{Offset, PartitionId, ReadId};
 use crate::knobs::Knob;
 use crate::partition::log::Read;
 use crate::partition::records::RecordsError;
@@ -21,24 +18,6 @@ const READS_MAX: usize = 32;
 pub(super) enum Found {
     InMemory(Vec<Batch>),
     OnDisk(Read),
-}
-
-/// A disk read in progress: its reader, and the state of the log when it began.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct Reading {
-    partition: PartitionId,
-    life: u64,
-    truncations: u64,
-    reader: Reader,
-    /// Bytes that it takes from the window of its follower, or from the grant of its exchange.
-    reserved: usize,
-    asked: Option<Asked>,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum Reader {
-    Follower(NodeId),
-    Consumer(RequestId),
 }
 
 impl Hosted {

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::Replicas;
-use super::hosted::Parked;
+use super::hosted::{Parked, Reader};
 use super::io::{Delivery, Message, Output};
-use super::reading::{Found, Reader};
+use super::reading::Found;
 use super::tail::length;
 use super::window::{Flight, PROBE};
 use crate::id::{NodeId, PartitionId};

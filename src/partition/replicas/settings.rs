@@ -29,7 +29,7 @@ pub struct Settings {
     pub unwritten_bytes_max: usize,
     /// Maximum number of pending produce requests. Above this limit, requests fail with `Busy`.
     ///
-    /// The same limit applies separately to the sessions of clients, and to the consume requests that are sent alone. Sessions
+    /// The same limit applies separately to the sessions of consumers and of producers, and to the consume requests that are sent alone. Sessions
     /// may have 32 times as many reads waiting in total.
     pub waiting_max: usize,
     /// Retry window of producers. Retention keeps each batch at least this long, so that retries are deduplicated.

@@ -333,11 +333,12 @@ impl GroupConsumer {
     }
 
     async fn receive(&mut self, stops_at_end: bool) -> Result<Option<GroupRecords>, GroupFailure> {
-        let is_partial = self.shared.state().member.as_ref().is_some_and(|(group, _)| group.is_partial());
-        if !is_partial {
-            self.finish();
+        if let Some((group, _)) = &mut self.shared.state().member {
+            let had_work = group.has_work();
+            group.put_back();
+            self.unfinished.take_if(|_| had_work && !group.has_work());
         }
-        (self.has_records, self.unfinished) = (false, None);
+        self.finish();
         let _polling = Polling::begin(&self.shared);
         self.shared.wakes_task.notify_one();
         let next = self.shared.wait_for(|state| {
@@ -345,12 +346,7 @@ impl GroupConsumer {
                 return Some(Err(failure));
             }
             let group = state.group()?;
-            let had_work = group.has_work();
             let records = group.take_at_most(self.shared.options.records_max);
-            if had_work && !group.has_work() {
-                // A revoked partition can be handed over now.
-                self.shared.wakes_task.notify_one();
-            }
             if records.is_none() && !(stops_at_end && group.is_at_end()) {
                 return None;
             }

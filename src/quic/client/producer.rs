@@ -9,34 +9,36 @@
 //! The records of a partition are written in the order in which they were sent. Records that arrive while a batch is in flight
 //! form the next one. Batches leave [together](super::rounds), in one request for each node.
 //!
-//! With [`Acks::All`], a batch carries a producer ID and a sequence number. The producer retries it at the current
+//! With [`Acks::All`](crate::proto::partition::replica::io::Acks::All), a batch carries a producer ID and a sequence number. The producer retries it at the current
 //! leader until it is acknowledged, and the leader drops duplicates. If the deadline passes first, the producer reports
 //! an unknown outcome. It then continues under a new producer ID, because the old batch may still arrive.
 //!
 //! Each record has its own deadline, and either its sender or the writer of its partition [claims](Claim) it. A record
 //! that the writer has not claimed before the deadline is never written.
 
+mod queued;
+mod settings;
 mod writer;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument as _;
 
+use self::queued::{Claim, Content, Queued};
 use self::writer::Writer;
 use super::leader_request::Target;
 use super::rounds::Rounds;
 use crate::client::ClientError;
-use crate::id::{Offset, PartitionId};
 use crate::partition::records::{OpaqueBatch, Record};
-use crate::partition::replica::io::Acks;
-use crate::partition::replicas::io::PartitionRequestError;
 use crate::quic::{PartitionError, PartitionManager, RouteBy};
 use crate::rng::{Seed, Stream};
+
+pub use self::queued::{ProduceFailure, Written};
+pub use self::settings::ProducerSettings;
 
 /// Maximum number of records that wait for one partition. Beyond it, senders wait.
 const QUEUED_MAX: usize = 16 * 1024;
@@ -47,76 +49,15 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// Maximum of [`ProducerSettings::patience`]. A longer one would overflow a deadline.
 const PATIENCE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// The configuration of a [`Producer`].
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[doc(alias = "ProducerConfig")]
-pub struct ProducerSettings {
-    /// When a record is acknowledged. Defaults to [`Acks::All`], the only setting that makes the producer idempotent.
-    pub acks: Acks,
-    /// The timeout for writing a record, including retries. Defaults to 30 s.
-    ///
-    /// It is capped at 60 s, because a leader cannot detect a duplicate of a record that retention has deleted.
-    pub timeout: Duration,
-    /// Extra time beyond `timeout` for a record that has certainly not been written yet. Defaults to zero.
-    ///
-    /// Use it to wait through longer outages, such as a partition without a leader.
-    pub patience: Duration,
-    /// The maximum size of a batch, in bytes. A larger record is sent alone. Defaults to 256 KiB.
-    pub batch_bytes: usize,
-    /// The maximum number of records in a batch. Defaults to 10,000.
-    pub batch_records: usize,
-}
-
-impl Default for ProducerSettings {
-    fn default() -> ProducerSettings {
-        let timeout = Duration::from_secs(30);
-        let (patience, batch_bytes, batch_records) = (Duration::ZERO, 256 * 1024, 10_000);
-        ProducerSettings { acks: Acks::All, timeout, patience, batch_bytes, batch_records }
-    }
-}
-
-/// The partition and offset of a record that a [`Producer`] has written.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-#[doc(alias = "RecordMetadata")]
-pub struct Written {
-    /// The partition of the record.
-    pub partition: PartitionId,
-    /// The offset of the record, or `None` with [`Acks::None`].
-    pub offset: Option<Offset>,
-}
-
-/// The reason why a record was not acknowledged.
-#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
-#[non_exhaustive]
-#[doc(alias = "ProduceError")]
-pub enum ProduceFailure {
-    /// The topic or partition does not exist, or the cluster does not allow the request. The record was not written.
-    #[error(transparent)]
-    Partition(#[from] PartitionError),
-    /// The leader rejected the record. It was not written.
-    #[error(transparent)]
-    Refused(#[from] PartitionRequestError),
-    /// No leader accepted the record before the timeout. It was not written and never will be, so it is safe to retry.
-    #[error("no leader wrote the record in time; last reason: {0}")]
-    #[doc(alias = "Timeout")]
-    TooLate(String),
-    /// The record may or may not have been written. Sending it again can create a duplicate.
-    #[error("it is unknown whether the record was written: {0}")]
-    Unknown(String),
-    /// The producer's background task has stopped. The record may or may not have been written.
-    #[error("the producer has stopped")]
-    Ended,
-}
-
 /// Writes records to a topic.
 ///
 /// [`send`](Self::send) selects the partition by the record's key, and returns when the record is acknowledged. The
-/// producer finds the leader of each partition, and retries through a failover. With the default [`Acks::All`], it is
+/// producer finds the leader of each partition, and retries through a failover. With the default [`Acks::All`](crate::proto::partition::replica::io::Acks::All), it is
 /// idempotent: its retries never create duplicates.
 ///
 /// # Batching and ordering
 ///
-/// The records that arrive while a batch is in flight form the next one. With [`Acks::All`], full batches are pipelined. For
+/// The records that arrive while a batch is in flight form the next one. With [`Acks::All`](crate::proto::partition::replica::io::Acks::All), full batches are pipelined. For
 /// high throughput, keep many calls of `send` in flight, for example from several tasks that share the producer in an
 /// `Arc`. Records are written to a partition in the order in which they were queued, but concurrent calls can be queued
 /// in any order. When 16,384 records are queued for one partition, further calls wait.
@@ -156,33 +97,6 @@ struct Queues {
     names: Stream,
     /// Partition of the last record without a key.
     turn: u32,
-}
-
-/// A record or an opaque batch that waits to be written.
-struct Queued {
-    content: Content,
-    deadline: Instant,
-    claim: Claim,
-    caller: Caller,
-}
-
-enum Content {
-    Record(Record),
-    Batch(OpaqueBatch),
-}
-
-/// The call that waits for the result.
-type Caller = oneshot::Sender<Result<Written, ProduceFailure>>;
-
-/// Claim on a record: either the writer puts it into a batch, or its sender times out.
-#[derive(Clone, Default)]
-struct Claim(Arc<AtomicBool>);
-
-impl Claim {
-    /// Returns whether this was the first claim.
-    fn take(&self) -> bool {
-        !self.0.swap(true, Ordering::AcqRel)
-    }
 }
 
 impl Producer {

@@ -3,7 +3,7 @@
 //! * Packets that were sent before the peer first answered do not count as congestion. A node dials its peers while they are
 //!   down, so each restart would otherwise end slow start, and a long link would then need many seconds to fill.
 //! * CUBIC reduces its window by 30% per round trip, however much was lost. After the large initial window on a slow link, that
-//!   takes many lossy round trips. Here, the window falls until it has shrunk by about the lost bytes.
+//!   takes many lossy round trips. Here, a window of that size falls until it has shrunk by about the lost bytes.
 
 use core::any::Any;
 use core::time::Duration;
@@ -53,7 +53,7 @@ impl Controller for Corrected {
         self.recovery = Some((began, arrived));
         self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
         // CUBIC reacts only to a packet that was sent after its last reduction.
-        if arrived < self.cubic.window() * 7 / 10 {
+        if self.cubic.window() <= INITIAL_WINDOW_BYTES && arrived < self.cubic.window() * 7 / 10 {
             self.cubic.on_congestion_event(now, now + Duration::from_nanos(1), false, 0);
         }
     }

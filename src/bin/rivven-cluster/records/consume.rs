@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rivven_cluster::client::{Discontinuity, RecordPosition};
+use rivven_cluster::client::{Discontinuity, GroupPositions, RecordPosition};
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::quic::{ConsumeFailure, Consumed, Consumer, PartitionManager, RouteBy, StartAt};
 use tokio::sync::mpsc;
@@ -114,6 +114,16 @@ async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManage
     if file.is_empty() {
         check_start(&partitions, topic, &Vec::from_iter(numbers.clone()), options.from).await?;
     }
+    if file.is_empty()
+        && options.position.is_some()
+        && options.count.is_some()
+        && options.from != StartAt::Earliest
+    {
+        // The run may end before it has read each partition, and the next one would take the others for new ones.
+        for number in numbers.clone() {
+            file.note(find_start(&partitions, topic, number, options.from).await?);
+        }
+    }
     let (sender, mut receiver) = mpsc::channel(64);
     let reader = |number: u32, from: StartAt, file: &PositionFile| {
         let id = partitions.with_metadata(|metadata| {
@@ -175,6 +185,18 @@ async fn print(
             None => file.write()?,
         }
     }
+}
+
+/// Returns the position at `from`, or at the end of a partition that is shorter.
+async fn find_start(
+    partitions: &Arc<PartitionManager>,
+    topic: &str,
+    number: u32,
+    from: StartAt,
+) -> Result<RecordPosition, Failure> {
+    let end = Consumer::new(partitions.clone(), topic, number, from).offsets().await?.high_watermark;
+    let from = if matches!(from, StartAt::Offset(offset) if end < offset) { StartAt::Latest } else { from };
+    Ok(GroupPositions::new(partitions.clone(), "", topic).find(number, from).await?)
 }
 
 /// Rejects an offset beyond the end of all partitions. Accepts any while the cluster does not answer.

@@ -68,6 +68,18 @@ fn records_are_read_only_within_the_grant_and_a_batch_belongs_to_the_range_of_it
 }
 
 #[test]
+fn idle_sessions_make_room_for_new_ones() {
+    let mut world = World::new(1, Settings { waiting_max: 2, ..Settings::default() });
+    let leader = &mut world.hosts.get_mut(&id(1)).unwrap().replicas;
+    leader.note_cluster(Some(ClusterId::new(1)));
+    for session in 0..10 {
+        let exchange = Exchange { session, bytes: 1, wait: Duration::ZERO, questions: Vec::new() };
+        assert!(leader.handle_exchange(world.now, RequestId::new(session), exchange));
+        leader.settle(world.now);
+    }
+}
+
+#[test]
 fn pipelined_batch_needs_the_one_before_it() {
     let mut world = World::with_batches();
     let first = produce(&["c"], Some((1, 0)));

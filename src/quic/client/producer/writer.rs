@@ -16,7 +16,8 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::{Caller, Content, ProduceFailure, ProducerSettings, Queued, Written};
+use super::queued::{Caller, Content, ProduceFailure, Queued, Written};
+use super::settings::ProducerSettings;
 use crate::client::{Stamps, Unanswered};
 use crate::flow::Window;
 use crate::id::{Offset, ProducerId};

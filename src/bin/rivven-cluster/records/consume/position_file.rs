@@ -114,6 +114,8 @@ fn writable_target(path: &Path) -> io::Result<PathBuf> {
 fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let beside = path.with_added_extension("new");
     let mut file = File::create(&beside)?;
+    // Some file systems have no permissions.
+    let _ = std::fs::metadata(path).and_then(|old| file.set_permissions(old.permissions()));
     let replaced =
         file.write_all(content).and_then(|()| file.sync_data()).and_then(|()| std::fs::rename(&beside, path));
     replaced.inspect_err(|_| drop(std::fs::remove_file(&beside)))

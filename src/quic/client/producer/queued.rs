@@ -1,0 +1,72 @@
+//! A record on its way from its sender to the writer of its partition, and its result.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::client::PartitionError;
+use crate::id::{Offset, PartitionId};
+use crate::partition::records::{OpaqueBatch, Record};
+use crate::partition::replicas::io::PartitionRequestError;
+
+/// The partition and offset of a record that a [`Producer`](crate::Producer) has written.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[doc(alias = "RecordMetadata")]
+pub struct Written {
+    /// The partition of the record.
+    pub partition: PartitionId,
+    /// The offset of the record, or `None` with [`Acks::None`](crate::proto::partition::replica::io::Acks::None).
+    pub offset: Option<Offset>,
+}
+
+/// The reason why a record was not acknowledged.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+#[doc(alias = "ProduceError")]
+pub enum ProduceFailure {
+    /// The topic or partition does not exist, or the cluster does not allow the request. The record was not written.
+    #[error(transparent)]
+    Partition(#[from] PartitionError),
+    /// The leader rejected the record. It was not written.
+    #[error(transparent)]
+    Refused(#[from] PartitionRequestError),
+    /// No leader accepted the record before the timeout. It was not written and never will be, so it is safe to retry.
+    #[error("no leader wrote the record in time; last reason: {0}")]
+    #[doc(alias = "Timeout")]
+    TooLate(String),
+    /// The record may or may not have been written. Sending it again can create a duplicate.
+    #[error("it is unknown whether the record was written: {0}")]
+    Unknown(String),
+    /// The producer's background task has stopped. The record may or may not have been written.
+    #[error("the producer has stopped")]
+    Ended,
+}
+
+/// A record or an opaque batch that waits to be written.
+pub(super) struct Queued {
+    pub(super) content: Content,
+    pub(super) deadline: Instant,
+    pub(super) claim: Claim,
+    pub(super) caller: Caller,
+}
+
+pub(super) enum Content {
+    Record(Record),
+    Batch(OpaqueBatch),
+}
+
+/// The call that waits for the result.
+pub(super) type Caller = oneshot::Sender<Result<Written, ProduceFailure>>;
+
+/// Claim on a record: either the writer puts it into a batch, or its sender times out.
+#[derive(Clone, Default)]
+pub(super) struct Claim(Arc<AtomicBool>);
+
+impl Claim {
+    /// Returns whether this was the first claim.
+    pub(super) fn take(&self) -> bool {
+        !self.0.swap(true, Ordering::AcqRel)
+    }
+}
