@@ -72,7 +72,7 @@ pub struct RecordLimits {
 }
 
 /// The lowest and the highest value that a run gives to each knob.
-const KNOBS: [(Knob, u64, u64); 24] = [
+const KNOBS: [(Knob, u64, u64); 22] = [
     (Knob::HistoryChanges, 2, 40),
     (Knob::ChangeGroups, 2, 8),
     (Knob::ScanKeys, 1, 4),
@@ -95,9 +95,10 @@ const KNOBS: [(Knob, u64, u64); 24] = [
     (Knob::DiskReads, 1, 2),
     (Knob::IndexBytes, 1, 2000),
     (Knob::GroupPositions, 1, 3),
-    (Knob::WindowBytes, 2000, 20_000),
-    (Knob::ExchangeQuestions, 2, 6),
 ];
+/// The same for the knobs that only runs with partitions draw.
+const RECORD_KNOBS: [(Knob, u64, u64); 2] =
+    [(Knob::WindowBytes, 2000, 20_000), (Knob::ExchangeQuestions, 2, 6)];
 
 impl Shape {
     /// Draws the application, the speed of hosts and links, and a period of rest.
@@ -140,7 +141,7 @@ impl Shape {
         let is_low = |(knob, least, _): &(Knob, u64, u64)| {
             self.knobs.get(knob).is_some_and(|value| u64::from(value.get()) < *least)
         };
-        KNOBS.into_iter().find(is_low).map(|(knob, least, _)| (knob, least))
+        KNOBS.into_iter().chain(RECORD_KNOBS).find(is_low).map(|(knob, least, _)| (knob, least))
     }
 
     /// Lowers a random subset of the limits, in two of three runs.
@@ -169,6 +170,11 @@ impl Shape {
         }
         if stream.chance(share, 20) {
             self.retained_bytes = 2000;
+        }
+        for (knob, least, most) in RECORD_KNOBS {
+            if self.beat_interval > 0 && stream.chance(share, 10) {
+                self.set_knob(knob, stream.between(least, most + 1));
+            }
         }
     }
 
