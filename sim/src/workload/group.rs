@@ -49,7 +49,9 @@ enum Guarantee {
 
 /// A database beside the cluster, which no restore rolls back: the highest token and the position of each partition.
 #[derive(Clone, Default)]
-struct Database(Arc<Mutex<BTreeMap<u32, (LogIndex, Option<RecordPosition>)>>>);
+struct Database(Arc<Mutex<BTreeMap<u32, Row>>>);
+
+type Row = (LogIndex, Option<RecordPosition>);
 
 impl Database {
     /// Stores a token, and a position if there is one. Returns the stored position, or fails for a former owner.

@@ -28,8 +28,11 @@ pub(super) struct Exchanges {
     client: Client,
     /// The runtime of the manager. That of a caller may end before it.
     runtime: Handle,
-    links: Mutex<BTreeMap<(Direction, PeerName), (Arc<Link>, AbortHandle)>>,
+    links: Mutex<BTreeMap<(Direction, PeerName), Running>>,
 }
+
+/// A channel with its task.
+type Running = (Arc<Link>, AbortHandle);
 
 /// A channel, and the callers that wait for it.
 pub(super) struct Link {

@@ -11,6 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::Failure;
 
+/// Errors of a file that can still be written in place, such as a bind mount.
+const IRREPLACEABLE: [ErrorKind; 4] = [
+    ErrorKind::ResourceBusy,
+    ErrorKind::PermissionDenied,
+    ErrorKind::ReadOnlyFilesystem,
+    ErrorKind::CrossesDevices,
+];
+
 /// Position up to which a topic was printed.
 #[derive(Default, Deserialize, Serialize)]
 pub struct PositionFile {
@@ -84,13 +92,10 @@ impl PositionFile {
         let written = match std::fs::metadata(path) {
             // A device such as `/dev/null` must stay what it is.
             Ok(found) if !found.is_file() => Ok(()),
-            _ => replace(path, &json).or_else(|error| match error.kind() {
-                ErrorKind::ResourceBusy
-                | ErrorKind::PermissionDenied
-                | ErrorKind::ReadOnlyFilesystem
-                | ErrorKind::CrossesDevices => overwrite(path, json),
-                _ => Err(error),
-            }),
+            _ => match replace(path, &json) {
+                Err(error) if IRREPLACEABLE.contains(&error.kind()) => overwrite(path, json),
+                replaced => replaced,
+            },
         };
         written.map_err(|error| Failure(format!("{}: {error}", path.display())))
     }
