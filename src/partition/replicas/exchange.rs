@@ -13,7 +13,7 @@
 //! depend on the number of idle partitions, and a slow partition does not delay the others.
 //!
 //! Each exchange grants a number of bytes for answers. The node reads records only within that grant, so the client's
-//! [window](crate::flow) bounds both the link's queue and the node's memory.
+//! window bounds both the link's queue and the node's memory.
 //!
 //! A session needs no setup. The node creates its mailbox on demand, and drops it after some time without an exchange. Each reply
 //! identifies the mailbox, so the client notices when its questions are gone.
