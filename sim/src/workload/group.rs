@@ -43,7 +43,7 @@ enum Guarantee {
     AtMostOnce,
     /// The member commits its result together with the position.
     ExactlyOnce,
-    /// The member stores its position with its results in a [`Database`], and supplies it when it gains a partition.
+    /// The member stores its position with its results in a database, and supplies it when it gains a partition.
     Elsewhere,
 }
 
