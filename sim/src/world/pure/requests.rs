@@ -64,7 +64,7 @@ impl Claims {
     /// Returns what a reply claims.
     fn of_reply(&mut self, id: RequestId, reply: &Reply) -> Vec<Told> {
         let Some(session) = self.sessions.remove(&id) else { return Vec::new() };
-        let told = |(tag, answer): (u64, Option<Answer>)| match (self.open.remove(&(session, tag))?, answer?)
+        let seen = |(tag, answer): (u64, Option<Answer>)| match (self.open.remove(&(session, tag))?, answer?)
         {
             ((partition, Claim::Has(stamp)), Answer::Produced { first }) => {
                 Some(Told::Acknowledged { partition, first: first?, stamp })
@@ -74,7 +74,7 @@ impl Claims {
             }
             (_, _) => None,
         };
-        answers(reply).into_iter().filter_map(told).collect()
+        answers(reply).into_iter().filter_map(seen).collect()
     }
 }
 

@@ -97,7 +97,7 @@ impl Writer {
         self.open.push_back(queued);
     }
 
-    /// Returns the bytes that a record takes in a batch. An opaque batch fills one.
+    /// Returns the encoded size of a record. An opaque batch counts as a full batch.
     fn length(&self, queued: &Queued) -> usize {
         match &queued.content {
             Content::Record(record) => records::length(record),
