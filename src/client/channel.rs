@@ -57,6 +57,8 @@ pub(crate) struct Channel {
     window: Window,
     /// Bytes of records in the last reply that had any.
     replied_bytes: usize,
+    /// Whether the last reply has used up its grant. The node then has more records, even if no question is urgent.
+    is_behind: bool,
     /// Shortest time that an exchange has taken.
     round_trip: Option<Duration>,
     polls_at: Instant,
@@ -75,6 +77,7 @@ struct Open {
 struct Call {
     session: u64,
     bytes: usize,
+    grant: usize,
     has_questions: bool,
     began: Instant,
 }
@@ -94,6 +97,7 @@ impl Channel {
             calls: BTreeMap::new(),
             window: Window::default(),
             replied_bytes: 0,
+            is_behind: false,
             round_trip: None,
             polls_at: Instant::ORIGIN,
             outcomes: VecDeque::new(),
@@ -145,7 +149,10 @@ impl Channel {
         let (calls, bytes) = current.fold((0, 0), |(calls, bytes), call| (calls + 1, bytes + call.bytes));
         let (has_room, wanted) = match self.direction {
             Direction::Write => (calls < WRITES_MAX && bytes < limit, 1),
-            Direction::Read => (calls < (limit / piece.max(self.replied_bytes)).max(2), self.urgent.max(1)),
+            Direction::Read => (
+                calls < (limit / piece.max(self.replied_bytes)).max(2),
+                if self.is_behind { self.open.len() } else { self.urgent.max(1) },
+            ),
         };
         let polls = !self.open.is_empty() && calls < wanted && self.polls_at <= now;
         if !has_room || (self.queued.is_empty() && !polls) {
@@ -170,7 +177,7 @@ impl Channel {
             questions.push(first.remove_entry());
         }
         let (session, has_questions) = (self.session, !questions.is_empty());
-        self.calls.insert(call, Call { session, bytes, has_questions, began: now });
+        self.calls.insert(call, Call { session, bytes, grant: piece, has_questions, began: now });
         let wait = if bytes > 0 { WRITE_WAIT } else { IDLE_WAIT };
         let exchange = Exchange { session, bytes: u32::try_from(piece).unwrap_or(u32::MAX), wait, questions };
         Some((call, Request::of_exchange(self.direction, &exchange)))
@@ -219,6 +226,7 @@ impl Channel {
         let bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
         self.window.acknowledge(now, call.bytes + bytes);
         self.replied_bytes = if bytes > 0 { bytes } else { self.replied_bytes };
+        self.is_behind = bytes >= call.grant;
         for (tag, answer) in answers {
             if self.close(tag) {
                 self.outcomes.push_back((tag, (Some(cluster), Ok(Reply::Told(answer)))));

@@ -2,10 +2,11 @@
 
 use super::*;
 use crate::id::{LeaderEpoch, Offset, PartitionId, TopicId};
-use crate::partition::replica::io::Acks;
+use crate::partition::replica::io::{Acks, Batch};
 use crate::partition::replicas::exchange::Question;
-use crate::partition::replicas::io::{Consume, PartitionRequest, Produce};
+use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, Produce};
 use crate::rng::Seed;
+use crate::time::WallSeconds;
 
 const NOW: Instant = Instant::ORIGIN;
 
@@ -48,6 +49,23 @@ fn idle_reads_of_5000_partitions_hold_one_exchange() {
         held.extend(sent(&mut channel));
     }
     assert_eq!((held.len(), channel.open.len(), channel.poll()), (1, 5000, None));
+}
+
+#[test]
+fn full_reply_opens_the_window_until_the_node_has_no_more_records() {
+    let mut channel = channel(Direction::Read, 64, &idle_read());
+    let first = sent(&mut channel);
+    assert_eq!(first.len(), 1);
+    let (epoch, records) = (LeaderEpoch::new(1), vec![0; channel.limit() / PIECES].into());
+    let batch =
+        Batch { first: Offset::default(), epoch, count: 1, stamp: None, time: WallSeconds::UNKNOWN, records };
+    let answers = vec![(1, Ok(Answer::Consumed { high_watermark: batch.end(), batches: vec![batch] }))];
+    let full = Exchanged { cluster: ClusterId::new(1), mailbox: (None, 1), answers };
+    channel.answered(NOW, first[0], Ok(Reply::of_exchanged(&full)));
+    let polls = sent(&mut channel);
+    assert_eq!(polls.len(), PIECES);
+    polls.into_iter().for_each(|number| channel.answered(NOW, number, Ok(empty(1))));
+    assert_eq!(sent(&mut channel).len(), 1);
 }
 
 #[test]

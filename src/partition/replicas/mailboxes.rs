@@ -86,7 +86,8 @@ impl Mailbox {
         let is_full = self.ready_bytes >= poll.bytes || self.ready.len() >= questions_max();
         let is_complete =
             !self.ready.is_empty() && poll.batches + self.reserved == 0 && self.queued.is_empty();
-        let wanted = self.urgent.clamp(self.open.min(1), 2 * flow::PIECES) + self.ready.len();
+        let due_soon = if self.reserved > 0 { self.open } else { self.urgent };
+        let wanted = due_soon.clamp(self.open.min(1), 2 * flow::PIECES) + self.ready.len();
         is_full || is_complete || self.polls.len() > wanted || self.polls.iter().any(|poll| poll.until <= now)
     }
 

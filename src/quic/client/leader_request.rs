@@ -51,6 +51,8 @@ pub(super) struct LeaderRequest {
     call: PartitionCall,
     route: Option<Route>,
     state: State,
+    /// Time at which the attempt next checks its leader. It outlasts a wait that is cancelled.
+    checks_at: Instant,
     has_failed: bool,
 }
 
@@ -69,8 +71,9 @@ impl LeaderRequest {
         (until, repeats_for): (time::Instant, Duration),
     ) -> LeaderRequest {
         let call = PartitionCall::new(&question.plain(), until, repeats_for);
-        let state = State::Pausing(Instant::now());
-        let mut request = LeaderRequest { question, id, call, route: None, state, has_failed: false };
+        let (state, checks_at) = (State::Pausing(Instant::now()), Instant::now());
+        let mut request =
+            LeaderRequest { question, id, call, route: None, state, checks_at, has_failed: false };
         request.attempt(target);
         request
     }
@@ -107,6 +110,7 @@ impl LeaderRequest {
                 };
                 self.state =
                     State::Waiting(target.partitions.exchanges().send(&route.address, addressed, is_alone));
+                self.checks_at = Instant::now() + CHECK_INTERVAL;
                 return self.route = Some(route);
             }
             Err(error) => error,
@@ -153,11 +157,11 @@ impl LeaderRequest {
                     continue;
                 }
             };
-            if let Ok(outcome) = timeout_at(deadline.min(Instant::now() + CHECK_INTERVAL), &mut *ticket).await
-            {
+            if let Ok(outcome) = timeout_at(deadline.min(self.checks_at), &mut *ticket).await {
                 self.answered(outcome);
                 continue;
             }
+            self.checks_at = Instant::now() + CHECK_INTERVAL;
             if let Some((patience, progressed)) = patience.zip(ticket.progressed()) {
                 self.call.extend(client.now() + patience - progressed.elapsed());
             }
