@@ -55,7 +55,7 @@ pub(crate) struct Channel {
     backlog: usize,
     calls: BTreeMap<u64, Call>,
     window: Window,
-    /// Bytes of records in the last reply that had any.
+    /// Bytes of records in the longest recent reply. After a short one, surplus polls would keep questions out of the window.
     replied_bytes: usize,
     /// Whether the last reply has used up its grant. The node then has more records, even if no question is urgent.
     is_behind: bool,
@@ -225,7 +225,9 @@ impl Channel {
         self.round_trip = Some(self.round_trip.map_or(took, |shortest| shortest.min(took)));
         let bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
         self.window.acknowledge(now, call.bytes + bytes);
-        self.replied_bytes = if bytes > 0 { bytes } else { self.replied_bytes };
+        if bytes > 0 {
+            self.replied_bytes = bytes.max(self.replied_bytes - self.replied_bytes / 16);
+        }
         self.is_behind = bytes >= call.grant;
         for (tag, answer) in answers {
             if self.close(tag) {

@@ -82,6 +82,11 @@ fn id(host: u8) -> NodeId {
     node_id(host.into())
 }
 
+/// Returns the near node that leads a partition.
+fn leader_of(partition: u32) -> u8 {
+    1 + u8::from(partition % 2 == 1)
+}
+
 impl Cluster {
     /// Starts the nodes, and waits until they can host replicas.
     pub(super) async fn start(mbits: u64, round_trip: Duration, seed: Seed) -> Cluster {
@@ -141,8 +146,7 @@ impl Cluster {
     /// Creates the topic, whose partitions the near nodes lead. With `is_replicated`, the far node follows all of them.
     pub(super) async fn create_topic(&self, partitions: u32, is_replicated: bool) {
         let replicas = |leader| [id(leader)].into_iter().chain(is_replicated.then(|| id(FAR_NODE))).collect();
-        let assignments =
-            (0..partitions).zip([1, 2].into_iter().cycle()).map(|(_, leader)| replicas(leader)).collect();
+        let assignments = (0..partitions).map(leader_of).map(replicas).collect();
         let (recovery, retention) = Default::default();
         let spec = TopicSpec {
             name: TOPIC.to_owned(),
@@ -175,5 +179,15 @@ impl Cluster {
         while self.media[&host].records() < count {
             sleep(TICK).await;
         }
+    }
+
+    /// Waits until each leader of the topic has sent records to a node. Returns the number of records on its disk.
+    pub(super) async fn has_heard_leaders(&self, host: u8, partitions: u32) -> u64 {
+        let has_heard =
+            |leader| self.media[&host].begun().into_iter().any(|number| leader_of(number) == leader);
+        while !(0..partitions).map(leader_of).all(has_heard) {
+            sleep(TICK).await;
+        }
+        self.media[&host].records()
     }
 }

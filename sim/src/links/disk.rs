@@ -36,6 +36,12 @@ impl Medium {
     pub(super) fn records(&self) -> u64 {
         lock(&self.0).1.iter().map(|(_, log)| log.end().value()).sum()
     }
+
+    /// Returns the partitions that have records.
+    pub(super) fn begun(&self) -> Vec<u32> {
+        let (_, logs) = &*lock(&self.0);
+        logs.iter().filter(|(_, log)| log.end().value() > 0).map(|(id, _)| id.number).collect()
+    }
 }
 
 impl MemoryDisk {

@@ -12,7 +12,7 @@
 //!
 //! | Invariant | Limit |
 //! |---|---|
-//! | The values of the records fill the link. | at least 70% |
+//! | The values of the records fill the link. A catch-up counts from the time when each leader has sent records. | at least 70% |
 //! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
 //! | Raft holds no election. | |
 //! | A write to the key-value store succeeds meanwhile. | within 3 s |
@@ -42,8 +42,6 @@ use crate::runtime::panics::caught;
 pub const CORNERS: u64 = 36;
 /// Bytes of the records that a producer has in flight.
 const IN_FLIGHT_BYTES: u64 = 24 * 1024 * 1024;
-/// Part of a catch-up, as a divisor, after which its time counts. A node receives fewer bytes to connect and register.
-const START_SHARE: u32 = 50;
 /// Time limit for a write to the key-value store.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -109,9 +107,9 @@ impl Case {
         self.records() * self.record_bytes * u64::from(self.partitions)
     }
 
-    /// Returns the time that the values alone take on the link.
-    fn ideal(&self) -> Duration {
-        Duration::from_micros(self.payload() * 8 / self.mbits)
+    /// Returns the time that this many bytes take on the link.
+    fn time_of(&self, bytes: u64) -> Duration {
+        Duration::from_micros(bytes * 8 / self.mbits)
     }
 }
 
@@ -143,7 +141,8 @@ pub fn play(seed: u64) -> Result<Measured, String> {
         entropy::begin(seed);
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
-        runtime.block_on(async { timeout(case.ideal() * 5 + Duration::from_secs(60), run(case, seed)).await })
+        let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(60);
+        runtime.block_on(async { timeout(limit, run(case, seed)).await })
     });
     match measured.map_err(|what| format!("{case}: {what}"))? {
         Ok(measured) if measured.used >= 70 && measured.sent <= 120 => Ok(measured),
@@ -166,13 +165,11 @@ async fn run(case: Case, seed: Seed) -> Measured {
     client.put("key", "value").await.expect("an idle cluster takes a write");
     let term = cluster.term().await;
     let to_far = case.transfer != Transfer::Produce;
-    let (before, mut ideal) = (cluster.wire.sent(to_far), case.ideal());
+    let (before, mut missing) = (cluster.wire.sent(to_far), case.payload());
     if case.transfer == Transfer::CatchUp {
         cluster.start_node(FAR_NODE).await;
-        ideal -= ideal / START_SHARE;
-        while cluster.wire.sent(to_far) < before + case.payload() / u64::from(START_SHARE) {
-            sleep(Duration::from_millis(1)).await;
-        }
+        // The time to register and to be dialled again says nothing about the transfer.
+        missing -= cluster.has_heard_leaders(FAR_NODE, case.partitions).await * case.record_bytes;
     }
     let began = Instant::now();
     let transfer = async {
@@ -192,7 +189,7 @@ async fn run(case: Case, seed: Seed) -> Measured {
     }
     let (took, sent) = (began.elapsed(), cluster.wire.sent(to_far) - before);
     assert_eq!(cluster.term().await, term, "Raft has held an election");
-    let used = u64::try_from(ideal.as_micros() * 100 / took.as_micros()).unwrap_or(u64::MAX);
+    let used = u64::try_from(case.time_of(missing).as_micros() * 100 / took.as_micros()).unwrap_or(u64::MAX);
     Measured { used, sent: (sent * 100).div_ceil(case.payload()), slowest_write }
 }
 

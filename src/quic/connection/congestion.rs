@@ -1,9 +1,13 @@
-//! Congestion control: quinn's CUBIC (RFC 9438), with two corrections.
+//! Congestion control: quinn's CUBIC (RFC 9438), with three corrections.
 //!
 //! * Packets that were sent before the peer first answered do not count as congestion. A node dials its peers while they are
 //!   down, so each restart would otherwise end slow start, and a long link would then need many seconds to fill.
 //! * CUBIC reduces its window by 30% per round trip, however much was lost. After the large initial window on a slow link, that
 //!   takes many lossy round trips. Here, a window of that size falls until it has shrunk by about the lost bytes.
+//! * After a loss, CUBIC leaves a long link partly idle for seconds, even if the flow that it competed with has ended. So the
+//!   window has a [`Floor`], which follows the rate at which the path delivers.
+
+mod floor;
 
 use core::any::Any;
 use core::time::Duration;
@@ -12,6 +16,8 @@ use std::time::Instant;
 
 use quinn::congestion::{Controller, ControllerFactory, CubicConfig};
 use quinn_proto::RttEstimator;
+
+use self::floor::Floor;
 
 /// Maximum number of bytes in flight on a new connection until the network's capacity is known. quinn's default of
 /// 12,000 fits the internet. With it, a message of 100 KB waits for several acknowledgements, each of which the
@@ -23,6 +29,7 @@ pub(super) struct Congestion;
 
 struct Corrected {
     cubic: Box<dyn Controller>,
+    floor: Floor,
     /// Time of the first acknowledgement.
     answered: Option<Instant>,
     /// Time of the last reduction, and the window before it less the bytes that were lost of it.
@@ -33,7 +40,12 @@ impl ControllerFactory for Congestion {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         let mut cubic = CubicConfig::default();
         cubic.initial_window(INITIAL_WINDOW_BYTES);
-        Box::new(Corrected { cubic: Arc::new(cubic).build(now, mtu), answered: None, recovery: None })
+        Box::new(Corrected {
+            cubic: Arc::new(cubic).build(now, mtu),
+            floor: Floor::new(now),
+            answered: None,
+            recovery: None,
+        })
     }
 }
 
@@ -41,6 +53,7 @@ impl Controller for Corrected {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         self.answered.get_or_insert(now);
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+        self.floor.acknowledge(now, bytes, app_limited, (rtt.min(), rtt.get()));
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
@@ -48,6 +61,11 @@ impl Controller for Corrected {
             return;
         }
         let earlier = self.recovery.filter(|(began, _)| sent <= *began);
+        if is_persistent {
+            self.floor = Floor::new(now);
+        } else if earlier.is_none() {
+            self.floor.reduce(now);
+        }
         let (began, arrived) = earlier.unwrap_or((now, self.cubic.window()));
         let arrived = arrived.saturating_sub(lost_bytes);
         self.recovery = Some((began, arrived));
@@ -63,7 +81,7 @@ impl Controller for Corrected {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window()
+        self.cubic.window().max(self.floor.bytes())
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {

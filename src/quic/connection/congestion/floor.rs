@@ -1,0 +1,119 @@
+//! A lower bound of the congestion window: the bytes that the path delivers in its shortest round trip, plus a margin.
+//!
+//! The margin makes the floor grow on a link with spare capacity. Behind a queue that is longer than the margin, the floor is
+//! below the bytes in flight, and CUBIC alone shares the link with other flows.
+
+use core::time::Duration;
+use std::time::Instant;
+
+/// Round trips after a loss in which the floor stays as it is. Retransmissions stall the streams meanwhile.
+const CALM_ROUND_TRIPS: u32 = 4;
+/// Longest queue that the floor's margin may build. On a shorter path, the limit is a quarter of the round trip.
+const QUEUE_MAX: Duration = Duration::from_millis(30);
+
+#[derive(Clone, Copy)]
+pub(super) struct Floor {
+    delivered: u64,
+    /// Bytes of the margin. There is none just after a loss.
+    margin: u64,
+    /// The delivered bytes when the path last showed a queue. More without a queue means that another flow has ended, and the
+    /// floor then doubles.
+    queued_at: Option<u64>,
+    /// Start of the current round trip, and the bytes that were acknowledged in it.
+    round: (Instant, u64),
+    /// Whether the sender had too little data in it, so that the path may deliver more.
+    is_app_limited: bool,
+    lost_at: Option<Instant>,
+}
+
+impl Floor {
+    pub(super) fn new(now: Instant) -> Floor {
+        Floor {
+            delivered: 0,
+            margin: 0,
+            queued_at: None,
+            round: (now, 0),
+            is_app_limited: false,
+            lost_at: None,
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.delivered + self.margin
+    }
+
+    /// Counts acknowledged bytes. The durations are the shortest and the smoothed round trip.
+    pub(super) fn acknowledge(
+        &mut self,
+        now: Instant,
+        bytes: u64,
+        is_app_limited: bool,
+        (shortest, smoothed): (Duration, Duration),
+    ) {
+        let (began, acknowledged) = self.round;
+        if now > began + shortest {
+            if self.lost_at.is_none_or(|at| at + smoothed * CALM_ROUND_TRIPS < now) {
+                let least = if self.is_app_limited { self.delivered } else { 0 };
+                self.delivered = scale(acknowledged, shortest, now - began).max(least);
+                let queue = QUEUE_MAX.min(shortest / 4);
+                if smoothed > shortest + queue / 2 {
+                    self.queued_at = Some(self.delivered);
+                }
+                let is_freed = self.queued_at.is_some_and(|bytes| bytes + bytes / 8 < self.delivered);
+                self.margin = if is_freed { self.delivered } else { scale(self.delivered, queue, shortest) };
+            }
+            (self.round, self.is_app_limited) = ((now, 0), false);
+        }
+        self.round.1 += bytes;
+        self.is_app_limited |= is_app_limited;
+    }
+
+    /// Handles the first loss of a round trip. While the losses continue, the floor falls faster than CUBIC's window.
+    pub(super) fn reduce(&mut self, now: Instant) {
+        let eighths = if self.margin == 0 { 5 } else { 7 };
+        *self = Floor { delivered: self.delivered / 8 * eighths, lost_at: Some(now), ..Floor::new(now) };
+    }
+}
+
+/// Returns the share of some bytes that belongs to `part` of their time.
+fn scale(bytes: u64, part: Duration, whole: Duration) -> u64 {
+    u64::try_from(u128::from(bytes) * part.as_nanos() / whole.as_nanos().max(1)).unwrap_or(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SHORTEST: Duration = Duration::from_millis(99);
+    const ROUND: Duration = Duration::from_millis(100);
+
+    /// Acknowledges some rounds of 100 ms behind a queue, and returns the floor in thousands of bytes.
+    fn after(floor: &mut Floor, rounds: u32, (bytes, is_app_limited): (u64, bool), queue_ms: u64) -> u64 {
+        for _ in 0..rounds {
+            let smoothed = SHORTEST + Duration::from_millis(queue_ms);
+            floor.acknowledge(floor.round.0 + ROUND, bytes, is_app_limited, (SHORTEST, smoothed));
+        }
+        floor.bytes() / 1000
+    }
+
+    #[test]
+    fn floor_follows_the_path_but_not_a_sender_without_data() {
+        let mut floor = Floor::new(Instant::now());
+        assert_eq!(after(&mut floor, 2, (800_000, false), 0), 990);
+        assert_eq!(after(&mut floor, 9, (100, true), 0), 990);
+        assert_eq!(after(&mut floor, 2, (80_000, false), 0), 99);
+    }
+
+    #[test]
+    fn floor_doubles_when_a_queue_is_gone_and_pauses_after_a_loss() {
+        let mut floor = Floor::new(Instant::now());
+        assert_eq!(after(&mut floor, 2, (80_000, false), 50), 99);
+        assert_eq!(after(&mut floor, 2, (800_000, false), 0), 1584);
+        floor.reduce(floor.round.0);
+        assert_eq!(after(&mut floor, 3, (800_000, false), 0), 693);
+        assert_eq!(after(&mut floor, 1, (800_000, false), 0), 990);
+        floor.reduce(floor.round.0);
+        floor.reduce(floor.round.0);
+        assert_eq!(floor.bytes() / 1000, 433);
+    }
+}
