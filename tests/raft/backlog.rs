@@ -122,3 +122,28 @@ fn unacknowledged_entries_are_resent_only_if_they_were_lost() {
     leader.receive(3, 2, alive(b""));
     assert_eq!(leader.take_sent(), [], "it has all");
 }
+
+#[test]
+fn late_rejection_does_not_interrupt_the_appends_that_replace_its_own() {
+    let mut leader = leader();
+    let accepted = |index| Body::AppendAccepted { index, commit: BIRTH.index };
+    let rejected = |index| Body::AppendRejected { index, hint: at(1000, 1), commit: BIRTH.index };
+    let starts = |sent: Vec<Message>| {
+        let start = |message: Message| match message.body {
+            Body::Append { previous, entries, .. } if !entries.is_empty() => Some(previous.index),
+            _ => None,
+        };
+        sent.into_iter().filter_map(start).collect::<Vec<LogIndex>>()
+    };
+    leader.receive(3, 2, accepted(LogIndex::new(1000)));
+    let first = starts(leader.take_sent());
+    assert!(first.len() >= 4, "{first:?}");
+
+    // The first append is lost, and the follower rejects the others.
+    leader.receive(3, 2, rejected(first[1]));
+    assert_eq!(starts(leader.take_sent()), [first[0]]);
+    leader.receive(3, 2, accepted(first[1]));
+    assert!(starts(leader.take_sent()).starts_with(&first[1..3]));
+    leader.receive(3, 2, rejected(first[2]));
+    assert_eq!(starts(leader.take_sent()), []);
+}
