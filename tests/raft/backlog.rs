@@ -129,9 +129,9 @@ fn late_rejection_does_not_interrupt_the_appends_that_replace_its_own() {
     let accepted = |index| Body::AppendAccepted { index, commit: BIRTH.index };
     let rejected = |index| Body::AppendRejected { index, hint: at(1000, 1), commit: BIRTH.index };
     let starts = |sent: Vec<Message>| {
-        let start = |message: Message| match message.body {
-            Body::Append { previous, entries, .. } if !entries.is_empty() => Some(previous.index),
-            _ => None,
+        let start = |message: Message| {
+            let Body::Append { previous, entries, .. } = message.body else { return None };
+            (!entries.is_empty()).then_some(previous.index)
         };
         sent.into_iter().filter_map(start).collect::<Vec<LogIndex>>()
     };
