@@ -13,6 +13,7 @@
 //! | Invariant | Limit |
 //! |---|---|
 //! | The values of the records fill the link. A catch-up counts from the time when each leader has sent records. | at least 70% |
+//! | Each leader sends records to a node that has restarted. | within 2 s, 15 round trips and the time of 512 KiB |
 //! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
 //! | Raft holds no election. | |
 //! | A write to the key-value store succeeds meanwhile. | within 3 s |
@@ -107,6 +108,11 @@ impl Case {
         self.records() * self.record_bytes * u64::from(self.partitions)
     }
 
+    /// Returns the time in which a restarted node is dialled again, registers, and receives its first batches.
+    fn start_limit(&self) -> Duration {
+        Duration::from_secs(2) + self.round_trip * 15 + self.time_of(512 * 1024)
+    }
+
     /// Returns the time that this many bytes take on the link.
     fn time_of(&self, bytes: u64) -> Duration {
         Duration::from_micros(bytes * 8 / self.mbits)
@@ -168,8 +174,8 @@ async fn run(case: Case, seed: Seed) -> Measured {
     let (before, mut missing) = (cluster.wire.sent(to_far), case.payload());
     if case.transfer == Transfer::CatchUp {
         cluster.start_node(FAR_NODE).await;
-        // The time to register and to be dialled again says nothing about the transfer.
-        missing -= cluster.has_heard_leaders(FAR_NODE, case.partitions).await * case.record_bytes;
+        let heard = timeout(case.start_limit(), cluster.has_heard_leaders(FAR_NODE, case.partitions)).await;
+        missing -= heard.expect("each leader sends records soon after the restart") * case.record_bytes;
     }
     let began = Instant::now();
     let transfer = async {

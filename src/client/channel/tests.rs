@@ -51,20 +51,34 @@ fn idle_reads_of_5000_partitions_hold_one_exchange() {
     assert_eq!((held.len(), channel.open.len(), channel.poll()), (1, 5000, None));
 }
 
+/// Returns a reply with this many bytes of records for one question.
+fn full(tag: u64, bytes: usize) -> Reply {
+    let (first, epoch, records) = (Offset::default(), LeaderEpoch::new(1), vec![0; bytes].into());
+    let batch = Batch { first, epoch, count: 1, stamp: None, time: WallSeconds::UNKNOWN, records };
+    let answers = vec![(tag, Ok(Answer::Consumed { high_watermark: batch.end(), batches: vec![batch] }))];
+    Reply::of_exchanged(&Exchanged { cluster: ClusterId::new(1), mailbox: (None, 1), answers })
+}
+
 #[test]
 fn full_reply_opens_the_window_until_the_node_has_no_more_records() {
     let mut channel = channel(Direction::Read, 64, &idle_read());
     let first = sent(&mut channel);
     assert_eq!(first.len(), 1);
-    let (epoch, records) = (LeaderEpoch::new(1), vec![0; channel.limit() / PIECES].into());
-    let batch =
-        Batch { first: Offset::default(), epoch, count: 1, stamp: None, time: WallSeconds::UNKNOWN, records };
-    let answers = vec![(1, Ok(Answer::Consumed { high_watermark: batch.end(), batches: vec![batch] }))];
-    let full = Exchanged { cluster: ClusterId::new(1), mailbox: (None, 1), answers };
-    channel.answered(NOW, first[0], Ok(Reply::of_exchanged(&full)));
+    channel.answered(NOW, first[0], Ok(full(1, channel.limit() / PIECES)));
     let polls = sent(&mut channel);
     assert_eq!(polls.len(), PIECES);
     polls.into_iter().for_each(|number| channel.answered(NOW, number, Ok(empty(1))));
+    assert_eq!(sent(&mut channel).len(), 1);
+}
+
+#[test]
+fn one_short_reply_after_a_long_one_does_not_add_polls() {
+    let mut channel = channel(Direction::Read, 64, &idle_read());
+    let first = sent(&mut channel);
+    channel.answered(NOW, first[0], Ok(full(1, 1_000_000)));
+    let polls = sent(&mut channel);
+    assert_eq!(polls.len(), 2);
+    channel.answered(NOW, polls[0], Ok(full(2, 200_000)));
     assert_eq!(sent(&mut channel).len(), 1);
 }
 

@@ -286,3 +286,25 @@ impl Mailboxes {
         self.questions.len()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::Offset;
+    use crate::partition::replicas::io::{Consume, PartitionRequest};
+
+    #[test]
+    fn surplus_exchanges_wait_only_while_the_disk_reads_for_their_session() {
+        let (mut mailboxes, now) = (Mailboxes::default(), Instant::ORIGIN);
+        let exchange = Exchange { session: 7, bytes: 1000, wait: WAIT_MAX, questions: Vec::new() };
+        assert!((1..=3).all(|request| mailboxes.admit(now, (None, 1), RequestId::new(request), &exchange)));
+        let consume = Consume { from: Offset::default(), bytes: 1000, wait: WAIT_MAX, from_anybody: false };
+        let question = Question::Plain(PartitionRequest::Consume(consume));
+        let [first, ..] = [1, 2, 3].map(|tag| mailboxes.open(7, tag, &question));
+        let asked = mailboxes.asked(first).unwrap();
+        mailboxes.reserve(asked, 1000);
+        assert_eq!((mailboxes.next_admitted(now), mailboxes.replies.len()), (None, 0));
+        mailboxes.release(asked, 1000);
+        assert_eq!((mailboxes.next_admitted(now), mailboxes.replies.len()), (None, 2));
+    }
+}
