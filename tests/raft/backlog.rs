@@ -126,24 +126,26 @@ fn unacknowledged_entries_are_resent_only_if_they_were_lost() {
 #[test]
 fn late_rejection_does_not_interrupt_the_appends_that_replace_its_own() {
     let mut leader = leader();
-    let accepted = |index| Body::AppendAccepted { index, commit: BIRTH.index };
-    let rejected = |index| Body::AppendRejected { index, hint: at(1000, 1), commit: BIRTH.index };
-    let starts = |sent: Vec<Message>| {
-        let start = |message: Message| {
-            let Body::Append { previous, entries, .. } = message.body else { return None };
-            (!entries.is_empty()).then_some(previous.index)
-        };
-        sent.into_iter().filter_map(start).collect::<Vec<LogIndex>>()
+    let last = leader.raft.indexes().last.value();
+    let accepted = |count| Body::AppendAccepted { index: LogIndex::new(last + count), commit: BIRTH.index };
+    let rejected = |count| Body::AppendRejected {
+        index: LogIndex::new(last + count),
+        hint: at(last, 2),
+        commit: BIRTH.index,
     };
-    leader.receive(3, 2, accepted(LogIndex::new(1000)));
-    let first = starts(leader.take_sent());
-    assert!(first.len() >= 4, "{first:?}");
+    leader.receive(3, 2, accepted(0));
+    for _ in 0..4 {
+        leader.propose(1);
+        leader.persist();
+    }
+    leader.take_sent();
 
-    // The first append is lost, and the follower rejects the others.
-    leader.receive(3, 2, rejected(first[1]));
-    assert_eq!(starts(leader.take_sent()), [first[0]]);
-    leader.receive(3, 2, accepted(first[1]));
-    assert!(starts(leader.take_sent()).starts_with(&first[1..3]));
-    leader.receive(3, 2, rejected(first[2]));
-    assert_eq!(starts(leader.take_sent()), []);
+    // The other appends overtake the first, and the follower's answers arrive out of order.
+    leader.receive(3, 2, rejected(1));
+    assert_eq!(entries(&leader.take_sent()), 4);
+    leader.receive(3, 2, accepted(1));
+    leader.take_sent();
+    leader.receive(3, 2, rejected(2));
+    leader.receive(3, 2, rejected(3));
+    assert_eq!(entries(&leader.take_sent()), 0);
 }
