@@ -12,11 +12,15 @@
 //! Only the `cluster` section is read, so an application can keep its own top-level sections in the same file. A
 //! [`ConfigError`] names the key, its line and the problem.
 
+mod data;
+mod edit;
 mod effective;
 mod file;
 mod folder;
 mod http;
+mod joining;
 mod limits;
+mod members;
 mod offline;
 mod partitioning;
 mod paths;
@@ -41,13 +45,15 @@ use crate::quic::ConnectionLimits;
 use crate::raft::Timing;
 use crate::swim;
 
+pub use self::data::DataState;
 pub use self::file::{NodeFile, NodeFileError, RENEWAL_INTERVAL};
 pub use self::folder::{FolderError, FolderState, NodeFolder};
+pub use self::joining::Joined;
 pub use self::offline::OfflineError;
 pub use self::partitioning::PartitioningSettings;
 pub use self::prepare::prepare;
 pub use self::recorder::RecorderSettings;
-pub use self::template::NodeOptions;
+pub use self::template::{NodeOptions, check_address};
 
 /// The validated settings of a configuration file.
 ///
@@ -273,6 +279,10 @@ impl Settings {
             let problem = "bind_address is a wildcard, so specify the host:port that peers connect to";
             missing("cluster.advertise_address", problem)
         })?;
+        // A node without peers reaches itself even at a wildcard address.
+        if let (Err(problem), false) = (check_address(&advertise_address), self.peers.is_empty()) {
+            return Err(ConfigError { key: "cluster.advertise_address".to_owned(), line: None, problem });
+        }
         let data_dir = self.data_dir.clone();
         let data_dir =
             data_dir.ok_or_else(|| missing("cluster.data_dir", "specify this node's data directory"))?;

@@ -10,6 +10,7 @@
 //! Every change is idempotent. A joining node is identified by its own public key, so it consumes one use of the token
 //! and gets one ID, however often it retries. Expiry uses cluster time, so wall clocks do not matter.
 
+use core::fmt;
 use core::time::Duration;
 use std::collections::BTreeMap;
 
@@ -79,6 +80,8 @@ pub(crate) enum Change {
     Close(NodeId),
     /// Records the time, so that no restart prolongs a token.
     Tick,
+    /// Corrects an admission, and keeps it open for another day. Needs feature level 5.
+    Amend(NodeId, Newcomer),
 }
 
 /// A request to the leader. The caller repeats it while the answer is [`Answer::Pending`].
@@ -89,6 +92,8 @@ pub(crate) enum Order {
     Tokens,
     /// Asks any node for the admissions without a certificate.
     Uncertified,
+    /// Asks the node of the same process whether the token is valid, and which member the joining node would replace.
+    Preview(Newcomer),
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -100,6 +105,56 @@ pub(crate) enum Answer {
     Admitted(NodeId, Option<Vec<u8>>, Vec<PeerName>),
     Tokens(Vec<TokenStatus>),
     Uncertified(Vec<(NodeId, Admission)>),
+    Preview(Option<Former>),
+}
+
+/// A member that a joining node would replace, with the properties that it inherits.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Former {
+    pub(crate) node: NodeId,
+    pub(crate) votes: bool,
+    pub(crate) rack: Option<String>,
+}
+
+/// A node that a token has admitted, and whose join or replacement is not complete.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct PendingJoin {
+    /// The ID that the cluster has assigned to the node.
+    pub node: NodeId,
+    /// The address with which it has applied.
+    pub address: PeerName,
+    /// The former members that it replaces.
+    pub replaces: Vec<NodeId>,
+    /// What the join is waiting for.
+    pub stage: JoinStage,
+}
+
+/// What a [`PendingJoin`] is waiting for.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub enum JoinStage {
+    /// No holder of the CA key has signed the node's certificate yet.
+    Certificate,
+    /// The node has its certificate, and has not reached the leader yet.
+    Start,
+    /// The node is a member, and so is a node that it replaces.
+    Retirement,
+    /// The replicas of the former members are moving.
+    Replicas,
+}
+
+impl fmt::Display for PendingJoin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node {} at {}", self.node, self.address)?;
+        self.replaces.iter().try_for_each(|former| write!(f, ", replacing node {former},"))?;
+        f.write_str(match self.stage {
+            JoinStage::Certificate => " waits for its certificate",
+            JoinStage::Start => " has not started yet, or does not reach the leader",
+            JoinStage::Retirement => " waits until the former member can be removed",
+            JoinStage::Replicas => " is taking over the replicas",
+        })
+    }
 }
 
 /// The status of a join token.
@@ -146,6 +201,11 @@ pub enum JoinRefusal {
     /// The cluster is below feature level 4, which join tokens need.
     #[error("tokens need feature level 4: upgrade all nodes, and run `node features --raise`")]
     FeatureLevel,
+    /// The joining node's key belongs to this node, which has started already or whose join was cancelled.
+    #[error(
+        "the join of node {0} was cancelled, or that node has started already: run `join` again to get another ID"
+    )]
+    KeyUsed(NodeId),
 }
 
 /// Returns the ID of the token with this key.
@@ -156,6 +216,12 @@ pub(crate) fn token_id(key: &PublicKey) -> String {
 impl Token {
     fn is_valid(&self, now: Duration) -> bool {
         !self.is_revoked && self.uses_left > 0 && now < self.expires
+    }
+}
+
+impl Admission {
+    pub(crate) fn expires_soon(&self, now: Duration) -> bool {
+        self.expires < now.saturating_add(DAY / 2)
     }
 }
 
@@ -183,6 +249,10 @@ impl Enrollment {
                 Ok(self.admissions.get(node).is_some_and(|open| open.certificate.is_none()))
             }
             Change::Close(node) => Ok(self.admissions.contains_key(node)),
+            Change::Amend(node, newcomer) => Ok(self
+                .admissions
+                .get(node)
+                .is_some_and(|open| open.newcomer != *newcomer || open.expires_soon(now))),
         }
     }
 
@@ -230,6 +300,12 @@ impl Enrollment {
             }
             Change::Close(node) => drop(self.admissions.remove(&node)),
             Change::Tick => {}
+            Change::Amend(node, newcomer) => {
+                let amend = |open: &mut Admission| {
+                    (open.newcomer, open.expires) = (newcomer, now.saturating_add(DAY))
+                };
+                self.admissions.entry(node).and_modify(amend);
+            }
         }
     }
 

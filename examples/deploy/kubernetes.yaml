@@ -37,7 +37,14 @@ spec:
     metadata:
       labels: { app: rivven }
     spec:
-      securityContext: { runAsNonRoot: true, runAsUser: 9093, fsGroup: 9093, fsGroupChangePolicy: OnRootMismatch }
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 9093
+        runAsGroup: 9093
+        fsGroup: 9093
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -49,20 +56,31 @@ spec:
           # Replace this with your own image, which must have the binary on its PATH.
           image: rivven-cluster:0.1.3
           workingDir: /data
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          # There is no CPU limit, because throttling delays heartbeats.
+          resources:
+            requests: { cpu: 500m, memory: 512Mi }
+            limits: { memory: 512Mi }
           # On an empty volume, the node joins automatically and replaces the member that had its address.
-          # The address resolves only in this namespace; see the guide for clients in other namespaces.
+          # Clients are redirected to that address, so it must also resolve in their namespaces.
           command:
             - rivven-cluster
             - run
             - --join=rivven:9093
-            - --address=$(POD_NAME).rivven:9093
+            - --address=$(POD_NAME).rivven.$(POD_NAMESPACE).svc:9093
             - --token-file=/secret/token
             - --authority=/secret
-            - --metrics=0.0.0.0:9100
+            - --metrics=[::]:9100
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: { fieldPath: metadata.name }
+            - name: POD_NAMESPACE
+              valueFrom:
+                fieldRef: { fieldPath: metadata.namespace }
           # Allows one hour to join the cluster or to replay a long log.
           startupProbe:
             httpGet: { path: /health, port: 9100 }

@@ -26,6 +26,8 @@ use crate::wire::REQUEST_BYTES_MAX;
 const NO_ATTEMPT: &str = "the request timed out before its first attempt";
 /// Shortest and longest pause before another attempt, in milliseconds.
 const PAUSE: (u64, u64) = (10, 60);
+/// Time that a node can need to reject a write.
+const ATTEMPT_TIME: Duration = Duration::from_millis(500);
 /// Time that a busy leader can need to apply or reject a command.
 const BUSY_TIME: Duration = Duration::from_secs(4);
 
@@ -164,7 +166,7 @@ impl Call {
     ///
     /// Returns the final error of the request if its deadline has passed, or if `nodes` is empty.
     pub fn begin(&mut self, now: Instant, nodes: &mut Nodes) -> Result<PeerName, ClientError> {
-        if now >= self.until {
+        if now >= self.until || self.would_be_cut_short(now) {
             return Err(self.give_up());
         }
         (self.began, self.sent) = (self.began.or(Some(now)), now);
@@ -188,6 +190,9 @@ impl Call {
                 (why.to_owned(), true)
             }
             Ok(reply) => {
+                if let Reply::Members(members) = &reply {
+                    nodes.set_members(members);
+                }
                 if !self.has_stayed {
                     nodes.keep_to(address);
                 }
@@ -255,6 +260,15 @@ impl Call {
             matches!(&rejection, Rejection::NotLeader { address: Some(hint), .. } if hint != address);
         self.has_followed = has_hint && !self.has_followed;
         if self.has_followed { Next::AtOnce } else { Next::Pause }
+    }
+
+    /// Returns whether the deadline could end another attempt of a write, and so turn a certain failure into an unknown
+    /// outcome.
+    fn would_be_cut_short(&self, now: Instant) -> bool {
+        let Some(began) = self.began.filter(|_| !self.is_read && !self.may_have_happened()) else {
+            return false;
+        };
+        now + ATTEMPT_TIME.min(self.until.saturating_since(began) / 10) > self.until
     }
 
     /// Returns whether another attempt at a busy leader could outlast the deadline, and so leave the outcome unknown.
@@ -356,6 +370,15 @@ mod tests {
         };
         assert_eq!(busy(25), Next::Pause);
         assert!(matches!(busy(27), Next::Done(Err(ClientError::Unavailable(_)))));
+    }
+
+    #[test]
+    fn a_rejected_command_is_not_sent_again_just_before_its_deadline() {
+        let (mut call, mut nodes) = (command(), nodes());
+        call.begin(NOW, &mut nodes).unwrap();
+        rejected(&mut call, &mut nodes, 1, hint(2));
+        let last = call.begin(call.until() - Duration::from_millis(5), &mut nodes);
+        assert!(matches!(last, Err(ClientError::Unavailable(_))), "{last:?}");
     }
 
     #[test]

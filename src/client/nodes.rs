@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::PeerName;
-use crate::node::Rejection;
+use crate::node::{Members, Rejection};
 use crate::time::Instant;
 
 /// Time for which the node in the process of the client gets no queries after it could not answer one.
@@ -23,11 +23,15 @@ const HINT_PAUSE: Duration = Duration::from_secs(1);
 /// The addresses that a client knows, and its choice of the node for the next request.
 ///
 /// The client sticks to the node that answered last, and follows redirects to the leader. For five seconds after it
-/// failed to reach a node, it tries that node last.
+/// failed to reach a node, it tries that node last. It fails over to the configured addresses, and to those of the
+/// [members](Self::set_members).
 #[derive(Clone, Debug)]
 #[doc(alias = "NodeSelector")]
 pub struct Nodes {
+    /// The configured addresses, followed by those of the other members.
     addresses: Vec<PeerName>,
+    /// Number of configured addresses.
+    configured: usize,
     /// Node in the process of the client.
     own: Option<PeerName>,
     /// Time from which that node gets queries again, after it could not answer one.
@@ -47,7 +51,30 @@ impl Nodes {
     #[must_use]
     pub fn new(addresses: Vec<PeerName>) -> Nodes {
         let (own_after, avoided, out_of_service) = (Instant::ORIGIN, BTreeMap::new(), BTreeSet::new());
-        Nodes { addresses, own: None, own_after, preferred: None, next: 0, avoided, out_of_service }
+        let configured = addresses.len();
+        Nodes {
+            addresses,
+            configured,
+            own: None,
+            own_after,
+            preferred: None,
+            next: 0,
+            avoided,
+            out_of_service,
+        }
+    }
+
+    /// Replaces the addresses that the client has learned. The configured ones stay.
+    ///
+    /// [`Call`](super::Call) does this with each answer to [`Request::Members`](crate::node::Request::Members).
+    pub fn set_members(&mut self, members: &Members) {
+        self.addresses.truncate(self.configured);
+        for address in members.members.iter().filter_map(|member| member.address.as_ref()) {
+            if !self.addresses.contains(address) {
+                self.addresses.push(address.clone());
+            }
+        }
+        self.out_of_service.retain(|address| self.addresses.contains(address));
     }
 
     /// Sets the node that runs in the client's process.

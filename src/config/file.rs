@@ -15,17 +15,21 @@ use super::http::Port;
 use super::prepare::prepare;
 use super::{Runnable, Settings, TlsPaths, decode, template};
 use crate::driver::{Handle, Observer};
-use crate::enrollment::Answer;
+use crate::enrollment::{Answer, JoinRefusal};
 use crate::node::{Caller, Reply, Request, extension};
+use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::quic::{
     Authority, Client, CredentialFiles, Credentials, CredentialsError, RaftNode, RaftNodeError,
 };
+use crate::session::Proposal;
 use crate::state_machine::StateMachine;
 
 /// Interval at which certificate files are checked for changes.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval at which a node that has the CA key checks for joining nodes.
 const SIGNING_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which the node checks whether the members have changed.
+const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which the first node retries registering its first join token.
 const FIRST_TOKEN_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -140,19 +144,6 @@ impl NodeFile {
         })
     }
 
-    /// Returns whether the data directory that `init` or `join` created is missing or empty.
-    #[must_use]
-    pub fn has_lost_its_data(&self) -> bool {
-        let is_empty = match fs::read_dir(&self.runnable.data_dir) {
-            Ok(mut entries) => {
-                entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
-            }
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        };
-        let is_the_made_one = self.runnable.data_dir == self.path.with_file_name("data");
-        is_empty && is_the_made_one && self.path.with_file_name(MARK).exists()
-    }
-
     /// Starts the node like [`RaftNode::from_file`], with an observer. Pass `()` if you need none.
     ///
     /// # Errors
@@ -165,6 +156,7 @@ impl NodeFile {
     {
         let file = self.clone();
         let (credentials, first_token) = blocking(move || file.read_others()).await?;
+        let own = self.clone();
         let NodeFile { path, settings, runnable, founds, authority } = self;
         let open = |address| {
             Ok::<_, NodeFileError>((
@@ -187,6 +179,7 @@ impl NodeFile {
         let renewal = node.certificate_reloader().clone();
         node.spawn(async move { _ = renewal.follow(files, credentials, RENEWAL_INTERVAL).await });
         node.spawn(sign(node.client().clone(), authority));
+        node.spawn(remember_members(node.handle().clone(), own));
         if let Some(request) = first_token {
             node.spawn(record_first_token(node.handle().clone(), request, path.with_file_name(FIRST_TOKEN)));
         }
@@ -267,9 +260,39 @@ async fn sign(client: Client, folder: PathBuf) {
     }
 }
 
+/// Stores the addresses of the members whenever they change. It also records in the marker that this node has data.
+async fn remember_members(node: Handle, file: NodeFile) {
+    let mut stored = None;
+    while let Some(reply) = node.request(Caller::Operator, Request::Members).await {
+        if let Reply::Members(members) = reply {
+            let addresses =
+                Some(members.members.iter().map(|member| member.address.clone()).collect::<Vec<_>>());
+            let (file, is_first) = (file.clone(), stored.is_none());
+            if core::mem::replace(&mut stored, addresses.clone()) != addresses {
+                // Both are aids that the node can do without, for example in a read-only directory.
+                let _ = spawn_blocking(move || {
+                    let mark = file.path.with_file_name(MARK);
+                    if is_first && mark.exists() {
+                        let _ = fs::write(mark, file.settings.node_id.to_string());
+                    }
+                    file.remember_own_members(&members)
+                })
+                .await;
+            }
+        }
+        sleep(MEMBERS_INTERVAL).await;
+    }
+}
+
 async fn record_first_token(node: Handle, request: Request, path: PathBuf) {
     while let Some(reply) = node.request(Caller::Operator, request.clone()).await {
-        if matches!(reply, Reply::Answer { answer, .. } if extension::decode(&answer) == Some(Answer::Done)) {
+        let answer = if let Reply::Answer { answer, .. } = reply { extension::decode(&answer) } else { None };
+        if answer == Some(Answer::Refused(JoinRefusal::FeatureLevel)) {
+            // An earlier process of this new cluster has ended before it could raise the level.
+            let raise = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
+            node.request(Caller::Operator, Request::Propose(Proposal::Metadata(Box::new(raise)))).await;
+        }
+        if answer == Some(Answer::Done) {
             if let Ok(Err(error)) = spawn_blocking(|| fs::remove_file(path)).await {
                 tracing::error!(
                     "cannot remove {FIRST_TOKEN}; delete it, or a restart may revive the first token: {error}"

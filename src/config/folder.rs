@@ -10,32 +10,32 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use super::data::{DataState, has_store};
 use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile, NodeFileError};
 use super::template::{self, NodeOptions};
-use super::{Settings, decode};
-use crate::driver::{Folder as _, Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
+use crate::driver::{Folder as _, StorageError, SystemFolder};
 use crate::enrollment::{Change, Order};
-use crate::formation::FormationState;
 use crate::id::{ClusterName, NodeId, PeerName};
 use crate::node::Caller;
 use crate::node::extension::{self, NodeRequest};
-use crate::quic::{
-    Authority, Credentials, CredentialsError, Environment, Identity, JoinConfig, JoinError, JoinToken,
-    SharedSettings, Welcome, generate_key,
-};
+use crate::quic::{Authority, Credentials, CredentialsError, Identity, JoinError, JoinToken, SharedSettings};
 
-const FILE: &str = "node.yaml";
-/// The private key of a pending join. It is kept until the join completes, so that a retry uses the same key.
-const NEXT_KEY: &str = "next.key";
+pub(super) const FILE: &str = "node.yaml";
 const FIRST_TOKEN_USES: u32 = 10;
 const FIRST_TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
+/// Number of attempts to lock the directory, and the pause between two. Other commands hold the lock only briefly.
+const LOCK_ATTEMPTS: (u32, Duration) = (40, Duration::from_millis(50));
 
 /// The directory of a node, which holds its configuration file, certificates and data.
 ///
 /// This is the library form of `rivven-cluster init` and `join`. Its methods do blocking file IO on the calling thread,
 /// so call them before the node starts.
 #[derive(Clone, Debug)]
-pub struct NodeFolder(PathBuf);
+pub struct NodeFolder {
+    path: PathBuf,
+    pub(super) rack: Option<String>,
+    pub(super) is_learner: bool,
+}
 
 /// The state of a [`NodeFolder`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -72,6 +72,9 @@ pub enum FolderError {
     /// The cluster did not admit this node.
     #[error(transparent)]
     Join(#[from] JoinError),
+    /// An address or an option cannot work. The value says why.
+    #[error("{0}")]
+    Invalid(String),
 }
 
 impl NodeFolder {
@@ -82,10 +85,13 @@ impl NodeFolder {
     /// [`FolderError`] if it cannot be created, or contains the files of a node that was set up manually.
     pub fn open(path: impl AsRef<Path>) -> Result<NodeFolder, FolderError> {
         let path = Some(path.as_ref()).filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let folder = NodeFolder(path.to_owned());
+        let folder = NodeFolder { path: path.to_owned(), rack: None, is_learner: false };
         if !path.join(MARK).exists() {
             let names = [FILE, "data", "ca.pem", "node.pem", "node.key", "operator.key", "client.key"];
-            if let Some(name) = names.into_iter().find(|name| path.join(name).exists()) {
+            // An empty data directory may be a mount point.
+            let is_in_use =
+                |name: &&str| path.join(name).exists() && has_store(&path.join(name)).unwrap_or(true);
+            if let Some(name) = names.into_iter().find(is_in_use) {
                 return Err(
                     folder.occupied(format!("contains other files, such as {name}: use an empty directory"))
                 );
@@ -96,10 +102,26 @@ impl NodeFolder {
         Ok(folder)
     }
 
+    /// Sets the rack of the node that is set up here. A node that replaces a member otherwise inherits its rack.
+    #[must_use]
+    pub fn with_rack(self, rack: impl Into<String>) -> NodeFolder {
+        NodeFolder { rack: Some(rack.into()), ..self }
+    }
+
+    /// Makes a joining node a [standby learner](crate::guide::operating#voters-and-learners) instead of a voter.
+    #[must_use]
+    pub fn as_learner(self) -> NodeFolder {
+        NodeFolder { is_learner: true, ..self }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     /// Returns the path of the YAML file.
     #[must_use]
     pub fn file(&self) -> PathBuf {
-        self.0.join(FILE)
+        self.path.join(FILE)
     }
 
     /// Inspects the directory and returns its state.
@@ -108,22 +130,31 @@ impl NodeFolder {
     ///
     /// [`FolderError`] if the YAML file or the certificates cannot be read.
     pub fn state(&self) -> Result<FolderState, FolderError> {
+        Ok(self.inspect()?.0)
+    }
+
+    pub(super) fn inspect(&self) -> Result<(FolderState, DataState), FolderError> {
         if !self.file().exists() {
-            return Ok(FolderState::Empty);
+            return Ok((FolderState::Empty, DataState::Empty));
         }
         let file = NodeFile::read(&self.file())?;
         let node = file.settings.node_id;
         if file.has_lost_its_data() {
-            return Ok(FolderState::DataLost(node));
+            return Ok((FolderState::DataLost(node), DataState::Empty));
         }
-        let owner = Owner { cluster: self.credentials()?.identity().cluster.clone(), node };
-        let store = SystemFolder::look(&file.runnable.data_dir)
-            .and_then(|data| SegmentStorage::resume(data, &owner, 0, |_| {}));
+        // A join that was interrupted while it set this data aside has not touched the certificates yet.
+        let credentials = file.runnable.tls.files().read().map_err(|error| {
+            self.occupied(format!(
+                "holds node {node}, but not its certificate and key ({error}): put them back, or use an empty directory \
+                 and `join --replace {node}`"
+            ))
+        })?;
         // A store that is new, in use or damaged counts as ready: the node deals with it at startup.
-        let is_removed = store
-            .and_then(|mut store| store.recover())
-            .is_ok_and(|found| found.standing == FormationState::Removed);
-        Ok(if is_removed { FolderState::Removed(node) } else { FolderState::Ready(node) })
+        let data = file.data_state(&credentials.identity().cluster);
+        Ok((
+            if data == DataState::Removed { FolderState::Removed(node) } else { FolderState::Ready(node) },
+            data,
+        ))
     }
 
     /// Sets up the first node of a new cluster, including a CA and certificates for an operator and a client.
@@ -140,78 +171,66 @@ impl NodeFolder {
         address: &PeerName,
         options: &NodeOptions,
     ) -> Result<JoinToken, FolderError> {
-        let lock = SystemFolder::claim(&self.0)?;
-        if self.file().exists() && (!self.0.join(FIRST_TOKEN).exists() || self.0.join("data/lock").exists()) {
+        template::check_address(address).map_err(FolderError::Invalid)?;
+        let (lock, data) = (self.lock()?, self.path.join("data"));
+        let has_run = data.join("lock").exists() || has_store(&data).unwrap_or(true);
+        if self.file().exists() && !self.path.join(FIRST_TOKEN).exists() || has_run {
             return Err(self.occupied(
                 "already contains a node: `token create` issues another token for its cluster".to_owned(),
             ));
         }
-        let (keys, node) = (self.0.join(AUTHORITY), NodeId::new(1).expect("not 0"));
+        let (keys, node) = (self.path.join(AUTHORITY), NodeId::new(1).expect("not 0"));
         if !Authority::exists(&keys) {
-            fs::create_dir_all(&keys).map_err(|error| self.failed(error))?;
-            Authority::generate(cluster.as_str())?.write(&keys)?;
+            self.create_authority(cluster)?;
         }
         let authority = Authority::read(&keys)?;
-        let mut written = vec![keys.join("ca.pem"), keys.join("ca.key"), keys.clone()];
+        let shared =
+            SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
+        let text = template::write(node, address, &[], &shared, options);
+        let text =
+            template::change(&text, &template::placement(self.rack.as_deref(), false)).ok_or_else(|| {
+                FolderError::Invalid(
+                    "these options give no valid configuration: check the ports and the rack".to_owned(),
+                )
+            })?;
+        let mut written = Vec::new();
         for (name, caller) in
             [("node", Caller::Node(node)), ("operator", Caller::Operator), ("client", Caller::Client)]
         {
             written.extend(<[PathBuf; 2]>::from(authority.issue_files(
                 &Identity { caller, cluster: cluster.clone() },
-                &self.0,
+                &self.path,
                 name,
             )?));
         }
         let write = || {
-            written.iter().try_for_each(|path| fs::File::open(path)?.sync_all())?;
+            written.iter().try_for_each(|path| sync(path))?;
             let token = JoinToken::generate(cluster.clone(), authority.hash())?;
             let (key, authority) = (token.public_key(), token.authority);
             let create =
                 Change::Create { key, authority, uses: FIRST_TOKEN_USES, lifetime: FIRST_TOKEN_LIFETIME };
             self.write(FIRST_TOKEN, extension::encode(&NodeRequest::Enroll(Order::Change(create))))?;
             self.write("ca.pem", fs::read(keys.join("ca.pem"))?)?;
-            let shared =
-                SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
-            self.complete(&lock, &template::write(node, address, &[], &shared, options)).map(|()| token)
+            self.complete(&lock, &text, &data).map(|()| token)
         };
         write().map_err(|error| self.failed(error))
     }
 
-    /// Joins a cluster and sets up a node in this directory. Returns the node's ID.
-    ///
-    /// If the directory already holds a node that can start, this returns its ID without contacting the cluster. A node
-    /// that has lost its data is replaced by a new one. The data directory of a removed node is renamed.
-    ///
-    /// # Errors
-    ///
-    /// [`FolderError`] if the directory belongs to another cluster, the cluster does not admit the node, or the files
-    /// cannot be written.
-    pub async fn join(&self, config: &JoinConfig, options: &NodeOptions) -> Result<NodeId, FolderError> {
-        let (state, mut config) = (self.state()?, config.clone());
-        self.check_token(&config.token)?;
-        match state {
-            FolderState::Ready(node) => return Ok(node),
-            FolderState::DataLost(former) => config.replaces = config.replaces.or(Some(former)),
-            FolderState::Empty | FolderState::Removed(_) => {}
+    /// Generates the CA. Its key appears last, and only when it is complete.
+    fn create_authority(&self, cluster: &ClusterName) -> Result<(), FolderError> {
+        let (keys, draft) = (self.path.join(AUTHORITY), self.path.join(AUTHORITY).join("new"));
+        if keys.join("ca.key").exists() {
+            return Err(self.occupied(format!(
+                "has {AUTHORITY}/ca.key, but no ca.pem next to it: add it, or move the key away"
+            )));
         }
-        let lock = SystemFolder::claim(&self.0)?;
-        let key = fs::read_to_string(self.0.join(NEXT_KEY)).or_else(|_| generate_key())?;
-        self.write(NEXT_KEY, &key).map_err(|error| self.failed(error))?;
-        let welcome = config.enroll(&Environment::for_client().map_err(JoinError::Socket)?, &key).await?;
-        if let FolderState::Removed(former) = state {
-            let data = NodeFile::read(&self.file())?.runnable.data_dir;
-            fs::rename(&data, data.with_added_extension(format!("removed-{former}")))
-                .map_err(|error| self.failed(error))?;
-        }
-        let write = || {
-            let in_pem = |der: &Vec<u8>| pem::encode(&pem::Pem::new("CERTIFICATE", der.clone()));
-            self.write("ca.pem", welcome.authorities.iter().map(in_pem).collect::<String>())?;
-            self.write("node.pem", in_pem(&welcome.certificate))?;
-            self.write("node.key", &key)?;
-            self.complete(&lock, &self.text_for(&welcome, &config, options)?)?;
-            fs::remove_file(self.0.join(NEXT_KEY))
-        };
-        write().map(|()| welcome.node).map_err(|error| self.failed(error))
+        fs::create_dir_all(&draft).map_err(|error| self.failed(error))?;
+        Authority::generate(cluster.as_str())?.write(&draft)?;
+        let publish =
+            |name: &str| sync(&draft.join(name)).and_then(|()| fs::rename(draft.join(name), keys.join(name)));
+        let published =
+            publish("ca.pem").and_then(|()| publish("ca.key")).and_then(|()| fs::remove_dir(&draft));
+        published.and_then(|()| sync(&keys)).map_err(|error| self.failed(error))
     }
 
     /// Checks that the directory does not belong to a different cluster than the token.
@@ -237,35 +256,27 @@ impl NodeFolder {
         Ok(())
     }
 
-    /// Returns the YAML file of a joining node. An existing file is updated if possible, and otherwise kept as a
-    /// backup.
-    fn text_for(&self, welcome: &Welcome, config: &JoinConfig, options: &NodeOptions) -> io::Result<String> {
-        let mut peers: Vec<PeerName> =
-            welcome.members.iter().filter(|peer| **peer != config.address).cloned().collect();
-        peers.sort();
-        peers.dedup();
-        let new = template::write(welcome.node, &config.address, &peers, &welcome.settings, options);
-        let Ok(earlier) = fs::read(self.file()) else { return Ok(new) };
-        let updated = template::update(&decode(&earlier).unwrap_or_default(), &new);
-        let essence = |text| {
-            Settings::parse(text, &self.0).ok().map(|it| (it.node_id, it.advertise_address, it.peers, it.tls))
-        };
-        if essence(&updated) == essence(&new) {
-            return Ok(updated);
+    /// Locks the directory against other commands that set it up.
+    pub(super) fn lock(&self) -> Result<SystemFolder, StorageError> {
+        for _ in 1..LOCK_ATTEMPTS.0 {
+            match SystemFolder::claim(&self.path) {
+                Err(StorageError::InUse { .. }) => std::thread::sleep(LOCK_ATTEMPTS.1),
+                claimed => return claimed,
+            }
         }
-        tracing::warn!("{FILE} was regenerated; your previous version is in {FILE}.earlier");
-        self.write(&format!("{FILE}.earlier"), earlier).map(|()| new)
+        SystemFolder::claim(&self.path)
     }
 
-    fn complete(&self, lock: &SystemFolder, text: &str) -> io::Result<()> {
+    pub(super) fn complete(&self, lock: &SystemFolder, text: &str, data: &Path) -> io::Result<()> {
         self.write(FILE, text)?;
-        fs::create_dir_all(self.0.join("data"))?;
-        self.write(&format!("data/{MARK}"), "")?;
+        fs::create_dir_all(data)?;
+        fs::File::create(data.join(MARK))?.sync_all()?;
+        sync(data)?;
         lock.sync().and_then(|()| lock.sync_name())
     }
 
-    fn write(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
-        let path = self.0.join(name);
+    pub(super) fn write(&self, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
+        let path = self.path.join(name);
         let (beside, mode) =
             (path.with_added_extension("new"), if name.ends_with(".key") { 0o600 } else { 0o644 });
         let mut file =
@@ -273,18 +284,23 @@ impl NodeFolder {
         file.write_all(content.as_ref())?;
         file.sync_all()?;
         fs::rename(beside, &path)?;
-        fs::File::open(path.parent().unwrap_or(&self.0))?.sync_all()
+        sync(path.parent().unwrap_or(&self.path))
     }
 
     fn credentials(&self) -> Result<Credentials, FolderError> {
         Ok(NodeFile::read(&self.file())?.runnable.tls.files().read()?)
     }
 
-    fn occupied(&self, reason: String) -> FolderError {
-        FolderError::Occupied(self.0.clone(), reason)
+    pub(super) fn occupied(&self, reason: String) -> FolderError {
+        FolderError::Occupied(self.path.clone(), reason)
     }
 
-    fn failed(&self, error: io::Error) -> FolderError {
-        FolderError::Io(self.0.clone(), error)
+    pub(super) fn failed(&self, error: io::Error) -> FolderError {
+        FolderError::Io(self.path.clone(), error)
     }
+}
+
+/// Syncs a file or a directory.
+pub(super) fn sync(path: &Path) -> io::Result<()> {
+    fs::File::open(path)?.sync_all()
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use crate::driver::{Handle, meter};
 use crate::node::extension::NodeRequest;
 use crate::node::{Caller, Health};
+use crate::quic::bind_socket;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::server::conn::http1;
@@ -24,9 +25,12 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use socket2::Type;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
+/// Maximum number of connections that wait to be accepted.
+const BACKLOG: i32 = 128;
 /// Maximum number of open connections. Further ones wait.
 const CONNECTIONS_MAX: usize = 32;
 /// Maximum time for a request and its answer.
@@ -46,7 +50,9 @@ impl Port {
     /// Listens, and collects the metrics of this process from now on.
     pub(super) fn open(address: SocketAddr) -> io::Result<Port> {
         static METRICS: OnceLock<Option<PrometheusHandle>> = OnceLock::new();
-        let listener = TcpListener::bind(address)?;
+        let listener = bind_socket(address, Type::STREAM)?;
+        listener.listen(BACKLOG)?;
+        let listener = TcpListener::from(listener);
         listener.set_nonblocking(true)?;
         let metrics = METRICS.get_or_init(|| PrometheusBuilder::new().install_recorder().ok()).clone();
         let metrics = metrics.ok_or_else(|| {

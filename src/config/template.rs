@@ -1,13 +1,25 @@
-//! The YAML file that `init` and `join` write.
+//! The YAML file that `init` and `join` write, and the settings that a joining node inherits.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
 
-use super::Settings;
+use super::{Settings, TlsPaths, edit};
 use crate::id::{NodeId, PeerName};
-use crate::quic::SharedSettings;
+use crate::quic::{Setting, SharedSettings};
 
 /// Offset from a node's port to its gossip port. Nodes on one host usually have adjacent ports.
 const GOSSIP_PORT_DISTANCE: u16 = 1000;
+
+/// The sections that a joining node inherits, each with the keys that depend on the host.
+const INHERITED: [(&str, &[&str]); 4] = [
+    ("raft", &["peers", "learner"]),
+    ("gossip", &["bind_port", "known_peers"]),
+    ("partitioning", &["weight"]),
+    ("limits", &[]),
+];
+const TLS: &str = "{ ca: ca.pem, cert: node.pem, key: node.key }";
+/// A file with all sections and no optional key.
+const DEFAULTS: &str = "cluster: { node_id: 1, bind_address: \"127.0.0.1:1\", gossip: {}, partitioning: {} }";
 
 /// Optional settings for the configuration file that [`NodeFolder`](super::NodeFolder) writes.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +44,59 @@ pub(super) fn shared(settings: &Settings) -> SharedSettings {
         ];
         always.into_iter().chain(given.min_in_sync.map(|least| key("min_in_sync", &least))).collect()
     });
-    SharedSettings { raft, gossips: settings.gossip.is_some(), partitioning }
+    let defaults =
+        Settings::parse(DEFAULTS, Path::new("")).map(|defaults| inherited(&defaults)).unwrap_or_default();
+    let changed = inherited(settings).into_iter().filter(|setting| !defaults.contains(setting)).collect();
+    SharedSettings { raft, gossips: settings.gossip.is_some(), partitioning, changed }
+}
+
+fn inherited(settings: &Settings) -> Vec<Setting> {
+    let (text, mut section) = (settings.effective(), "");
+    let inherited = text.lines().filter_map(|line| {
+        let Some((key, value)) = line.strip_prefix("    ").and_then(|line| line.split_once(": ")) else {
+            section = line.trim().trim_end_matches(':');
+            return None;
+        };
+        INHERITED.iter().find(|(name, own)| *name == section && !own.contains(&key))?;
+        Some(setting(Some(section), key, value))
+    });
+    inherited.collect()
+}
+
+fn setting(section: Option<&str>, key: &str, value: &(impl ToString + ?Sized)) -> Setting {
+    Setting { section: section.map(str::to_owned), key: key.to_owned(), value: value.to_string() }
+}
+
+/// Checks that other hosts can connect to an address.
+///
+/// # Errors
+///
+/// Says what is wrong with a wildcard, multicast or broadcast address.
+pub fn check_address(address: &PeerName) -> Result<(), String> {
+    let kind = match address.host().parse::<IpAddr>().map(|ip| ip.to_canonical()) {
+        Ok(ip) if ip.is_unspecified() => "wildcard",
+        Ok(ip) if ip.is_multicast() || ip == Ipv4Addr::BROADCAST => "multicast or broadcast",
+        Ok(_) | Err(_) => return Ok(()),
+    };
+    Err(format!("peers cannot connect to a {kind} address: use the name or IP address of this host"))
+}
+
+/// Returns the address on which a node listens. A name may have addresses of either family, now or later.
+pub(super) fn bind_address(address: &PeerName) -> SocketAddr {
+    let ip = match address.host().parse::<IpAddr>() {
+        Ok(ip) if ip.is_loopback() => ip,
+        Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
+        Ok(IpAddr::V6(_)) | Err(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    SocketAddr::new(ip, address.port())
+}
+
+fn gossip_port(address: &PeerName) -> u16 {
+    address.port().checked_add(GOSSIP_PORT_DISTANCE).unwrap_or_else(|| address.port() - GOSSIP_PORT_DISTANCE)
+}
+
+fn list(peers: &[PeerName]) -> String {
+    format!("{:?}", peers.iter().map(PeerName::as_str).collect::<Vec<_>>())
 }
 
 pub(super) fn write(
@@ -42,29 +106,21 @@ pub(super) fn write(
     shared: &SharedSettings,
     options: &NodeOptions,
 ) -> String {
-    let port = address.as_str().rsplit(':').next().and_then(|port| port.parse().ok()).unwrap_or_default();
-    let ip = match address.host().parse::<IpAddr>() {
-        Ok(ip) if ip.is_loopback() => ip,
-        Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
-        Ok(IpAddr::V4(_)) | Err(_) => Ipv4Addr::UNSPECIFIED.into(),
-    };
-    let peers: Vec<&str> = peers.iter().map(PeerName::as_str).collect();
     let inner = |(key, value): &(String, String)| format!("    {key}: {value}");
     let mut lines = vec![
         "# `rivven-cluster check` prints all keys with their values.".to_owned(),
         "cluster:".to_owned(),
         format!("  node_id: {node}"),
-        format!("  bind_address: \"{}\"", SocketAddr::new(ip, port)),
+        format!("  bind_address: \"{}\"", bind_address(address)),
         format!("  advertise_address: {:?}", address.as_str()),
         "  data_dir: data".to_owned(),
-        "  tls: { ca: ca.pem, cert: node.pem, key: node.key }".to_owned(),
+        format!("  tls: {TLS}"),
     ];
     lines.extend(options.metrics_address.map(|address| format!("  metrics_address: \"{address}\"")));
-    lines.extend(["  raft:".to_owned(), format!("    peers: {peers:?}")]);
+    lines.extend(["  raft:".to_owned(), format!("    peers: {}", list(peers))]);
     lines.extend(shared.raft.iter().map(inner));
     if shared.gossips {
-        let port = port.checked_add(GOSSIP_PORT_DISTANCE).unwrap_or_else(|| port - GOSSIP_PORT_DISTANCE);
-        lines.extend(["  gossip:".to_owned(), format!("    bind_port: {port}")]);
+        lines.extend(["  gossip:".to_owned(), format!("    bind_port: {}", gossip_port(address))]);
     }
     if let Some(keys) = &shared.partitioning {
         lines.push("  partitioning: # enables partitions, even without any keys".to_owned());
@@ -73,16 +129,65 @@ pub(super) fn write(
     lines.join("\n") + "\n"
 }
 
-/// Copies the ID and the peers of a new file into an existing one, which preserves the user's changes.
-pub(super) fn update(earlier: &str, new: &str) -> String {
-    let updated = |line: &str| {
-        let key = ["  node_id:", "    peers: ["].into_iter().find(|key| line.starts_with(key));
-        key.and_then(|key| new.lines().find(|new| new.starts_with(key))).unwrap_or(line).to_owned() + "\n"
+/// Returns the settings for a node's rack and role.
+pub(super) fn placement(rack: Option<&str>, is_learner: bool) -> Vec<Setting> {
+    let rack = rack.map(|rack| setting(None, "rack", &serde_json::Value::from(rack)));
+    rack.into_iter().chain(is_learner.then(|| setting(Some("raft"), "learner", &true))).collect()
+}
+
+/// Returns the settings that turn the file of a former node into that of its successor.
+pub(super) fn identity(
+    earlier: &Settings,
+    tls: &TlsPaths,
+    (node, address): (NodeId, &PeerName),
+    peers: &[PeerName],
+    options: &NodeOptions,
+) -> Vec<Setting> {
+    let quoted = |key, value: &dyn ToString| setting(None, key, &format!("{:?}", value.to_string()));
+    let mut changes = vec![setting(None, "node_id", &node), setting(Some("raft"), "peers", &list(peers))];
+    if earlier.advertise_address.as_ref() != Some(address) {
+        changes
+            .extend([quoted("advertise_address", address), quoted("bind_address", &bind_address(address))]);
+        let has_other_port = earlier.gossip.is_some() && earlier.bind_address.port() != address.port();
+        changes.extend(has_other_port.then(|| setting(Some("gossip"), "bind_port", &gossip_port(address))));
+    }
+    changes.extend((earlier.tls.as_ref() != Some(tls)).then(|| setting(None, "tls", TLS)));
+    changes.extend(options.metrics_address.map(|address| quoted("metrics_address", &address)));
+    changes
+}
+
+/// Applies settings to the text of a file. Returns `None` if that does not give a valid file.
+pub(super) fn change(text: &str, changes: &[Setting]) -> Option<String> {
+    let set = |text: String, it: &Setting| edit::set(&text, it.section.as_deref(), &it.key, &it.value);
+    changes.iter().try_fold(text.to_owned(), set).filter(|text| Settings::parse(text, Path::new("")).is_ok())
+}
+
+/// Returns an equivalent file in which every key has a line of its own.
+pub(super) fn spelled_out(text: &str) -> Option<String> {
+    Some(Settings::parse(text, Path::new("")).ok()?.effective())
+}
+
+/// Applies the settings of a member, and warns of those that this release or the layout of the file does not allow.
+pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
+    let is_inherited = |it: &&Setting| {
+        let is_plain =
+            format!("{}{}", it.key, it.value).chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
+        let mut sections = INHERITED.iter().filter(|(name, _)| it.section.as_deref() == Some(name));
+        is_plain && sections.any(|(_, own)| !own.contains(&it.key.as_str()))
     };
-    let mut is_ours = false;
-    let lines = earlier.lines().map(|line| {
-        is_ours = line.starts_with("cluster:") || (is_ours && !line.starts_with(char::is_alphanumeric));
-        if is_ours { updated(line) } else { format!("{line}\n") }
-    });
-    lines.collect()
+    let present = Settings::parse(text, Path::new("")).map(|own| inherited(&own)).unwrap_or_default();
+    let missing: Vec<Setting> =
+        settings.iter().filter(is_inherited).filter(|it| !present.contains(it)).cloned().collect();
+    // Some keys are valid only together.
+    change(text, &missing).unwrap_or_else(|| {
+        missing.iter().fold(text.to_owned(), |text, it| {
+            change(&text, core::slice::from_ref(it)).unwrap_or_else(|| {
+                let (section, Setting { key, value, .. }) = (it.section.as_deref().unwrap_or_default(), it);
+                tracing::warn!(
+                    "the cluster has `{section}.{key}: {value}`, which could not be set in this node's file"
+                );
+                text
+            })
+        })
+    })
 }

@@ -64,8 +64,12 @@ impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Key, D::Error> {
         let key = String::deserialize(deserializer)?;
         // White space that YAML does not know, such as a no-break space, was meant as indentation.
-        if INNER.contains(&key.as_str()) || key.starts_with(char::is_whitespace) {
+        if key.starts_with(char::is_whitespace) {
             return Err(Error::unknown_field(&key, &["cluster"]));
+        }
+        if INNER.contains(&key.as_str()) {
+            let advice = "indent it under `cluster`, or rename it if it is your own section";
+            return Err(Error::custom(format_args!("`{key}` is reserved for the node's settings: {advice}")));
         }
         Ok(Key { is_cluster: key == "cluster" })
     }

@@ -61,6 +61,8 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
         Event::QueryFailed { reason } => {
             tracing::error!(?reason, "a query was rejected, because the database failed")
         }
+        Event::Problem(problem) => tracing::warn!("{problem}"),
+        Event::ProblemEnded(problem) => tracing::info!("resolved: {problem}"),
         Event::Halted { reason } => tracing::error!("the node has halted: {reason}"),
         Event::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced) => {
             tracing::error!(?event, "another process uses this node's id and certificate; stop one of them");

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use metrics::{counter, gauge};
 
 use super::Observer;
-use crate::node::{Event, LinkState, Node, Output, Status};
+use crate::node::{Event, LinkState, Node, Output, Problem, Status};
 use crate::partition::replicas::Replicas;
 use crate::raft::{Refusal, Role};
 use crate::state_machine::StateMachine;
@@ -118,6 +118,11 @@ fn export<S: StateMachine>(node: &Node<S>) {
     gauge!("rivven_address_conflicts").set(float(machine.address_conflicts.len()));
     let health = node.health();
     gauge!("rivven_ready").set(flag(health.ready.is_ok()));
+    for kind in Problem::KINDS {
+        let count = health.problems.iter().filter(|problem| problem.kind() == *kind).count();
+        gauge!("rivven_problems", "kind" => *kind).set(float(count));
+    }
+    gauge!("rivven_write_seconds").set(health.write_time.as_secs_f64());
     gauge!("rivven_state_unreadable").set(flag(health.unreadable_state.is_some()));
     gauge!("rivven_apply_lag_seconds").set(health.apply_lag.as_secs_f64());
     gauge!("rivven_state_bytes").set(large(health.state_bytes));

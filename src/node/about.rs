@@ -1,7 +1,7 @@
 //! Serves requests that address the node itself instead of its state machine: see [`extension`].
 
 use super::extension::{self, NodeRequest};
-use super::membership::changes::enrolling::answer_enrollment;
+use super::membership::changes::enrolling::{answer_enrollment, pending_joins};
 use super::{Caller, Health, MachineStatus, Node, NotReady, Rejection, Reply, Request};
 use crate::id::{LogIndex, RequestId};
 use crate::state_machine::{RulesInForce, StateMachine};
@@ -31,7 +31,9 @@ impl<S: StateMachine> Node<S> {
                 | NodeRequest::Served(_)
                 | NodeRequest::DatabaseFailed,
             ) => self.cx.reject(Rejection::Forbidden),
-            Some(_) if self.cx.raft.is_none() => self.cx.reject(Rejection::NotFormed),
+            Some(request) if self.cx.raft.is_none() && request != NodeRequest::Machine => {
+                self.cx.reject(Rejection::NotFormed)
+            }
             Some(NodeRequest::Applied(index)) => return self.await_index(id, index),
             Some(NodeRequest::Enroll(order)) => {
                 let active = self.state.tracker.active_members(&self.cx);
@@ -54,21 +56,31 @@ impl<S: StateMachine> Node<S> {
     /// Returns the node's readiness, and the problems that [`Node::status`] does not report.
     #[must_use]
     pub fn health(&self) -> Health {
-        let ready = match &self.halted {
-            Some(halt) => Err(NotReady::Halted(halt.clone())),
-            None => self.state.readiness.check(&self.cx, &self.state.repair, self.accepts_only_deletions()),
-        };
         let fetching = self.state.fetch.progress().filter(|_| self.cx.raft.is_some());
-        let lacks = fetching.map(|(gap, bytes)| NotReady::FetchingState { gap, bytes });
-        let refusal = self.state.snapshots.refusal().or(lacks).filter(|_| self.halted.is_none());
         Health {
-            ready: refusal.map_or(ready, Err),
+            ready: self.readiness(),
             unreadable_state: self.state.snapshots.unreadable,
             apply_lag: self.state.executor.lag(&self.cx),
             state_bytes: self.state.audits.state_bytes(),
             is_state_near_limit: self.state.audits.is_near_limit(&self.cx),
             state_bytes_fetched: fetching.map(|(_, bytes)| bytes),
             state_bytes_sent: self.cx.state_bytes_sent,
+            problems: self.state.diagnosis.problems().to_vec(),
+            write_time: self.state.diagnosis.write_time(&self.cx),
+            pending_joins: pending_joins(&self.cx),
+        }
+    }
+
+    pub(super) fn readiness(&self) -> Result<(), NotReady> {
+        if let Some(halt) = &self.halted {
+            return Err(NotReady::Halted(halt.clone()));
+        }
+        let fetching = self.state.fetch.progress().filter(|_| self.cx.raft.is_some());
+        let lacks = fetching.map(|(gap, bytes)| NotReady::FetchingState { gap, bytes });
+        let hangs = self.cx.is_stalled().then_some(NotReady::DiskHung);
+        match hangs.or_else(|| self.state.snapshots.refusal()).or(lacks) {
+            Some(reason) => Err(reason),
+            None => self.state.readiness.check(&self.cx, &self.state.repair, self.accepts_only_deletions()),
         }
     }
 
@@ -100,18 +112,12 @@ impl Health {
     /// for a reason that says nothing about its health.
     #[cfg(any(test, feature = "quic-core"))]
     pub(crate) fn of_reply(reply: &Reply) -> Option<Health> {
+        // Earlier releases reject the request until they belong to a cluster.
         if *reply == Reply::Rejected(Rejection::NotFormed) {
-            let (unreadable_state, apply_lag, state_bytes, is_state_near_limit) = Default::default();
-            let (ready, state_bytes_fetched, state_bytes_sent) = (Err(NotReady::NoCluster), None, 0);
-            return Some(Health {
-                ready,
-                unreadable_state,
-                apply_lag,
-                state_bytes,
-                is_state_near_limit,
-                state_bytes_fetched,
-                state_bytes_sent,
-            });
+            let ready = Err::<(), _>(NotReady::NoCluster);
+            return Health::from_fields(
+                &extension::Fields::default().with(&ready).with(&()).with(&None::<LogIndex>),
+            );
         }
         let Reply::Answer { answer, .. } = reply else { return None };
         let (_, fields): (MachineStatus, _) = extension::decode(answer)?;

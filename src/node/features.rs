@@ -31,7 +31,7 @@
 //! All founding nodes are up during bootstrap, whereas later a single unavailable node would block the change. The
 //! first leader therefore raises the level immediately to the highest one that they all support. It holds proposals
 //! back for up to two election timeouts, so that the first commands are not applied with the semantics of level 1. A
-//! restarted process does not do this, because its operator may want to keep rollback possible.
+//! process that restarts with a log does not do this, because its operator may want to keep rollback possible.
 //!
 //! A leader with [`Limits::lease_reads`](super::Limits::lease_reads) raises the level to 3, which leases require.
 

@@ -240,6 +240,11 @@ impl Gate {
         Released { ready, standing, snapshot, outbound_messages, marks }
     }
 
+    /// Checks whether the boot number is durable, so that messages may leave.
+    pub(super) fn is_open(&self) -> bool {
+        self.durable.is_some()
+    }
+
     /// Returns the number of messages that are held back.
     pub(super) fn held(&self) -> usize {
         self.held.len()

@@ -53,6 +53,7 @@
 //! | `leaving` | Graceful shutdown |
 //! | `other_cluster` | Detecting split brain between two clusters of the same name |
 //! | `readiness` | Deciding whether the cluster can rely on this node while another one is stopped |
+//! | `diagnosis` | Finding lasting problems of the disk, the connections and the followers |
 //! | `recovery` | Forced recovery from one node after the permanent loss of a quorum |
 //! | `rules` | Negotiating the version of the state machine |
 //! | `comparison` | Detecting state machines that have diverged |
@@ -68,6 +69,7 @@ mod cluster_time;
 mod comparison;
 mod config;
 mod context;
+mod diagnosis;
 mod executor;
 pub(crate) mod extension;
 mod features;
@@ -100,15 +102,16 @@ use self::state::State;
 use crate::formation::{self, Formation};
 use crate::id::BootId;
 use crate::machine::Machine;
-use crate::raft::{Raft, Recovered, RecoveryError};
+use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};
 use crate::rng::Seed;
 use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
 pub use self::api::{
     CallId, Caller, Event, GossipMember, GossipStatus, Halt, Health, Input, Lane, Life, LinkState,
-    MemberStatus, Members, Message, NotReady, Notice, Outdated, Output, Part, Peer, PeerStatus, RaftStatus,
-    Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, StateMachineFailure, Status, WriteBatch,
+    MemberStatus, Members, Message, NotReady, Notice, Outdated, Output, Part, Peer, PeerStatus, Problem,
+    RaftStatus, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, StateMachineFailure, Status,
+    WriteBatch,
 };
 pub use self::background::{BackgroundJob, Job};
 pub use self::checkpoint::Image;
@@ -120,6 +123,7 @@ pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 pub use self::start_error::{LimitError, StartError};
 pub use self::stats::Stats;
 pub use crate::about::{Difference, MachineStatus};
+pub use crate::enrollment::{JoinStage, PendingJoin};
 
 /// Renamed to [`SnapshotMeta`].
 #[deprecated(note = "renamed to `SnapshotMeta`")]
@@ -260,6 +264,8 @@ impl<S: StateMachine> Node<S> {
         if is_member {
             let snapshot = durable.snapshot.ok_or(StartError::SnapshotMissing)?;
             let (hard_state, entries) = (durable.hard_state, durable.entries);
+            // A cluster that has never had a leader is still new.
+            node.cx.founded = (snapshot.at == BIRTH && entries.is_empty()).then_some(now);
             let found = Recovered { snapshot, hard_state, entries };
             let found =
                 recovery::complete(&mut node.cx, node.host.get_mut(), &node.state.programs.own, found)?;
@@ -401,6 +407,10 @@ impl<S: StateMachine> Machine for Node<S> {
         self.state.each(|part| part.handle_timeout(&mut self.cx));
         self.abandon_inquiries(false);
         self.hand_over_if_stuck();
+        if self.state.diagnosis.is_due(&self.cx) {
+            let ready = self.readiness();
+            self.state.diagnosis.review(&mut self.cx, ready);
+        }
         self.consider_snapshot();
         if let Err(halt) = self.state.repair.review(&mut self.cx, &self.state.tracker) {
             return self.halt(halt);

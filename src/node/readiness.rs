@@ -59,6 +59,11 @@ pub(super) fn is_probe(call: CallId) -> bool {
     call.number & PROBE != 0
 }
 
+/// Sends a probe. Only the answer of the leader has an index.
+pub(super) fn send_probe(cx: &mut Context, to: NodeId) {
+    cx.send_to(to, Message::ReadIndex(cx.call_id(PROBE | micros(cx.now))));
+}
+
 /// Answers the probe of another node.
 pub(super) fn answer_probe(cx: &mut Context, from: NodeId, call: CallId) {
     let index = commit_index(cx);
@@ -141,7 +146,7 @@ impl Part for Readiness {
         if leader == cx.config.id {
             self.set_target(cx, commit_index(cx), cx.now);
         } else {
-            cx.send_to(leader, Message::ReadIndex(cx.call_id(PROBE | micros(cx.now))));
+            send_probe(cx, leader);
         }
     }
 
@@ -159,7 +164,12 @@ fn check_replicas(cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
     if !is_registered && metadata.partitions_of(own).next().is_some() {
         return Err(NotReady::Unregistered);
     }
+    let is_fenced = metadata.node(own).is_some_and(|record| record.state == NodeState::Fenced);
     match metadata.lagging_count(own) {
+        // Its partitions have no leader, and may be waiting for this very node.
+        0 if is_fenced && metadata.partitions_of(own).next().is_some() => {
+            Err(stuck(cx, lacks_room).unwrap_or(NotReady::AwaitsUnfencing))
+        }
         0 => Ok(()),
         count => {
             let count = u64::try_from(count).unwrap_or(u64::MAX);

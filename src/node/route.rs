@@ -257,6 +257,7 @@ impl<S: StateMachine> Node<S> {
         if state.programs.is_from_other_machine(cx, from, &message) {
             return;
         }
+        state.diagnosis.hear(from);
         match message {
             Message::Formation(message) => self.handle_formation_message(from, message),
             Message::Raft(message) => self.handle_raft_message(from, message),
@@ -276,7 +277,10 @@ impl<S: StateMachine> Node<S> {
                     replicas.handle_message(cx.now, from, message);
                 }
             }
-            Message::Meet { address } => state.gossiping.handle(cx, swim::Input::Met { id: from, address }),
+            Message::Meet { address } => {
+                state.diagnosis.note_invitation(cx, from, address);
+                state.gossiping.handle(cx, swim::Input::Met { id: from, address });
+            }
             Message::Dismissed { node } if node == cx.config.id => state.join.handle_removal_notice(cx, from),
             Message::Notice { .. } | Message::Dismissed { .. } => {}
             Message::Forward { call, proposal, .. } if call.number == repair::CALL => {
@@ -346,6 +350,7 @@ impl<S: StateMachine> Node<S> {
     /// Written -> gate -> raft, formation, swim, and peers: releases everything that waited for this write.
     pub(super) fn handle_written(&mut self, id: WriteId) {
         let released = self.cx.gate.written(id);
+        self.state.diagnosis.note_written(&self.cx);
         self.cx.gate.write_began = None;
         self.state.gossiping.note_boot_is_durable(&mut self.cx);
         if let Some(number) = released.ready {

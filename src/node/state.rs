@@ -7,6 +7,7 @@ use super::audits::Audits;
 use super::cluster_time::TimeKeeper;
 use super::comparison::Comparison;
 use super::context::Context;
+use super::diagnosis::Diagnosis;
 use super::executor::Executor;
 use super::features::Registrations;
 use super::fetch::Fetch;
@@ -62,6 +63,7 @@ pub(super) struct State {
     pub(super) repair: Repair,
     pub(super) metadata_cache: MetadataCache,
     pub(super) readiness: Readiness,
+    pub(super) diagnosis: Diagnosis,
     pub(super) leaving: Leaving,
 }
 
@@ -71,7 +73,7 @@ macro_rules! for_each_part {
         for_each_part!($part in $state => $body;
             time_keeper proposals reads forwards transfers join other_clusters tracker gossiping heartbeat
             control watchers lease_timer registrations programs comparison audits executor snapshots fetch
-            replica_host repair metadata_cache readiness leaving)
+            replica_host repair metadata_cache readiness diagnosis leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{
         let State { $($field),* } = $state;

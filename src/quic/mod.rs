@@ -54,6 +54,7 @@ pub use self::client::consumer::{ConsumeFailure, Consumer, Offsets};
 pub use self::client::group::{GroupConsumer, GroupEvent, GroupFailure, GroupOptions};
 #[doc(hidden)]
 pub use self::client::group_positions::GroupPositions;
+pub use self::client::health::{ClusterHealth, MemberHealth, StopObstacle};
 #[doc(hidden)]
 pub use self::client::lease::Lease;
 #[doc(hidden)]
@@ -95,6 +96,8 @@ pub use self::tls::authority::{Authority, development_authority};
 pub use self::tls::credentials::{Credentials, CredentialsError};
 pub use self::tls::identity::{Identity, IdentityError};
 pub use self::tls::token::{JoinToken, MalformedToken};
+#[cfg(feature = "config")]
+pub(crate) use self::{connection::socket::bind as bind_socket, join::Setting, join::inspection::Inspection};
 #[doc(hidden)]
 pub use crate::client::{Answered, ClientError, Committed, PartitionError, RECIPE_PREFIX};
 #[doc(hidden)]

@@ -20,6 +20,10 @@
 //!
 //! After a pause of the process, at most the ticks of one longest timeout are paid. A node that was suspended
 //! for an hour must not go through all timeouts of that hour at once.
+//!
+//! *Slow disks.* An election takes two syncs in a row, that of the candidate and that of a voter. If they take longer than
+//! a timeout, each campaign would be overtaken by the next. So a node without a leader does not campaign while its term
+//! or vote is being written, nor for two to four times as long afterwards.
 
 use core::ops::Range;
 use core::time::Duration;
@@ -34,6 +38,9 @@ use crate::time::Instant;
 /// The duration of one Raft tick. The election timeout and the heartbeat interval are rounded up to whole ticks.
 pub const TICK: Duration = Duration::from_millis(10);
 
+/// Longest sync that an election waits for, in longest election timeouts.
+const SYNC_TIMEOUTS_MAX: u64 = 2;
+
 /// State of an [`ElectionClock`], without the state in raft-rs.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub(super) struct ClockImage {
@@ -41,13 +48,24 @@ pub(super) struct ClockImage {
     range: Range<u64>,
     timeout: usize,
     ticked_until: Instant,
+    sync: BallotSync,
+}
+
+/// The last write of a term or a vote.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+struct BallotSync {
+    /// Its start, while it is not durable.
+    began: Option<Instant>,
+    /// Time until which its election may still succeed.
+    awaited_until: Instant,
 }
 
 impl ClockImage {
     /// Restores the clock. `raw` must have the same term, role and leader as when the image was taken.
     pub(super) fn restore(self, raw: &mut RawNode<Log>) -> ElectionClock {
-        let ClockImage { stream, range, timeout, ticked_until } = self;
-        let mut clock = ElectionClock { stream, range, timeout, drawn_for: standing(raw), ticked_until };
+        let ClockImage { stream, range, timeout, ticked_until, sync } = self;
+        let mut clock =
+            ElectionClock { stream, range, timeout, drawn_for: standing(raw), ticked_until, sync };
         clock.settle(raw);
         clock
     }
@@ -65,6 +83,7 @@ pub(super) struct ElectionClock {
     drawn_for: (u64, StateRole, u64),
     /// Time up to which ticks were delivered to raft-rs.
     ticked_until: Instant,
+    sync: BallotSync,
 }
 
 impl ElectionClock {
@@ -77,18 +96,42 @@ impl ElectionClock {
     ) -> ElectionClock {
         let stream = seed.stream("raft election timeout", 0);
         let drawn_for = standing(raw);
-        let mut clock = ElectionClock { stream, range, timeout: 0, drawn_for, ticked_until: now };
+        let sync = BallotSync::default();
+        let mut clock = ElectionClock { stream, range, timeout: 0, drawn_for, ticked_until: now, sync };
         clock.draw(raw);
         clock
     }
 
     pub(super) fn image(&self) -> ClockImage {
         let (stream, range) = (self.stream.clone(), self.range.clone());
-        ClockImage { stream, range, timeout: self.timeout, ticked_until: self.ticked_until }
+        ClockImage { stream, range, timeout: self.timeout, ticked_until: self.ticked_until, sync: self.sync }
+    }
+
+    /// Records that a new term or vote is being written.
+    pub(super) fn note_ballot(&mut self, now: Instant) {
+        self.sync.began.get_or_insert(now);
+    }
+
+    /// Records that the term and the vote are durable. The random timeout spreads the waits of the nodes.
+    pub(super) fn note_ballot_is_durable(&mut self, now: Instant) {
+        let Some(began) = self.sync.began.take() else { return };
+        let twice = in_ticks(now.saturating_since(began)).min(self.range.end * SYNC_TIMEOUTS_MAX) * 2;
+        let drawn = u64::try_from(self.timeout).unwrap_or_default().saturating_sub(self.range.start);
+        self.sync.awaited_until = now + ticks(twice + twice * drawn / (self.range.end - self.range.start));
+    }
+
+    /// Checks whether an election may still be waiting for disks.
+    pub(super) fn awaits_disks(&self, now: Instant, raw: &RawNode<Log>) -> bool {
+        let is_writing =
+            self.sync.began.is_some_and(|began| now < began + ticks(self.range.end * SYNC_TIMEOUTS_MAX));
+        raw.raft.leader_id == raft::INVALID_ID && (is_writing || now < self.sync.awaited_until)
     }
 
     /// Replaces the timeout that raft-rs may have drawn. Must follow every call into raft-rs.
     pub(super) fn settle(&mut self, raw: &mut RawNode<Log>) {
+        if raw.raft.leader_id != raft::INVALID_ID {
+            self.sync = BallotSync::default();
+        }
         if standing(raw) == self.drawn_for {
             raw.raft.set_randomized_election_timeout(self.timeout);
         } else {

@@ -375,6 +375,9 @@ impl Raft {
         let known_as = self.outstanding.settle(number);
         self.raw.on_persist_ready(known_as);
         self.unsettled = self.unsettled.filter(|unsettled| *unsettled > number);
+        if self.unsettled.is_none() {
+            self.clock.note_ballot_is_durable(self.now);
+        }
         self.appending = self.appending.filter(|appending| *appending > number);
         self.unrecorded = self.unrecorded.filter(|(unrecorded, _)| *unrecorded > number);
     }
@@ -418,7 +421,8 @@ impl Raft {
         self.note_time(now);
         self.raw.mut_store().begin_step();
         let has_more = core::mem::take(&mut self.has_more);
-        let may_campaign = may_lead && !has_more && !self.is_far_behind() && !self.promise.holds(now);
+        let must_wait = self.promise.holds(now) || self.clock.awaits_disks(now, &self.raw);
+        let may_campaign = may_lead && !has_more && !self.is_far_behind() && !must_wait;
         self.work = 0;
         self.clock.deliver_ticks(now, &mut self.raw, may_campaign);
         if !may_lead {

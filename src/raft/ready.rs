@@ -190,6 +190,7 @@ impl Raft {
         if ballot != self.ballot {
             self.ballot = ballot;
             self.unsettled = Some(number);
+            self.clock.note_ballot(self.now);
         }
     }
 

@@ -1,9 +1,10 @@
 //! Connects a command to the cluster that a configuration file describes, with a node or operator certificate.
 
+use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rivven_cluster::config::RENEWAL_INTERVAL;
+use rivven_cluster::config::{NodeFile, RENEWAL_INTERVAL};
 use rivven_cluster::id::NodeId;
 use rivven_cluster::quic::{Client, ClientConfig, Environment, PartitionManager, PartitionSettings};
 
@@ -22,27 +23,46 @@ pub struct Access {
     /// Operator certificate and key, as a path without extension.
     ///
     /// For example, `certs/operator` selects `certs/operator.pem` and `certs/operator.key`, and the node's key is then
-    /// not needed. A client certificate also works. The default is the node's own certificate, which can use keys,
-    /// locks and topics, but cannot administer the cluster.
+    /// not needed. A client certificate also works. By default, administrative commands use `operator.pem` next to the
+    /// configuration file if it exists. Otherwise the node's own certificate is used, which can use keys, locks and
+    /// topics, but cannot administer the cluster.
     #[arg(long, value_name = "PATH")]
     pub operator: Option<PathBuf>,
 }
 
 impl Access {
+    /// Returns the access for an administrative command: by default, with the operator certificate next to the file.
+    pub fn as_operator(&self) -> Access {
+        let is_there =
+            |holder: &PathBuf| ["pem", "key"].iter().all(|it| File::open(holder.with_extension(it)).is_ok());
+        let beside = Some(self.config.with_file_name("operator")).filter(is_there);
+        Access { config: self.config.clone(), operator: self.operator.clone().or(beside) }
+    }
+
     /// Opens a client that discovers the leader.
     pub fn client(&self) -> Result<Client, Failure> {
-        let (settings, runnable) = settings(&self.config)?;
+        self.client_with(TIMEOUT)
+    }
+
+    /// Opens such a client with another timeout.
+    pub fn client_with(&self, timeout: Duration) -> Result<Client, Failure> {
+        let file = NodeFile::read(&self.config)?;
+        let NodeFile { settings, runnable, .. } = &file;
         let files = match &self.operator {
             Some(holder) => files_of(holder, &runnable.tls),
             None => runnable.tls.files(),
         };
         let credentials = settings.credentials(&self.config, &files)?;
-        let addresses = [runnable.advertise_address].into_iter().chain(settings.peers).collect();
         let environment = Environment::for_client()?;
-        let config = ClientConfig { addresses, timeout: TIMEOUT };
+        let config = ClientConfig { addresses: file.addresses(), timeout };
         let client = Client::open(&environment, &credentials, config)?;
         // Some commands run for months.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
+        let asks = client.clone();
+        tokio::spawn(async move {
+            // The directory may be read-only, and the next command then starts from the file again.
+            let _ = asks.members_of_any_node().await.map(|members| file.remember_members(&members));
+        });
         Ok(client)
     }
 

@@ -1,17 +1,18 @@
 //! `check`: checks that a node can run with its configuration file, and prints all settings.
 
-use std::net::{SocketAddr, UdpSocket};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use rivven_cluster::config::prepare;
-use rivven_cluster::driver::{Owner, SegmentStorage, StorageError, SystemFolder};
+use rivven_cluster::config::{DataState, NodeFile, NodeFileError, check_address, prepare};
 use rivven_cluster::id::PeerName;
-use rivven_cluster::quic::{Resolver as _, SystemResolver};
+use rivven_cluster::node::StartError;
+use rivven_cluster::quic::{Authority, Credentials, Environment, Resolver as _, SystemResolver};
+use rustix::fs::Access;
 use tokio::time::timeout;
 
 use crate::Failure;
-use crate::file::load;
 
 /// Maximum time to resolve a name. By default, a system waits five seconds for each name server that is down.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -20,8 +21,9 @@ const SLOW: Duration = Duration::from_secs(2);
 
 /// Validate a configuration file and print the effective settings.
 ///
-/// Checks the certificates, the listen addresses, the data directory and the DNS names. The settings go to standard
-/// output as YAML, and the result of each check to standard error. The command changes nothing and contacts no node.
+/// Checks the certificates, the ports, the data directory and the DNS names; run it as the node's user. The settings go to
+/// standard output as YAML, and the result of each check to standard error. The command changes nothing and contacts no
+/// node.
 #[derive(clap::Args)]
 pub struct Options {
     /// Configuration file of the node.
@@ -29,41 +31,22 @@ pub struct Options {
     config: PathBuf,
 }
 
+/// What was checked, and what was found or is wrong.
+type Finding = (String, Result<String, String>);
+
 pub async fn check(options: &Options) -> Result<(), Failure> {
-    let (settings, runnable, credentials) = load(&options.config)?;
-    print!("{}", settings.effective());
+    let file = NodeFile::read(&options.config)?;
+    let credentials = file.settings.credentials(&file.path, &file.runnable.tls.files())?;
+    print!("{}", file.settings.effective());
     let mut problems = 0;
-    let mut note = |what: &str, found: Result<String, String>| match found {
-        Ok(found) => eprintln!("{what}: {found}"),
-        Err(problem) => {
-            problems += 1;
-            eprintln!("PROBLEM    {what}: {problem}");
+    for (what, found) in check_host(&file, &credentials).into_iter().chain(check_names(&file).await) {
+        match found {
+            Ok(found) => eprintln!("{what}: {found}"),
+            Err(problem) => {
+                problems += 1;
+                eprintln!("PROBLEM    {what}: {problem}");
+            }
         }
-    };
-    let identity = credentials.identity();
-    let launch = prepare(settings.clone(), runnable.clone(), credentials.clone(), false);
-    let is_accepted = credentials.verify().map_err(|error| error.to_string());
-    let is_valid = launch.check().map_err(|error| error.to_string());
-    let certificate = is_accepted.and(is_valid).map(|()| identity.to_string());
-    note(&runnable.tls.cert.display().to_string(), certificate);
-    note(&format!("bind_address {}", settings.bind_address), can_listen(settings.bind_address));
-    if let Some(address) = settings.metrics_address {
-        note(&format!("metrics_address {address}"), can_listen(address));
-    }
-    let owner = Owner { cluster: identity.cluster.clone(), node: settings.node_id };
-    note(&format!("data_dir {}", runnable.data_dir.display()), folder(&runnable.data_dir, &owner));
-    let gossips_with = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
-    let peers = settings.peers.iter().chain(gossips_with).map(|peer| (format!("peer {peer}"), peer));
-    let own = (format!("advertise_address {}", runnable.advertise_address), &runnable.advertise_address);
-    let names = [own].into_iter().chain(peers);
-    let lookups: Vec<_> = names.map(|(what, name)| (what, tokio::spawn(resolve(name.clone())))).collect();
-    for (what, lookup) in lookups {
-        note(&what, lookup.await?);
-    }
-    if runnable.advertise_address.is_local() && !settings.peers.iter().all(PeerName::is_local) {
-        let problem =
-            "other hosts cannot reach this node at a loopback address: use a name or an address of this host";
-        note(&format!("advertise_address {}", runnable.advertise_address), Err(problem.to_owned()));
     }
     match problems {
         0 => Ok(()),
@@ -72,42 +55,135 @@ pub async fn check(options: &Options) -> Result<(), Failure> {
     }
 }
 
-/// Checks that this host has the address. Ignores the port, which the node itself may be using.
-fn can_listen(address: SocketAddr) -> Result<String, String> {
-    UdpSocket::bind((address.ip(), 0)).map_err(|error| format!("cannot listen on this address: {error}"))?;
-    Ok("available on this host".to_owned())
-}
-
-/// Checks that the data directory belongs to this node, or is still unused.
-fn folder(path: &Path, owner: &Owner) -> Result<String, String> {
-    match std::fs::read_dir(path) {
-        Ok(mut content) => {
-            if content.next().is_none() {
-                return Ok("it is empty".to_owned());
-            }
-        }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Ok("it will be created".to_owned());
-        }
-        Err(error) if error.kind() == std::io::ErrorKind::NotADirectory => {
-            return Err("it is not a directory".to_owned());
-        }
-        Err(error) => return Err(error.to_string()),
-    }
-    match SystemFolder::look(path).and_then(|folder| SegmentStorage::resume(folder, owner, 0, |_| {})) {
-        Ok(_) => Ok(format!("it contains the data of node {}", owner.node)),
-        // A node that runs is no problem, and neither is damage: the node repairs it when it starts.
-        Err(error @ StorageError::InUse { .. }) => Ok(error.to_string()),
-        Err(error) if error.needs_correction() => Err(error.to_string()),
-        Err(error) => Ok(error.to_string()),
+/// Warns of what `check` would find in a new directory. A port may be freed, and a DNS record created, before the node runs.
+pub async fn warn(path: &Path) {
+    let Ok(file) = NodeFile::read(path) else { return };
+    let Ok(credentials) = file.runnable.tls.files().read() else { return };
+    let names = timeout(SLOW, check_names(&file)).await.unwrap_or_default();
+    for (what, found) in check_host(&file, &credentials).into_iter().chain(names) {
+        found.err().iter().for_each(|problem| eprintln!("warning: {what}: {problem}"));
     }
 }
 
-async fn resolve(name: PeerName) -> Result<String, String> {
+fn check_host(file: &NodeFile, credentials: &Credentials) -> Vec<Finding> {
+    let NodeFile { settings, runnable, authority, .. } = file;
+    let launch = prepare(settings.clone(), runnable.clone(), credentials.clone(), false);
+    let is_accepted = credentials.verify().map_err(|error| error.to_string());
+    let is_valid = launch.check().map_err(|error| error.to_string());
+    let certificate = is_accepted.and(is_valid).map(|()| credentials.identity().to_string());
+    let mut findings = vec![(runnable.tls.cert.display().to_string(), certificate)];
+    let data = file.data_state(&credentials.identity().cluster);
+    let port = |address: SocketAddr, bind: fn(SocketAddr) -> std::io::Result<()>| match bind(address) {
+        Ok(()) => Ok("available on this host".to_owned()),
+        Err(error) if error.kind() == ErrorKind::AddrInUse && data == DataState::InUse => {
+            Ok("the node uses it".to_owned())
+        }
+        Err(error) => Err(format!("cannot listen on this address: {error}")),
+    };
+    let udp = |address| Environment::system(address).map(drop);
+    findings.push((format!("bind_address {}", settings.bind_address), port(settings.bind_address, udp)));
+    if let Some(gossip) = &settings.gossip {
+        let address = SocketAddr::new(settings.bind_address.ip(), gossip.bind_port);
+        findings.push((format!("gossip.bind_port {}", gossip.bind_port), port(address, udp)));
+    }
+    if let Some(address) = settings.metrics_address {
+        findings.push((
+            format!("metrics_address {address}"),
+            port(address, |it| TcpListener::bind(on_any_host(it)).map(drop)),
+        ));
+    }
+    findings.push((format!("data_dir {}", runnable.data_dir.display()), check_data(file, &data)));
+    if Authority::exists(authority) {
+        let signs = Authority::read(authority).map(|_| "it can sign joining nodes".to_owned());
+        findings.push((authority.display().to_string(), signs.map_err(|error| error.to_string())));
+    }
+    findings
+}
+
+/// Replaces `[::]`, which a node also accepts on a host without IPv6.
+fn on_any_host(address: SocketAddr) -> SocketAddr {
+    let lacks_ipv6 = address.ip() == Ipv6Addr::UNSPECIFIED && UdpSocket::bind((address.ip(), 0)).is_err();
+    if lacks_ipv6 { (Ipv4Addr::UNSPECIFIED, address.port()).into() } else { address }
+}
+
+/// Checks that this host has the IP address of `address`.
+pub fn is_local(address: SocketAddr) -> Result<(), String> {
+    let bound = UdpSocket::bind((on_any_host(address).ip(), 0));
+    bound.map(drop).map_err(|error| format!("cannot listen on this address: {error}"))
+}
+
+fn check_data(file: &NodeFile, data: &DataState) -> Result<String, String> {
+    let (path, node) = (&file.runnable.data_dir, file.settings.node_id);
+    if file.has_lost_its_data() {
+        return Err(NodeFileError::DataLost(path.clone()).to_string());
+    }
+    let found = match data {
+        DataState::InUse => return Ok("it is in use by a running node".to_owned()),
+        DataState::Unusable(reason) => return Err(reason.clone()),
+        DataState::Removed => return Err(StartError::Removed.to_string()),
+        DataState::Empty if path.exists() => "it is empty".to_owned(),
+        DataState::Empty => "it will be created".to_owned(),
+        // The node deals with damage when it starts.
+        DataState::Damaged(reason) => reason.clone(),
+        _ => format!("it contains the data of node {node}"),
+    };
+    check_writable(path).map(|()| found)
+}
+
+/// Checks that this user can create the directory, or write to it and to its files.
+fn check_writable(path: &Path) -> Result<(), String> {
+    let exists = |path: &&Path| path.symlink_metadata().is_ok();
+    let nearest = path.ancestors().find(exists).unwrap_or(Path::new("."));
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
+    let files = files.filter(|entry| !["enrolled", "members"].iter().any(|name| entry.file_name() == *name));
+    [nearest.to_owned()].into_iter().chain(files.map(|entry| entry.path())).try_for_each(|path| {
+        rustix::fs::access(&path, Access::WRITE_OK)
+            .map_err(|error| format!("this user cannot write to {}: {error}", path.display()))
+    })
+}
+
+async fn check_names(file: &NodeFile) -> Vec<Finding> {
+    let NodeFile { settings, runnable: own, .. } = file;
+    let gossips_with = settings.gossip.iter().flat_map(|gossip| &gossip.known_peers);
+    let peers = settings.peers.iter().chain(gossips_with).map(|peer| (format!("peer {peer}"), peer));
+    let advertised = format!("advertise_address {}", own.advertise_address);
+    let names = [(advertised.clone(), &own.advertise_address)].into_iter().chain(peers);
+    let look_up = |name: &PeerName| tokio::spawn(resolve(name.clone(), settings.bind_address));
+    let lookups: Vec<_> = names.map(|(what, name)| (what, look_up(name))).collect();
+    let mut findings = Vec::new();
+    for (what, lookup) in lookups {
+        findings.push((what, lookup.await.unwrap_or_else(|error| Err(error.to_string()))));
+    }
+    let problem = if let Err(problem) = check_address(&own.advertise_address) {
+        problem
+    } else if own.advertise_address.is_local() && !settings.peers.iter().all(PeerName::is_local) {
+        "other hosts cannot reach this node at a loopback address: use a name or an address of this host"
+            .to_owned()
+    } else if settings.bind_address.ip().is_loopback()
+        && !own.advertise_address.has_name()
+        && !own.advertise_address.is_local()
+    {
+        "the node listens only on a loopback address: change bind_address".to_owned()
+    } else {
+        return findings;
+    };
+    findings.push((advertised, Err(problem)));
+    findings
+}
+
+/// Resolves a name, and checks that it has an address of a family on which the node listens.
+async fn resolve(name: PeerName, bind: SocketAddr) -> Result<String, String> {
     let began = Instant::now();
     let found = timeout(PATIENCE, SystemResolver.resolve(&name)).await;
     let found = found.map_err(|_| format!("no name server answers within {} s", PATIENCE.as_secs()))?;
     let found = found.map_err(|error| format!("DNS lookup failed: {error}"))?;
+    let fits =
+        |address: &SocketAddr| bind.ip() == Ipv6Addr::UNSPECIFIED || address.is_ipv4() == bind.is_ipv4();
+    if let Some(first) = found.first().filter(|_| !found.iter().any(fits)) {
+        let advice = format!("use bind_address \"[::]:{}\" for both", bind.port());
+        return Err(format!("{first} and bind_address {bind} are of different IP versions: {advice}"));
+    }
     let found: Vec<String> = found.iter().map(ToString::to_string).collect();
     if found.is_empty() {
         return Err("DNS returned no address".to_owned());

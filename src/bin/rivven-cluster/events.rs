@@ -85,6 +85,8 @@ fn describe(event: &Event) -> String {
         Event::FetchingState(gap) => format!("{gap}, so this node fetches the state from its leader"),
         Event::StateFetched { bytes } => format!("the database has the state again, after {bytes} bytes"),
         Event::QueryFailed { reason } => format!("the database failed on a query: {reason:?}"),
+        Event::Problem(problem) => format!("ATTENTION: {problem}"),
+        Event::ProblemEnded(problem) => format!("resolved: {problem}"),
         Event::Gossip(event) => describe_gossip(*event),
         Event::ManySeemGone => {
             "many nodes seem to have failed at once: they are fenced one at a time".to_owned()

@@ -6,7 +6,7 @@ use clap::Command;
 
 /// Headings and their commands, the most common first. The summaries come from the commands themselves.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Getting started", &["demo", "init", "join", "run", "status"]),
+    ("Getting started", &["demo", "init", "join", "run", "status", "health"]),
     ("Keys and locks", &["kv", "lock", "elect"]),
     ("Topics and records", &["topic", "produce", "consume", "group"]),
     (

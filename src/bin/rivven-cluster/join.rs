@@ -1,18 +1,21 @@
 //! `init`, `join` and `run --join`: set up the directory of a node.
 
+use std::io::Read as _;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rivven_cluster::config::{self, FolderState, NodeFile, NodeFolder, NodeOptions};
+use rivven_cluster::config::{self, FolderState, Joined, NodeFile, NodeFolder, NodeOptions};
 use rivven_cluster::id::{ClusterName, PeerName};
 use rivven_cluster::quic::{JoinConfig, JoinToken};
 use tokio::time::sleep;
 
-use crate::{Failure, access, file, values};
+use crate::{Failure, access, check, file, values};
 
 /// Pause between two attempts of `run --join`.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Name of the file next to the configuration file that keeps `run` from starting the node.
+const HOLD: &str = "hold";
 
 #[derive(clap::Args)]
 struct Target {
@@ -22,11 +25,23 @@ struct Target {
     /// Serve metrics, /health and /ready at this IP address and port.
     #[arg(long, value_name = "ADDRESS")]
     metrics: Option<SocketAddr>,
+    /// Failure domain of the node, such as its rack or availability zone.
+    #[arg(long)]
+    rack: Option<String>,
+}
+
+fn placed(folder: NodeFolder, rack: Option<&String>, is_learner: bool) -> NodeFolder {
+    let folder = rack.into_iter().fold(folder, NodeFolder::with_rack);
+    if is_learner { folder.as_learner() } else { folder }
 }
 
 impl Target {
-    fn open(&self) -> Result<(NodeFolder, NodeOptions), Failure> {
-        Ok((NodeFolder::open(&self.folder)?, NodeOptions { metrics_address: self.metrics }))
+    fn open(&self, is_learner: bool) -> Result<(NodeFolder, NodeOptions), Failure> {
+        if let Some(address) = self.metrics {
+            check::is_local(address).map_err(|problem| Failure(format!("--metrics {address}: {problem}")))?;
+        }
+        let folder = placed(NodeFolder::open(&self.folder)?, self.rack.as_ref(), is_learner);
+        Ok((folder, NodeOptions { metrics_address: self.metrics }))
     }
 }
 
@@ -48,7 +63,8 @@ pub struct InitOptions {
 
 /// Set up another node with a join token, or replace a node that lost its disk.
 ///
-/// Obtains a node ID and a certificate from the cluster, and writes a configuration file. Start the node with `run`.
+/// Checks that the cluster can reach this host, obtains a node ID and a certificate, and writes a configuration file with
+/// the cluster's settings. Start the node with `run`. You can repeat the command at any time.
 #[derive(clap::Args)]
 pub struct JoinOptions {
     /// Addresses of running members, as host:port.
@@ -57,7 +73,7 @@ pub struct JoinOptions {
     /// Join token from `init` or `token create`. Other users of this host can see it in the process list.
     #[arg(long, required_unless_present = "token_file", conflicts_with = "token_file")]
     token: Option<String>,
-    /// Read the join token from this file.
+    /// Read the join token from this file, or with `-` from standard input.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// Address at which members reach this node [default: this host's IP address, the first member's port].
@@ -66,6 +82,12 @@ pub struct JoinOptions {
     /// ID of the node to replace, if it lost its disk and had another address.
     #[arg(long, value_name = "NODE")]
     replace: Option<u64>,
+    /// Join as a standby learner, which does not vote.
+    #[arg(long)]
+    learner: bool,
+    /// Do not check that the cluster reaches the address, because the node will run somewhere else.
+    #[arg(long)]
+    no_verify: bool,
     /// Fail if the node has not joined within this time.
     #[arg(long, default_value = "1m", value_parser = values::duration, value_name = "TIME")]
     timeout: Duration,
@@ -88,21 +110,23 @@ pub struct Unattended {
     /// With --join: `metrics_address` for a newly written configuration file.
     #[arg(long, value_name = "ADDRESS", requires = "join")]
     metrics: Option<SocketAddr>,
+    /// With --join: failure domain of the node.
+    #[arg(long, requires = "join")]
+    rack: Option<String>,
+    /// With --join: join as a standby learner.
+    #[arg(long, requires = "join")]
+    learner: bool,
 }
 
 fn reachable(text: &str) -> Result<PeerName, String> {
     let address = text.parse::<PeerName>().map_err(|error| error.to_string())?;
-    let is_wildcard = address.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
-    if is_wildcard {
-        Err("peers cannot connect to a wildcard address: use the name or IP address of this host".to_owned())
-    } else {
-        Ok(address)
-    }
+    config::check_address(&address).map(|()| address)
 }
 
-pub fn init(options: &InitOptions) -> Result<(), Failure> {
-    let (InitOptions { cluster, address, target }, (folder, node)) = (options, options.target.open()?);
+pub async fn init(options: &InitOptions) -> Result<(), Failure> {
+    let (InitOptions { cluster, address, target }, (folder, node)) = (options, options.target.open(false)?);
     let token = folder.found(cluster, address, &node)?;
+    check::warn(&folder.file()).await;
     println!("this is node 1 of cluster {cluster}. Start it:\n\n  {}\n", run_command(&folder));
     println!("If your application embeds the node, start it with {} instead.\n", folder.file().display());
     println!(
@@ -120,7 +144,7 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
         Some(path) => read_token(path)?,
         None => options.token.as_deref().unwrap_or_default().parse()?,
     };
-    let (folder, node) = options.target.open()?;
+    let (folder, node) = options.target.open(options.learner)?;
     let earlier = || Some(NodeFile::read(&folder.file()).ok()?.runnable.advertise_address);
     let address =
         options.address.clone().or_else(earlier).or_else(|| options.members.iter().find_map(own_address));
@@ -128,19 +152,65 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
         .ok_or_else(|| Failure("no route to any member: check their names, or use --address".to_owned()))?;
     let mut config = JoinConfig::new(token, options.members.clone(), address);
     (config.replaces, config.timeout) = (options.replace.map(access::id).transpose()?, options.timeout);
-    let id = folder.join(&config, &node).await?;
+    config.verifies_address = !options.no_verify;
+    let joined = folder.ensure_member(&config, &node).await?;
     println!(
-        "this is node {id}, at {}. Start it:\n\n  {}",
-        earlier().unwrap_or(config.address),
+        "this is node {}, at {}. Start it:\n\n  {}\n",
+        joined.node(),
+        config.address,
         run_command(&folder)
     );
-    println!("\nIf your application embeds the node, start it with {} instead.", folder.file().display());
+    println!("If your application embeds the node, start it with {} instead.", folder.file().display());
+    describe(&joined).iter().for_each(|line| println!("{line}"));
     Ok(())
 }
 
+/// Says what a join has done besides setting up the node.
+fn describe(joined: &Joined) -> Vec<String> {
+    match joined {
+        Joined::Admitted { is_inspected, replaces, silent_voters, kept, .. } => {
+            let role = match replaces {
+                Some(former) => {
+                    format!("It replaces node {former}, which is removed when this node has caught up.")
+                }
+                None if *is_inspected => "It replaces no member.".to_owned(),
+                None => {
+                    "The member is older than 0.1.3, so it has not checked the address; see `member list`."
+                        .to_owned()
+                }
+            };
+            let silent = silent_voters.iter().filter(|_| replaces.is_none()).map(|voter| {
+                format!("Voter {voter} does not answer. If this node is its replacement, first run `join` again with --replace {voter}.")
+            });
+            let kept =
+                kept.iter().map(|path| format!("Files of the former node are kept in {}.", path.display()));
+            [role].into_iter().chain(silent).chain(kept).collect()
+        }
+        Joined::Unconfirmed(_, reason) => {
+            vec![format!("Nothing was changed, and the cluster has not confirmed this node: {reason}.")]
+        }
+        _ => vec!["It is a member already, so nothing was changed.".to_owned()],
+    }
+}
+
 impl Unattended {
-    /// Waits until the file belongs to a node that can start. Returns immediately without `--join`.
-    pub async fn join(&self, path: &Path) -> Result<(), Failure> {
+    /// Waits until the node is not held and, with `--join`, until the file belongs to a node that can start.
+    pub async fn prepare(&self, path: &Path) -> Result<(), Failure> {
+        let hold = path.with_file_name(HOLD);
+        loop {
+            if hold.exists() {
+                tracing::warn!("the node does not start until {} is deleted", hold.display());
+                wait_until(|| !hold.exists()).await;
+            }
+            tokio::select! {
+                biased;
+                () = wait_until(|| hold.exists()) => {}
+                joined = self.join(path) => if !hold.exists() { return joined },
+            }
+        }
+    }
+
+    async fn join(&self, path: &Path) -> Result<(), Failure> {
         let (Some(token_file), Some(address)) = (&self.token_file, &self.address) else { return Ok(()) };
         if !path.ends_with("node.yaml") {
             return Err(Failure(format!(
@@ -148,19 +218,35 @@ impl Unattended {
                 path.display()
             )));
         }
-        let (folder, mut reported) = (NodeFolder::open(path.parent().unwrap_or(path))?, String::new());
-        while !matches!(folder.state()?, FolderState::Ready(_)) {
+        let folder =
+            placed(NodeFolder::open(path.parent().unwrap_or(path))?, self.rack.as_ref(), self.learner);
+        let mut reported = String::new();
+        while !matches!(folder.confirmed_state(&self.join).await?, FolderState::Ready(_)) {
+            let before = std::fs::read(path).ok();
             let attempt = async {
                 let config = JoinConfig::new(read_token(token_file)?, self.join.clone(), address.clone());
-                Ok(folder.join(&config, &NodeOptions { metrics_address: self.metrics }).await?)
+                Ok::<_, Failure>(
+                    folder.ensure_member(&config, &NodeOptions { metrics_address: self.metrics }).await?,
+                )
             };
-            if let Err(Failure(obstacle)) = attempt.await {
-                if obstacle != reported {
-                    tracing::warn!("waiting for `init`, or for a token that the cluster accepts: {obstacle}");
-                    reported = obstacle;
+            // `init` or `restore` may set the directory up meanwhile.
+            let outcome = tokio::select! {
+                biased;
+                outcome = attempt => outcome,
+                () = wait_until(|| std::fs::read(path).ok() != before) => continue,
+            };
+            match outcome {
+                Ok(joined) => {
+                    describe(&joined).iter().for_each(|line| tracing::info!("{line}"));
+                    return Ok(());
                 }
-                sleep(PAUSE).await;
+                Err(obstacle) if obstacle.0 != reported => {
+                    tracing::warn!("waiting for `init`, or for a token that the cluster accepts: {obstacle}");
+                    reported = obstacle.0;
+                }
+                Err(_) => {}
             }
+            sleep(PAUSE).await;
         }
         // Not an error: after `init`, the file may hold a token of the previous cluster until this node can create a new one.
         if let Ok(Err(mismatch)) = read_token(token_file).map(|token| folder.check_token(&token)) {
@@ -173,8 +259,27 @@ impl Unattended {
     }
 }
 
+async fn wait_until(condition: impl Fn() -> bool) {
+    while !condition() {
+        sleep(PAUSE / 4).await;
+    }
+}
+
 fn read_token(path: &Path) -> Result<JoinToken, Failure> {
-    let read = || Ok(config::decode(&std::fs::read(path)?)?.parse()?);
+    let read = || {
+        let bytes = if path == Path::new("-") {
+            let mut bytes = Vec::new();
+            std::io::stdin().read_to_end(&mut bytes).map(|_| bytes)?
+        } else {
+            std::fs::read(path)?
+        };
+        match config::decode(&bytes)? {
+            text if text.trim().is_empty() => {
+                Err(Failure("it is empty: put the output of `token create` into it".to_owned()))
+            }
+            text => Ok(text.parse()?),
+        }
+    };
     read().map_err(|Failure(problem)| Failure(format!("{}: {problem}", path.display())))
 }
 

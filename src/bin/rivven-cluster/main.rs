@@ -26,6 +26,7 @@ mod cluster;
 mod demo;
 mod events;
 mod file;
+mod health;
 mod help;
 mod join;
 mod kv;
@@ -85,6 +86,7 @@ enum Command {
     Check(check::Options),
     Run(run::Options),
     Status(status::Options),
+    Health(health::Options),
     Member(members::Options),
     Topic(topic::Options),
     Produce(records::ProduceOptions),
@@ -132,12 +134,30 @@ impl<E: std::error::Error> From<E> for Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
+        f.write_str(&without_tokens(&self.0))
     }
 }
 
+/// Hides join tokens, which a user may have typed in place of any other argument.
+fn without_tokens(text: &str) -> String {
+    let mut parts = text.split("rivven1-");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |text, part| {
+        let rest = part.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || it == '-');
+        // A name such as rivven1-a is far shorter than a token.
+        if part.len() - rest.len() > 40 { text + "<token>" + rest } else { text + "rivven1-" + part }
+    })
+}
+
 fn main() -> ExitCode {
-    let matches = help::grouped(Arguments::command()).get_matches();
+    let matches = match help::grouped(Arguments::command()).try_get_matches() {
+        Ok(matches) => matches,
+        Err(error) if error.use_stderr() && without_tokens(&error.to_string()) != error.to_string() => {
+            eprintln!("{}\nPass a join token with --token.", without_tokens(&error.to_string()));
+            return ExitCode::from(2);
+        }
+        Err(error) => error.exit(),
+    };
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let filter = tracing_subscriber::EnvFilter::builder()
         .with_default_directive(tracing::level_filters::LevelFilter::WARN.into())
@@ -204,6 +224,7 @@ async fn carry_out(command: Command) -> Result<ExitCode, Failure> {
         Command::Certs(options) => certs::make(&options),
         Command::Check(options) => check::check(&options).await,
         Command::Status(options) => status::status(&options).await,
+        Command::Health(options) => health::health(&options).await,
         Command::Member(options) => members::members(&options).await,
         Command::Topic(options) => topic::topic(&options).await,
         Command::Produce(options) => records::produce(&options).await,
@@ -219,7 +240,7 @@ async fn carry_out(command: Command) -> Result<ExitCode, Failure> {
         Command::Inspect(options) => offline::inspect(&options),
         Command::Salvage(options) => records::salvage(&options),
         Command::Group(options) => records::group(&options).await,
-        Command::Init(options) => join::init(&options),
+        Command::Init(options) => join::init(&options).await,
         Command::Join(options) => join::join(&options).await,
         Command::Token(options) => token::token(&options).await,
         Command::Verify(options) => offline::verify(&options),

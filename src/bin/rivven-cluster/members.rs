@@ -3,15 +3,16 @@
 use std::path::PathBuf;
 
 use rivven_cluster::id::{NodeId, PeerName};
-use rivven_cluster::node::{MemberStatus, Members, Part};
+use rivven_cluster::node::{MemberStatus, Members, Part, PendingJoin};
 use rivven_cluster::raft::Step;
+use serde::Serialize;
 
 use crate::Failure;
 use crate::access::{Access, id};
 use crate::file::settings;
 use crate::output::print_json;
 
-/// List, add, promote, demote and remove Raft members.
+/// List, add, promote, demote and remove Raft members, and cancel pending joins.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
@@ -20,7 +21,7 @@ pub struct Options {
 
 #[derive(clap::Subcommand)]
 enum Action {
-    /// List the members with role, address, log position and time since the last message.
+    /// List the members with role, address, log position and time since the last message, and the pending joins.
     List {
         #[command(flatten)]
         access: Access,
@@ -72,6 +73,15 @@ enum Action {
         #[arg(required = true)]
         nodes: Vec<u64>,
     },
+    /// Cancel a pending join or replacement. Needs an operator certificate.
+    ///
+    /// The ID of the joining node is removed permanently. A member that it was to replace stays.
+    Cancel {
+        #[command(flatten)]
+        access: Access,
+        /// ID of the joining node, from `member list`.
+        node: u64,
+    },
 }
 
 /// Transfer Raft leadership to another voter.
@@ -98,19 +108,10 @@ pub struct LeaveOptions {
 
 pub async fn members(options: &Options) -> Result<(), Failure> {
     let (access, steps) = match &options.action {
-        Action::List { access, json } => {
-            let client = access.client()?;
-            let members = client.members().await?;
-            client.close();
-            if *json {
-                print_json(&members)?;
-            } else {
-                print(&members);
-            }
-            return Ok(());
-        }
+        Action::List { access, json } => return list(access, *json).await,
+        Action::Cancel { access, node } => return cancel(access, id(*node)?).await,
         Action::Add { access, node, address, learner } => {
-            let client = access.client()?;
+            let client = access.as_operator().client()?;
             let address: PeerName = address.parse()?;
             let members = client.add_member(id(*node)?, address, !learner).await?;
             client.close();
@@ -124,21 +125,63 @@ pub async fn members(options: &Options) -> Result<(), Failure> {
         Action::Demote { access, nodes } => (access, steps(nodes, Step::Demote)?),
         Action::Remove { access, nodes } => (access, steps(nodes, Step::Remove)?),
     };
-    let client = access.client()?;
+    let client = access.as_operator().client()?;
     let members = client.change_members(steps).await?;
     client.close();
     print(&members);
     Ok(())
 }
 
+/// The output of `member list --json`.
+#[derive(Serialize)]
+struct Listed {
+    #[serde(flatten)]
+    members: Members,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pending_joins: Vec<PendingJoin>,
+}
+
+async fn list(access: &Access, json: bool) -> Result<(), Failure> {
+    let client = access.client()?;
+    let members = client.members().await?;
+    let pending_joins = if members.leader.is_some() { client.pending_joins().await? } else { Vec::new() };
+    client.close();
+    if json {
+        return print_json(&Listed { members, pending_joins });
+    }
+    print(&members);
+    pending_joins.iter().for_each(|join| println!("pending: {join}"));
+    Ok(())
+}
+
+async fn cancel(access: &Access, node: NodeId) -> Result<(), Failure> {
+    let client = access.as_operator().client()?;
+    let (members, pending) = (client.members().await?, client.pending_joins().await?);
+    let part = members.members.iter().find(|member| member.node == node).map(|member| member.part);
+    // An interrupted cancellation leaves a learner that has never answered.
+    let is_idle =
+        |member: &MemberStatus| member.node == node && member.matched.is_some_and(|index| index.value() == 0);
+    let is_pending = pending.iter().any(|join| join.node == node) || members.members.iter().any(is_idle);
+    if !members.removed.contains(&node) && (!is_pending || part.is_some_and(|part| part != Part::Learner)) {
+        let advice = if part.is_some() {
+            "has joined already: use `member remove`"
+        } else {
+            "is no pending join: see `member list`"
+        };
+        return Err(Failure(format!("node {node} {advice}")));
+    }
+    let members = client.cancel_join(node).await?;
+    client.close();
+    println!("cancelled the join of node {node}");
+    print(&members);
+    Ok(())
+}
+
 pub async fn transfer(options: &TransferOptions) -> Result<(), Failure> {
-    let client = options.access.client()?;
+    let client = options.access.as_operator().client()?;
     let leader = client.transfer_leadership(options.to.map(id).transpose()?).await?;
     client.close();
-    match leader {
-        Some(leader) => println!("node {leader} leads"),
-        None => println!("another node leads"),
-    }
+    leader.iter().for_each(|leader| println!("node {leader} leads"));
     Ok(())
 }
 
@@ -157,15 +200,20 @@ fn steps(nodes: &[u64], step: impl Fn(NodeId) -> Step) -> Result<Vec<Step>, Fail
     nodes.iter().map(|node| Ok(step(id(*node)?))).collect()
 }
 
+/// Returns the name of a member's role.
+pub fn role(part: Part, leads: bool) -> &'static str {
+    match part {
+        Part::Voter if leads => "leader",
+        Part::Voter => "voter",
+        Part::Learner => "learner",
+        Part::Outgoing => "outgoing",
+    }
+}
+
 fn print(members: &Members) {
     println!("{:>6}  {:<9} {:<24} {:>12} {:>14}", "node", "role", "address", "log index", "last heard");
     for MemberStatus { node, part, address, matched, silent } in &members.members {
-        let part = match part {
-            Part::Voter if members.leader == Some(*node) => "leader",
-            Part::Voter => "voter",
-            Part::Learner => "learner",
-            Part::Outgoing => "outgoing",
-        };
+        let part = role(*part, members.leader == Some(*node));
         let address = address.as_ref().map_or("unknown".to_owned(), ToString::to_string);
         // A leader starts at 0 for each member, until that member has answered.
         let matched = matched.filter(|matched| matched.value() > 0);

@@ -178,9 +178,33 @@ const ALERTS: &[Alert] = &[
     ),
     warning(
         "RivvenDiskSlow",
-        ("rate(rivven_messages_stalled_total[5m]) > 0", "1m"),
+        ("rivven_problems{kind=\"disk_slow\"} > 0 or rate(rivven_messages_stalled_total[5m]) > 0", "1m"),
         "The node's disk cannot keep up with its writes.",
         "Check the disk, and look for other processes that use it.",
+    ),
+    critical(
+        "RivvenDiskHung",
+        ("rivven_problems{kind=\"disk_hung\"} > 0", "30s"),
+        "The node's disk does not complete its writes, so the node takes no part in the cluster.",
+        "Check the disk. If it is lost, replace the node.",
+    ),
+    warning(
+        "RivvenPeerUnreachable",
+        ("rivven_problems{kind=~\"unreachable|unanswered\"} > 0", "2m"),
+        "Two nodes cannot connect to each other, in one direction or in both.",
+        "`status` names the peer, its address and the direction.",
+    ),
+    warning(
+        "RivvenGossipBlocked",
+        ("rivven_problems{kind=\"gossip_blocked\"} > 0", "1m"),
+        "Gossip does not pass between two connected nodes, so failures are detected late.",
+        "Open the UDP port that `status` names.",
+    ),
+    warning(
+        "RivvenNodeBehind",
+        ("rivven_problems{kind=~\"follower_behind|not_ready\"} > 0", "5m"),
+        "A node stays behind the leader, or is unready for another reason.",
+        "`health` names the node and the reason.",
     ),
     warning(
         "RivvenLeaderUnstable",

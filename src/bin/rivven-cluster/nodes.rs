@@ -90,14 +90,14 @@ pub async fn nodes(options: &Options) -> Result<(), Failure> {
             client.close();
         }
         Action::Drain { access, node } => {
-            let (client, manager) = access.partitions().await?;
+            let (client, manager) = access.as_operator().partitions().await?;
             manager.set_draining(id(*node)?, true).await?;
             println!("node {node} is draining; `rivven-cluster plan show` shows the progress");
             client.close();
         }
-        Action::Features { access, raise } => features(access, *raise).await?,
+        Action::Features { access, raise } => features(&access.as_operator(), *raise).await?,
         Action::Undrain { access, node } => {
-            let (client, manager) = access.partitions().await?;
+            let (client, manager) = access.as_operator().partitions().await?;
             manager.set_draining(id(*node)?, false).await?;
             println!("node {node} accepts replicas again");
             client.close();

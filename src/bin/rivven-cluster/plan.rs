@@ -68,7 +68,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
     match &options.action {
         Action::Show { access, more, json } => {
             let more = more.iter().map(|text| extra(text)).collect::<Result<_, _>>()?;
-            let (client, manager) = access.partitions().await?;
+            let (client, manager) = access.as_operator().partitions().await?;
             let active = manager.progress().map(|(plan, schedule)| describe(plan, schedule));
             let planned = manager.plan(more)?;
             if *json {
@@ -80,7 +80,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
             client.close();
         }
         Action::Start { access } => {
-            let (client, manager) = access.partitions().await?;
+            let (client, manager) = access.as_operator().partitions().await?;
             match manager.start_plan().await? {
                 Some(plan) => println!("plan {plan} is being executed"),
                 None => println!("nothing to move: a new plan would change no partition"),
@@ -88,7 +88,7 @@ pub async fn plan(options: &Options) -> Result<(), Failure> {
             client.close();
         }
         Action::Cancel { access } => {
-            let (client, manager) = access.partitions().await?;
+            let (client, manager) = access.as_operator().partitions().await?;
             println!(
                 "plan {} is being canceled; moves in progress are reverted",
                 manager.cancel_plan().await?

@@ -22,7 +22,8 @@ use crate::supervisor::Supervisor;
 ///
 /// Prints each event as a line on standard output, and logs to standard error; RUST_LOG sets the level. The three
 /// signals shut the node down gracefully, but an ignored SIGHUP stays ignored, as under `nohup`. SIGUSR1 saves the
-/// flight recording.
+/// flight recording. While a file named `hold` exists next to the configuration file, the node waits instead of
+/// starting, so that offline commands can run in its container.
 ///
 /// Exit codes: 0 stopped by a signal or removed from the cluster, 1 failure, 2 invalid usage, 78 a restart will fail
 /// until you fix the reported problem.
@@ -88,7 +89,7 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
     let asks = signal(SignalKind::user_defined1())?;
     tokio::select! {
         biased;
-        joined = options.unattended.join(&options.config) => joined.map_err(Stop::ForGood)?,
+        joined = options.unattended.prepare(&options.config) => joined.map_err(Stop::ForGood)?,
         _ = stops.next() => return Ok(()),
     }
     let mut file = NodeFile::read(&options.config).map_err(|error| Stop::new(&error, true))?;

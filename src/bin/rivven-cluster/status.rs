@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::Failure;
 use crate::file::{files_of, settings};
+use crate::health::Described;
 use crate::output::print_json;
 
 /// Pause between two attempts.
@@ -64,9 +65,9 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let status = status.await;
     let last = StartReport::read(&runnable.data_dir).unwrap_or(last);
     let status = status.map_err(|_| Failure(format!("tried {address} for {} s: {last}", options.timeout)))?;
-    // A node without a cluster rejects the question.
     let machine =
         timeout(patience, client.state_machine_status(&address)).await.ok().and_then(Result::ok).flatten();
+    let machine = machine.filter(|_| status.raft.is_some());
     let health = timeout(patience, client.health(&address)).await;
     client.close();
     let health = health.map_err(|_| "no answer in time".to_owned());
@@ -75,8 +76,9 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
     let health = health.ok().flatten();
     let unreadable_state = health.as_ref().and_then(|health| health.unreadable_state);
     let state_bytes_fetched = health.as_ref().and_then(|health| health.state_bytes_fetched);
+    let problems = health.as_ref().map(|health| &health.problems[..]).unwrap_or_default();
     let state_near_limit =
-        health.filter(|health| health.is_state_near_limit).map(|health| health.state_bytes);
+        health.as_ref().filter(|health| health.is_state_near_limit).map(|health| health.state_bytes);
     if options.json {
         let (machine, not_ready) = (machine.as_ref(), ready.as_ref().err().map(ToString::to_string));
         print_json(&Everything {
@@ -87,11 +89,12 @@ pub async fn status(options: &Options) -> Result<(), Failure> {
             unreadable_state,
             state_near_limit,
             state_bytes_fetched,
+            problems: problems.iter().map(Described::from).collect(),
         })?;
     } else {
         print(&status);
         machine.iter().for_each(print_machine);
-        print_health(&ready, unreadable_state, state_near_limit);
+        print_health(&ready, health.as_ref());
     }
     if options.ready {
         ready?;
@@ -109,22 +112,12 @@ fn readiness(status: &Status, health: &Result<Option<Health>, String>) -> Result
     }
 }
 
-fn print_health(
-    ready: &Result<(), NotReady>,
-    unreadable_state: Option<LogIndex>,
-    state_near_limit: Option<u64>,
-) {
-    if let Some(bytes) = state_near_limit {
-        println!(
-            "           ATTENTION: the state has {bytes} bytes; raise `limits.snapshot_state_bytes_max` on all nodes, or \
-             delete data"
-        );
-    }
-    if let Some(index) = unreadable_state {
-        println!(
-            "           ATTENTION: the state machine cannot decode its own state at index {index}, so the log is not \
-             compacted; the node has logged the reason"
-        );
+fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
+    if let Some(health) = health {
+        println!("disk       the last write took {} ms", health.write_time.as_millis());
+        for alarm in health.alarms().into_iter().chain(health.problems.iter().map(ToString::to_string)) {
+            println!("           ATTENTION: {alarm}");
+        }
     }
     match ready {
         Ok(()) => println!("ready      yes"),
@@ -152,6 +145,8 @@ struct Everything<'a> {
     /// Progress of the transfer of a state on disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     state_bytes_fetched: Option<u64>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    problems: Vec<Described>,
 }
 
 fn print_machine(machine: &MachineStatus) {

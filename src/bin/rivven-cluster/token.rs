@@ -70,10 +70,7 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
     | Action::List { access, .. }
     | Action::Revoke { access, .. }
     | Action::Sign { access, .. }) = action;
-    let beside =
-        Some(access.config.with_file_name("operator")).filter(|holder| holder.with_extension("pem").exists());
-    let client =
-        Access { config: access.config.clone(), operator: access.operator.clone().or(beside) }.client()?;
+    let client = access.as_operator().client()?;
     match action {
         Action::Create { uses, ttl, .. } => {
             println!("{}", client.create_token(*uses, Duration::from_secs(*ttl)).await?)
@@ -92,6 +89,16 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
                 id.parse().map_or_else(|_| id.clone(), |token: rivven_cluster::quic::JoinToken| token.id());
             client.revoke_token(&id).await?;
             println!("revoked token {id}");
+            let admitted = client
+                .tokens()
+                .await?
+                .into_iter()
+                .filter(|token| token.id == id)
+                .flat_map(|token| token.admitted);
+            let admitted: Vec<_> = admitted.collect();
+            for join in client.pending_joins().await?.iter().filter(|join| admitted.contains(&join.node)) {
+                eprintln!("{join}; to keep it out, run `member cancel {}`", join.node);
+            }
         }
         Action::Sign { authority, follow, .. } => sign(&client, authority, *follow).await?,
     }
@@ -100,12 +107,18 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
 }
 
 async fn sign(client: &Client, authority: &Path, follows: bool) -> Result<(), Failure> {
-    let authority = Authority::read(authority)?;
+    let (authority, mut reported) = (Authority::read(authority)?, String::new());
     loop {
         match client.sign_pending_joins(&authority).await {
-            Ok(nodes) if nodes.is_empty() && !follows => println!("no joining node is waiting for this CA"),
+            Ok(nodes) if nodes.is_empty() && !follows => {
+                println!("no joining node is waiting for a certificate")
+            }
             Ok(nodes) => nodes.iter().for_each(|node| println!("signed the certificate of node {node}")),
-            Err(error) if follows => eprintln!("cannot sign, retrying: {error}"),
+            Err(error) if follows => {
+                if std::mem::replace(&mut reported, error.to_string()) != reported {
+                    eprintln!("cannot sign, retrying: {error}");
+                }
+            }
             Err(error) => return Err(error.into()),
         }
         if !follows {

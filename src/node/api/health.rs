@@ -4,7 +4,9 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::problem::Problem;
 use super::status::NotReady;
+use crate::enrollment::PendingJoin;
 use crate::id::LogIndex;
 use crate::node::extension::Fields;
 
@@ -34,19 +36,46 @@ pub struct Health {
     pub state_bytes_fetched: Option<u64>,
     /// The bytes of such a state that the node has sent to other nodes since it started.
     pub state_bytes_sent: u64,
+    /// The lasting problems that the node has diagnosed.
+    pub problems: Vec<Problem>,
+    /// The duration of the node's last write with its sync, or of the one in progress if that has taken longer.
+    pub write_time: Duration,
+    /// The joins and replacements that are not complete, as far as this node has applied the log.
+    pub pending_joins: Vec<PendingJoin>,
 }
 
 impl Health {
+    /// Describes the conditions of the state that need an operator.
+    #[must_use]
+    pub fn alarms(&self) -> Vec<String> {
+        let bytes = self.is_state_near_limit.then_some(self.state_bytes);
+        let large = bytes.map(|bytes| {
+            format!("the state has {bytes} bytes; raise `limits.snapshot_state_bytes_max` on all nodes, or delete data")
+        });
+        let unreadable = self.unreadable_state.map(|index| {
+            format!(
+                "the state machine cannot decode its own state at index {index}, so the log is not compacted; the node \
+                 has logged the reason"
+            )
+        });
+        large.into_iter().chain(unreadable).collect()
+    }
+
     pub(crate) fn to_fields(&self) -> Fields {
         let as_text = self.ready.as_ref().map_err(ToString::to_string);
         let fields = Fields::default().with(&self.ready).with(&as_text).with(&self.unreadable_state);
         let fields = fields.with(&self.apply_lag).with(&self.state_bytes).with(&self.is_state_near_limit);
-        fields.with(&self.state_bytes_fetched).with(&self.state_bytes_sent)
+        let fields = fields.with(&self.state_bytes_fetched).with(&self.state_bytes_sent);
+        let with_text = |problem: &Problem| Fields::default().with(problem).with(&problem.to_string());
+        let problems: Vec<Fields> = self.problems.iter().map(with_text).collect();
+        fields.with(&problems).with(&self.write_time).with(&self.pending_joins)
     }
 
     #[cfg(any(test, feature = "quic-core"))]
     pub(crate) fn from_fields(fields: &Fields) -> Option<Health> {
         let from_text = || Some(fields.field::<Result<(), String>>(1)?.map_err(NotReady::Other));
+        let problem = |fields: Fields| fields.field(0).or_else(|| fields.field(1).map(Problem::Other));
+        let problems = fields.field::<Vec<Fields>>(8).unwrap_or_default();
         Some(Health {
             ready: fields.field(0).or_else(from_text)?,
             unreadable_state: fields.field(2)?,
@@ -55,6 +84,9 @@ impl Health {
             is_state_near_limit: fields.field(5).unwrap_or_default(),
             state_bytes_fetched: fields.field(6).unwrap_or_default(),
             state_bytes_sent: fields.field(7).unwrap_or_default(),
+            problems: problems.into_iter().filter_map(problem).collect(),
+            write_time: fields.field(9).unwrap_or_default(),
+            pending_joins: fields.field(10).unwrap_or_default(),
         })
     }
 }
@@ -73,6 +105,9 @@ mod tests {
             is_state_near_limit: true,
             state_bytes_fetched: Some(5),
             state_bytes_sent: 6,
+            problems: vec![Problem::DiskSlow(Duration::from_secs(1))],
+            write_time: Duration::from_secs(1),
+            pending_joins: Vec::new(),
         };
         assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
         let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::message::Message;
+use super::problem::Problem;
 use super::request::{Caller, Reply, Request};
 use super::status::{Halt, LinkState};
 use crate::about::Difference;
@@ -313,4 +314,8 @@ pub enum Event {
         #[serde(serialize_with = "payload::text")]
         reason: String,
     },
+    /// The node has diagnosed a lasting problem of its disk, a connection or a follower.
+    Problem(Problem),
+    /// A problem has ended. The value is its last state.
+    ProblemEnded(Problem),
 }

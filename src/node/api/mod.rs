@@ -3,12 +3,14 @@
 mod health;
 mod io;
 mod message;
+mod problem;
 mod request;
 mod status;
 
 pub use self::health::Health;
 pub use self::io::{Event, Input, Output, Peer, WriteBatch};
 pub use self::message::{CallId, Lane, Life, Message, Notice, SnapshotMessage, SnapshotMeta};
+pub use self::problem::Problem;
 pub use self::request::{Caller, Rejection, Reply, Request};
 pub use self::status::{
     GossipMember, GossipStatus, Halt, LinkState, MemberStatus, Members, NotReady, Outdated, Part, PeerStatus,

@@ -110,6 +110,12 @@ pub enum NotReady {
         /// Bytes received so far.
         bytes: u64,
     },
+    /// The disk has not completed a write for several election timeouts.
+    #[error("the node's disk does not respond")]
+    DiskHung,
+    /// The node has replicas, and the controller has not unfenced it yet.
+    #[error("the node is fenced until the controller has received its heartbeats for a while")]
+    AwaitsUnfencing,
 }
 
 /// Number of unapplied committed entries that [`Status::check_ready`] tolerates. A busy node always has some.

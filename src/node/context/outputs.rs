@@ -1,5 +1,7 @@
 //! Emits a node's outputs: messages through the durability gate, replies, events, and values to free on another thread.
 
+use core::time::Duration;
+
 use super::{Context, UNCLAIMED};
 use crate::id::{NodeId, PeerName, RequestId, Token};
 use crate::node::gate::OutboundMessage;
@@ -60,8 +62,17 @@ impl Context {
     /// A stalled node drops Raft messages in both directions, and incoming replication messages. It must not lead a
     /// cluster that it cannot serve, nor queue promises that it cannot make durable. Losing messages is always safe.
     pub(in crate::node) fn is_stalled(&self) -> bool {
-        let patience = self.election_timeout() * STALL_FACTOR;
-        self.gate.write_began.is_some_and(|began| self.now.saturating_since(began) > patience)
+        self.write_time().is_some_and(|time| time > self.election_timeout() * STALL_FACTOR)
+    }
+
+    /// Returns the time for which the write in flight has been on its way.
+    pub(in crate::node) fn write_time(&self) -> Option<Duration> {
+        self.gate.write_began.map(|began| self.now.saturating_since(began))
+    }
+
+    /// Checks that a message that depends on no write leaves at once.
+    pub(in crate::node) fn can_send(&self) -> bool {
+        self.gate.is_open() && !self.is_stalled()
     }
 
     /// Returns the ID of a request from this process to another node.

@@ -1,5 +1,7 @@
 //! Looks up the addresses of nodes in the directory, in gossip and in the links.
 
+use std::collections::BTreeSet;
+
 use super::Context;
 use crate::description::Description;
 use crate::directory::Listing;
@@ -52,6 +54,7 @@ impl Context {
 
     /// Dials nodes that should be connected, and closes links that are not needed.
     pub(in crate::node) fn update_links(&mut self) {
+        self.links.note_misdirected(self.misdirected_links(), self.now);
         let mut wanted = self.links.kept();
         if let Some(raft) = &self.raft {
             let others = raft.membership().members().filter(|node| *node != self.config.id);
@@ -66,6 +69,21 @@ impl Context {
             wanted.remove(&self.config.address);
         }
         self.links.update(wanted, &mut self.outputs);
+    }
+
+    /// Returns the addresses of unreached members at which a node answers that has another address.
+    fn misdirected_links(&self) -> BTreeSet<PeerName> {
+        let members = self.membership().into_iter().flat_map(|members| members.members());
+        let misdirected = members.filter(|member| *member != self.config.id).filter_map(|member| {
+            let address = &self.listed(member)?.address;
+            let found = self.links.node_at(address).filter(|found| *found != member)?;
+            let is_replacing =
+                self.cluster_state.enrollment().predecessors(found).any(|former| former == member);
+            let is_elsewhere = self.listed(found).is_some_and(|listing| listing.address != *address);
+            let is_wrong = (is_elsewhere || self.was_removed(found)) && !is_replacing;
+            (is_wrong && self.links.reached_at(member).is_none()).then(|| address.clone())
+        });
+        misdirected.collect()
     }
 
     /// Dials a node that has sent its address, unless it is connected already or there are too many.

@@ -233,7 +233,7 @@ impl Part for JoinState {
     }
 
     fn handle_timeout(&mut self, cx: &mut Context) {
-        if cx.links.expire_temporary_peers(cx.now) {
+        if cx.links.expire_temporary_peers(cx.now) | cx.links.redial(cx.now, &mut cx.outputs) {
             cx.update_links();
         }
         self.announce_if_due(cx);

@@ -12,6 +12,9 @@
 //!
 //! A node that is already connected through a configured address is not dialled again at its address in the
 //! directory.
+//!
+//! A stale DNS record can lead a member's address to another node, and that connection would last for ever. While the member
+//! is not reached otherwise, the link is therefore closed and dialled again every few seconds.
 
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,6 +27,8 @@ use crate::time::Instant;
 
 /// Time after which the link to a silent temporary peer is closed.
 const TEMPORARY_PEER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time after which a link that leads to the wrong node is dialled again.
+const REDIAL_INTERVAL: Duration = Duration::from_secs(4);
 /// Maximum number of temporary peers, with one address each. Further ones are not dialled.
 const TEMPORARY_PEERS_MAX: usize = 32;
 
@@ -36,13 +41,15 @@ pub(in crate::node) struct Links {
     all: BTreeMap<PeerName, (Option<NodeId>, LinkState)>,
     /// Temporary peers, each with its address and the time at which it expires.
     temporary_peers: BTreeMap<NodeId, (PeerName, Instant)>,
+    /// Links that lead to the wrong node, each with the time at which it is dialled again.
+    misdirected: BTreeMap<PeerName, Instant>,
 }
 
 impl Links {
     /// Creates the links to the configured addresses, which the driver dials by itself.
     pub(in crate::node) fn start(listed: &BTreeSet<PeerName>) -> Links {
         let all = listed.iter().map(|name| (name.clone(), (None, not_yet()))).collect();
-        Links { listed: listed.clone(), all, temporary_peers: BTreeMap::new() }
+        Links { listed: listed.clone(), all, temporary_peers: BTreeMap::new(), misdirected: BTreeMap::new() }
     }
 
     /// Returns the address at which `node` answered last.
@@ -91,9 +98,51 @@ impl Links {
         self.all.iter().map(status).collect()
     }
 
-    /// Returns the time at which the next temporary peer expires.
+    /// Returns the node that is connected at an address.
+    pub(in crate::node) fn node_at(&self, name: &PeerName) -> Option<NodeId> {
+        let (_, LinkState::Up { node }) = self.all.get(name)? else { return None };
+        Some(*node)
+    }
+
+    /// Describes the state of a link that does not lead to the expected node.
+    pub(in crate::node) fn describe(&self, name: &PeerName) -> String {
+        match self.all.get(name) {
+            Some((_, LinkState::Up { node })) => format!("node {node} answers there"),
+            Some((_, LinkState::Down { reason })) => reason.clone(),
+            None => "it is not dialled".to_owned(),
+        }
+    }
+
+    pub(in crate::node) fn temporary(&self) -> impl Iterator<Item = NodeId> {
+        self.temporary_peers.keys().copied()
+    }
+
+    pub(in crate::node) fn temporary_address(&self, node: NodeId) -> Option<&PeerName> {
+        self.temporary_peers.get(&node).map(|(address, _)| address)
+    }
+
+    /// Returns the time at which the next temporary peer expires, or the next link is dialled again.
     pub(in crate::node) fn deadline(&self) -> Option<Instant> {
-        self.temporary_peers.values().map(|(_, until)| *until).min()
+        self.temporary_peers.values().map(|(_, until)| until).chain(self.misdirected.values()).min().copied()
+    }
+
+    /// Sets the links that lead to the wrong node.
+    pub(in crate::node) fn note_misdirected(&mut self, names: BTreeSet<PeerName>, now: Instant) {
+        self.misdirected.retain(|name, _| names.contains(name));
+        for name in names {
+            self.misdirected.entry(name).or_insert(now + REDIAL_INTERVAL);
+        }
+    }
+
+    /// Dials the misdirected links that are due again, which resolves their names again. Returns whether there were any.
+    pub(in crate::node) fn redial(&mut self, now: Instant, outputs: &mut VecDeque<Output>) -> bool {
+        let due: Vec<PeerName> =
+            self.misdirected.extract_if(.., |_, at| *at <= now).map(|(name, _)| name).collect();
+        for name in &due {
+            self.all.insert(name.clone(), (None, not_yet()));
+            outputs.extend([Output::HangUp(name.clone()), Output::Dial(name.clone())]);
+        }
+        !due.is_empty()
     }
 
     /// Updates the state of a link. Returns whether the link exists.
@@ -157,9 +206,9 @@ impl Links {
         self.listed.iter().chain(self.temporary_peers.values().map(|(address, _)| address)).cloned().collect()
     }
 
-    /// Checks that `node` is connected through a configured address.
+    /// Checks that `node` is connected through a configured address that will stay open.
     pub(in crate::node) fn is_listed(&self, node: NodeId) -> bool {
-        self.listed.iter().any(|name| self.leads_to(name, node))
+        self.listed.iter().any(|name| self.leads_to(name, node) && !self.misdirected.contains_key(name))
     }
 
     /// Checks that `node` is connected.

@@ -34,10 +34,7 @@ impl Client {
         let deadline = Instant::now() + self.patience();
         loop {
             // Any node answers and names the leader. Only the leader knows the progress of the others.
-            let members = match self.carry_out(|| Request::Members).await? {
-                Reply::Members(members) => *members,
-                other => return Err(ClientError::unexpected(&other)),
-            };
+            let members = self.members_of_any_node().await?;
             let is_complete = members.members.iter().any(|member| member.matched.is_some());
             if is_complete || Instant::now() >= deadline {
                 return Ok(members);
@@ -45,6 +42,18 @@ impl Client {
             let leader = members.members.iter().find(|member| Some(member.node) == members.leader);
             self.prefer(leader.and_then(|leader| leader.address.clone()));
             sleep(INTERVAL).await;
+        }
+    }
+
+    /// Returns the members as the first node that answers knows them, which needs no leader.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::members`].
+    pub async fn members_of_any_node(&self) -> Result<Members, ClientError> {
+        match self.carry_out(|| Request::Members).await? {
+            Reply::Members(members) => Ok(*members),
+            other => Err(ClientError::unexpected(&other)),
         }
     }
 
@@ -83,19 +92,31 @@ impl Client {
 
     /// Transfers Raft leadership to the voter `to`, or to the most up-to-date voter if that is `None`.
     ///
-    /// Returns the new leader, if it is known. Requires an operator certificate.
+    /// Returns the new leader, which is always known. Requires an operator certificate.
     ///
     /// # Errors
     ///
-    /// Returns [`ClientError::Rejected`] if there is no such voter, or if it did not take over in time. Otherwise fails
-    /// like [`Client::propose`].
+    /// Returns [`ClientError::Rejected`] if there is no such voter, or if the leader has kept its role. Returns
+    /// [`ClientError::Unknown`] if it has stepped down, but that voter does not lead. Otherwise fails like
+    /// [`Client::propose`].
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<Option<NodeId>, ClientError> {
         if to.is_some() && self.members().await?.leader == to {
             return Ok(to);
         }
-        match self.carry_out(|| Request::HandOver { to }).await? {
-            Reply::HandedOver { leader } => Ok(leader),
-            other => Err(ClientError::unexpected(&other)),
+        let leader = match self.carry_out(|| Request::HandOver { to }).await? {
+            // The leader has stepped down without hearing of a successor.
+            Reply::HandedOver { leader: None } => self.members().await?.leader,
+            Reply::HandedOver { leader } => leader,
+            other => return Err(ClientError::unexpected(&other)),
+        };
+        match (leader, to) {
+            (None, _) => Err(ClientError::Unknown(
+                "the leader has stepped down, and no node has taken over".to_owned(),
+            )),
+            (Some(leader), Some(to)) if leader != to => {
+                Err(ClientError::Unknown(format!("node {leader} leads instead of node {to}")))
+            }
+            (Some(_), _) => Ok(leader),
         }
     }
 

@@ -12,9 +12,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::request_stream::RequestStream;
 use crate::client::Failure;
-use crate::id::{ClusterName, PeerName};
+use crate::id::{ClusterName, NodeId, PeerName};
 use crate::node::extension::exchange::Direction;
-use crate::node::{Caller, Request};
+use crate::node::{Caller, Members, Request};
 use crate::quic::connection::dial::{DialError, dial};
 use crate::quic::connection::endpoint::Endpoint;
 use crate::quic::connection::{BULK_PRIORITY, CloseReason, identify};
@@ -56,6 +56,8 @@ type Slot = Arc<AsyncMutex<NodeConnection>>;
 
 #[derive(Default)]
 struct NodeConnection {
+    /// The node that has answered at this address.
+    node: Option<NodeId>,
     request_stream: Option<RequestStream>,
     /// Other streams of the connection, for long polls.
     news: Vec<RequestStream>,
@@ -134,6 +136,22 @@ impl Connections {
         stream.filter(|stream| stream.is_open()).cloned()
     }
 
+    /// Stops using the connections to former members, and to the wrong node for a member's address.
+    ///
+    /// Such a connection closes when its requests have been answered. The next request resolves the name again.
+    pub(super) fn check_against(&self, members: &Members) {
+        let mut node_connections = self.node_connections.lock().unwrap_or_else(PoisonError::into_inner);
+        node_connections.retain(|address, slot| {
+            let Some(found) = slot.try_lock().ok().and_then(|connection| connection.node) else {
+                return true;
+            };
+            let mut expected =
+                members.members.iter().filter(|member| member.address.as_ref() == Some(address));
+            let is_wrong = expected.clone().next().is_some() && expected.all(|member| member.node != found);
+            !is_wrong && !members.removed.contains(&found)
+        });
+    }
+
     /// Returns why there is no connection to this address yet.
     fn why_unconnected(&self, address: &PeerName) -> String {
         let failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
@@ -168,7 +186,8 @@ impl Connections {
                 }
             }
             match connected {
-                Ok(request_stream) => {
+                Ok((node, request_stream)) => {
+                    node_connection.node = Some(node);
                     node_connection.request_stream = Some(request_stream.clone());
                     node_connection.stream_for(traffic, request_stream).await
                 }
@@ -186,13 +205,13 @@ async fn connect(
     endpoint: Endpoint,
     address: PeerName,
     cluster: ClusterName,
-) -> Result<RequestStream, DialError> {
+) -> Result<(NodeId, RequestStream), DialError> {
     let connection = dial(&endpoint, &address, &cluster).await?;
     let identity = identify(&connection, &cluster).map_err(|hang_up| hang_up.to_string())?;
-    if !matches!(identity.caller, Caller::Node(_)) {
+    let Caller::Node(node) = identity.caller else {
         let hang_up = CloseReason::NotANode(identity.to_string());
         hang_up.close(&connection);
         return Err(hang_up.to_string().into());
-    }
-    Ok(RequestStream::open(connection).await?)
+    };
+    Ok((node, RequestStream::open(connection).await?))
 }

@@ -1,5 +1,6 @@
-//! Requests about join tokens.
+//! Requests about join tokens, and the joins that they have begun.
 
+use core::net::SocketAddr;
 use core::time::Duration;
 
 use tokio::time::{Instant, sleep};
@@ -7,14 +8,17 @@ use tokio::time::{Instant, sleep};
 use super::connections::Connections;
 use super::{Client, Wire};
 use crate::client::ClientError;
-use crate::enrollment::{Answer, Change, JoinRefusal, Order, TokenStatus};
-use crate::id::NodeId;
+use crate::enrollment::{
+    Answer, Change, Former, JoinRefusal, JoinStage, Newcomer, Order, PendingJoin, TokenStatus,
+};
+use crate::id::{NodeId, PeerName};
 use crate::node::extension::{self, NodeRequest};
-use crate::node::{Caller, Reply, Request};
+use crate::node::{Caller, Health, Members, Reply, Request};
 use crate::quic::tls::authority::Authority;
 use crate::quic::tls::credentials::{Credentials, CredentialsError};
 use crate::quic::tls::identity::Identity;
 use crate::quic::tls::token::{JoinToken, Secret, authority_hash};
+use crate::raft::Step;
 
 /// Pause before the leader is asked again whether a change is applied.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -32,6 +36,11 @@ pub enum TokenError {
     /// A token or a certificate could not be generated.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
+    /// This joining node needs a certificate from the CA of its token, and the given one is neither that CA nor issued by it.
+    #[error(
+        "node {0} waits for a certificate, but its token is for another CA: sign with that one, or create a new token"
+    )]
+    OtherAuthority(NodeId),
 }
 
 /// # Join tokens
@@ -84,21 +93,74 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails if the cluster cannot be reached or rejects the request, or if a certificate cannot be signed. It is safe
-    /// to retry.
+    /// Fails if the cluster cannot be reached or rejects the request, if a certificate cannot be signed, or if nodes wait
+    /// only for other CAs. It is safe to retry.
     pub async fn sign_pending_joins(&self, authority: &Authority) -> Result<Vec<NodeId>, TokenError> {
         let answer = self.enroll(Order::Uncertified).await?;
         let Answer::Uncertified(mut waiting) = answer else { return Err(unexpected(&answer)) };
-        waiting.retain(|(_, open)| open.authority == authority.hash());
+        let (first, root) =
+            (waiting.first().map(|(node, _)| *node), authority.issuer_among(&self.credentials()));
+        waiting.retain(|(_, open)| open.authority == authority.hash() || Some(open.authority) == root);
+        if let (Some(node), true) = (first, waiting.is_empty()) {
+            return Err(TokenError::OtherAuthority(node));
+        }
         for (node, open) in &waiting {
             let identity = Identity { caller: Caller::Node(*node), ..self.credentials().identity().clone() };
             self.enroll(Order::Change(Change::Certify(
                 *node,
-                authority.certify(&identity, open.newcomer.key)?,
+                authority.certify(&identity, open.newcomer.key, open.authority)?,
             )))
             .await?;
         }
         Ok(waiting.into_iter().map(|(node, _)| node).collect())
+    }
+
+    /// Returns the joins and replacements that are not complete. A leader of a release before 0.1.3 reports none.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::members`].
+    pub async fn pending_joins(&self) -> Result<Vec<PendingJoin>, ClientError> {
+        // This makes the leader the preferred node.
+        self.members().await?;
+        let reply = self.carry_out(|| NodeRequest::Machine.into()).await?;
+        Ok(Health::of_reply(&reply).map(|health| health.pending_joins).unwrap_or_default())
+    }
+
+    /// Cancels a pending join or replacement, and returns the new membership. Requires an operator certificate.
+    ///
+    /// The node's ID is removed for good, so its certificate cannot make it a member. A member that it was to replace
+    /// stays, unless it has been removed already. This also removes a node whose join is complete.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::change_members`]. It is safe to retry.
+    pub async fn cancel_join(&self, node: NodeId) -> Result<Members, ClientError> {
+        let pending = self.pending_joins().await?.into_iter().find(|join| join.node == node);
+        // Only a member can be removed.
+        if let Some(PendingJoin { address, stage: JoinStage::Certificate | JoinStage::Start, .. }) = pending {
+            self.add_member(node, address, false).await?;
+        }
+        self.change_members(vec![Step::Remove(node)]).await
+    }
+
+    /// Asks the node of this process whether a joining node may apply, and which member it would replace.
+    pub(in crate::quic) async fn preview(&self, newcomer: Newcomer) -> Result<Option<Former>, TokenError> {
+        let own = self.shared.own_node.get().ok_or_else(|| ClientError::Unavailable("no node".to_owned()))?;
+        let reply = self.request(&own.address, NodeRequest::Enroll(Order::Preview(newcomer)).into()).await?;
+        let Reply::Answer { answer, .. } = &reply else { return Err(unexpected(&reply)) };
+        match extension::decode(answer) {
+            Some(Answer::Preview(former)) => Ok(former),
+            Some(Answer::Refused(refusal)) => Err(refusal.into()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Resolves a name as this client's connections do.
+    pub(in crate::quic) async fn resolve(&self, name: &PeerName) -> Result<Vec<SocketAddr>, String> {
+        let Wire::Quic(connections) = &self.shared.wire else { return Err("it has no resolver".to_owned()) };
+        let found = connections.endpoint.names().resolve(name).await;
+        found.map(|found| found.addresses).map_err(|error| format!("it cannot resolve the name: {error}"))
     }
 
     pub(in crate::quic) fn credentials(&self) -> Credentials {
@@ -141,7 +203,8 @@ impl Client {
                 answer @ (Answer::Done
                 | Answer::Admitted(..)
                 | Answer::Tokens(_)
-                | Answer::Uncertified(_)) => return Ok(answer),
+                | Answer::Uncertified(_)
+                | Answer::Preview(_)) => return Ok(answer),
             }
         }
         Err(ClientError::Unknown("the leader has not applied the change in time".to_owned()).into())

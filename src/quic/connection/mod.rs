@@ -8,6 +8,7 @@ pub(super) mod names;
 pub(super) mod quota;
 pub(super) mod reason;
 pub(super) mod renewal;
+pub(super) mod socket;
 mod writer;
 
 use core::time::Duration;

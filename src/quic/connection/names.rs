@@ -10,7 +10,7 @@
 //!
 //! A lookup belongs to no dial: it runs to its end, and all dials of the same name wait for it. If it takes long, or
 //! fails for any reason but that the name does not exist, they use the addresses of the last answer. These may be out
-//! of date, which does no harm: a peer shows its identity in its certificate.
+//! of date. A peer shows its identity in its certificate, and nodes and clients dial again if it is not the expected one.
 
 use core::future::Future;
 use core::pin::Pin;

@@ -11,6 +11,7 @@
 //! No secret is sent. The signatures cover keying material of the TLS session, so a man in the middle cannot relay
 //! them.
 
+pub(super) mod inspection;
 pub(super) mod newcomer;
 pub(super) mod reception;
 
@@ -39,6 +40,12 @@ enum Outcome {
     Wait(String),
 }
 
+impl Outcome {
+    fn no_leader() -> Outcome {
+        Outcome::Wait("the cluster has no leader, so it cannot admit a node".to_owned())
+    }
+}
+
 /// The ID, certificate and cluster settings that a joining node receives from
 /// [`JoinConfig::enroll`](crate::quic::JoinConfig::enroll).
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -47,7 +54,7 @@ enum Outcome {
 pub struct Welcome {
     /// The ID that the cluster has assigned to the node.
     pub node: NodeId,
-    /// The node's certificate, in DER.
+    /// The node's certificate, in DER. If an intermediate CA has issued it, that CA's certificate follows.
     pub certificate: Vec<u8>,
     /// The certificates of the cluster's certificate authorities, in DER.
     pub authorities: Vec<Vec<u8>>,
@@ -58,13 +65,20 @@ pub struct Welcome {
 }
 
 impl Welcome {
+    /// Iterates over the certificates in [`certificate`](Self::certificate), the node's own first.
+    pub fn chain(&self) -> impl Iterator<Item = &[u8]> {
+        let rest = x509_parser::parse_x509_certificate(&self.certificate).map_or(0, |(rest, _)| rest.len());
+        let (own, intermediate) = self.certificate.split_at(self.certificate.len() - rest);
+        [own, intermediate].into_iter().filter(|der| !der.is_empty())
+    }
+
     /// Returns the credentials of the node in a simulation, which has no files. `key` is its private key.
     #[must_use]
     #[doc(hidden)]
     pub fn credentials(&self, cluster: ClusterName, key: PrivateKeyDer<'static>) -> Credentials {
         let authorities = self.authorities.iter().cloned().map(Into::into).collect();
         let identity = Identity { caller: Caller::Node(self.node), cluster };
-        Credentials::new(authorities, vec![self.certificate.clone().into()], key, identity)
+        Credentials::new(authorities, self.chain().map(|der| der.to_vec().into()).collect(), key, identity)
     }
 }
 
@@ -78,6 +92,18 @@ pub struct SharedSettings {
     pub gossips: bool,
     /// Keys and values of the section `partitioning`, if it has one.
     pub partitioning: Option<Vec<(String, String)>>,
+    /// All inherited settings that differ from their defaults. Only an inspection carries them.
+    #[serde(skip)]
+    pub(crate) changed: Vec<Setting>,
+}
+
+/// A key of the YAML file, with its value.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Setting {
+    /// The section under `cluster` that has the key.
+    pub(crate) section: Option<String>,
+    pub(crate) key: String,
+    pub(crate) value: String,
 }
 
 /// Returns the bytes that a joining node signs on this connection.
@@ -92,6 +118,8 @@ impl Welcome {
     #[must_use]
     #[doc(hidden)]
     pub fn decode_exchange(bytes: &[u8]) -> (Option<Vec<u8>>, Option<Result<Welcome, newcomer::JoinError>>) {
+        let _ = codec::decode_borrowed::<inspection::Inquiry>(bytes);
+        let _ = codec::decode::<Result<inspection::Inspection, Outcome>>(bytes);
         let request = codec::decode_borrowed::<Application>(bytes).ok();
         (request.map(|request| codec::encode(&request)), codec::decode(bytes).ok().map(Outcome::into))
     }

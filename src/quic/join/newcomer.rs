@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quinn::Connection;
 use rcgen::{KeyPair, SigningKey as _};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -44,6 +46,10 @@ pub struct JoinConfig {
     pub replaces: Option<NodeId>,
     /// The timeout for all attempts together. Defaults to one minute.
     pub timeout: Duration,
+    /// Whether `NodeFolder` requires that a member reaches `address` before the node joins. Defaults to `true`.
+    ///
+    /// Disable this if the node will run on another host, or in another container.
+    pub verifies_address: bool,
 }
 
 /// The reason why a node failed to join.
@@ -70,13 +76,23 @@ pub enum JoinError {
     /// The socket cannot be used.
     #[error("cannot use a socket: {0}")]
     Socket(#[from] std::io::Error),
+    /// The node cannot listen on its own port, so the cluster cannot verify its address.
+    #[error("cannot listen on {0}: {1}; stop the process that uses the port, or choose another --address")]
+    Listen(SocketAddr, std::io::Error),
 }
 
 impl JoinConfig {
     /// Creates a request with the default timeout and no member to replace.
     #[must_use]
     pub fn new(token: JoinToken, members: Vec<PeerName>, address: PeerName) -> JoinConfig {
-        JoinConfig { token, members, address, replaces: None, timeout: Duration::from_secs(60) }
+        JoinConfig {
+            token,
+            members,
+            address,
+            replaces: None,
+            timeout: Duration::from_secs(60),
+            verifies_address: true,
+        }
     }
 
     /// Requests a node ID and a certificate for `key`, an Ed25519 private key in PEM format.
@@ -92,11 +108,47 @@ impl JoinConfig {
         let attempts = AtomicU64::new(0);
         let attempt = || async {
             let connection = self.connect(environment, &applicant, &attempts).await?;
-            exchange(&connection, &self.application(&connection, &key)?).await
+            exchange::<Outcome>(&connection, &self.application(&connection, &key)?).await?.into()
         };
         let result = self.retry(attempt).await;
-        // So the member learns that the connection has ended, and why.
-        let _ = timeout_at(Instant::now() + PAUSE, applicant.quinn.wait_idle()).await;
+        say_goodbye(&applicant).await;
+        result
+    }
+
+    /// Has a member [inspect](super::inspection) this node, which listens on `bind` meanwhile. Returns `None` if that member
+    /// is of an earlier release.
+    #[cfg(feature = "config")]
+    pub(crate) async fn inspect(
+        &self,
+        environment: &Environment,
+        key: &str,
+        bind: SocketAddr,
+    ) -> Result<Option<super::inspection::Inspection>, JoinError> {
+        use super::inspection::{Inquiry, Inspection, Listener};
+
+        let key = KeyPair::from_pem(key).map_err(|_| JoinError::Key)?;
+        let mut applicant = Applicant::open(environment.clone(), self.token.clone())?;
+        applicant.inspects = true;
+        let (attempts, mut nonce) = (AtomicU64::new(0), [0; 16]);
+        environment.entropy.stream("inspection", 0).fill(&mut nonce);
+        let attempt = || async {
+            let listener = self.verifies_address.then(|| Listener::open(bind));
+            let connection = self.connect(environment, &applicant, &attempts).await?;
+            if !crate::quic::connection::endpoint::joining::is_inspection(&connection) {
+                return Ok(None);
+            }
+            let inquiry = Inquiry { application: self.application(&connection, &key)?, nonce };
+            let inspection = match exchange::<Result<Inspection, Outcome>>(&connection, &inquiry).await? {
+                Ok(inspection) => inspection,
+                Err(outcome) => return Result::<Welcome, JoinError>::from(outcome).map(|_| None),
+            };
+            if let Some(listener) = listener {
+                listener.verify(&self.address, &inspection, &nonce).await?;
+            }
+            Ok(Some(inspection))
+        };
+        let result = self.retry(attempt).await;
+        say_goodbye(&applicant).await;
         result
     }
 
@@ -112,9 +164,9 @@ impl JoinConfig {
     }
 
     /// Repeats an attempt until it succeeds, its failure is final, or the timeout expires.
-    async fn retry<F>(&self, attempt: impl Fn() -> F) -> Result<Welcome, JoinError>
+    async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, JoinError>
     where
-        F: Future<Output = Result<Welcome, JoinError>>,
+        F: Future<Output = Result<T, JoinError>>,
     {
         let (mut obstacle, mut since, mut is_reported) =
             ("no member answers".to_owned(), Instant::now(), false);
@@ -187,7 +239,7 @@ impl JoinConfig {
             }
         }
         errors.sort();
-        let advice = "start the member, upgrade it if it is older than 0.1.2, or specify another one";
+        let advice = "start the member, open its UDP port, upgrade it if it is older than 0.1.2, or specify another one";
         Err(stranger.unwrap_or_else(|| {
             JoinError::TooLate(format!("no member answers ({}): {advice}", errors.join("; ")))
         }))
@@ -215,19 +267,23 @@ impl From<Outcome> for Result<Welcome, JoinError> {
     }
 }
 
-async fn exchange(connection: &Connection, application: &Application) -> Result<Welcome, JoinError> {
+async fn exchange<T: DeserializeOwned>(
+    connection: &Connection,
+    content: &impl Serialize,
+) -> Result<T, JoinError> {
     let ask = async {
         let (mut request, mut answer) = connection.open_bi().await.ok()?;
-        request.write_all(&codec::encode(application)).await.ok()?;
+        request.write_all(&codec::encode(content)).await.ok()?;
         request.finish().ok()?;
         codec::decode(&answer.read_to_end(ANSWER_BYTES_MAX).await.ok()?).ok()
     };
-    match ask.await {
-        Some(outcome) => Outcome::into(outcome),
-        None => Err(JoinError::TooLate(
-            "the member has closed the connection; too many nodes may be joining at once".to_owned(),
-        )),
-    }
+    let closed = "the member has closed the connection; too many nodes may be joining at once";
+    ask.await.ok_or_else(|| JoinError::TooLate(closed.to_owned()))
+}
+
+/// Waits briefly, so that the member learns that the connection has ended, and why.
+async fn say_goodbye(applicant: &Applicant) {
+    let _ = timeout_at(Instant::now() + PAUSE, applicant.quinn.wait_idle()).await;
 }
 
 #[cfg(test)]
@@ -252,7 +308,8 @@ mod tests {
         let config = JoinConfig::new(token, Vec::new(), "127.0.0.1:17351".parse().unwrap());
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let overheard = config.application(&connect(1).await, &key).unwrap();
-        let outcome = exchange(&connect(2).await, &overheard).await;
+        let outcome: Result<Welcome, JoinError> =
+            exchange::<Outcome>(&connect(2).await, &overheard).await.unwrap().into();
         assert!(matches!(outcome, Err(JoinError::Refused(JoinRefusal::Forged))), "{outcome:?}");
     }
 }

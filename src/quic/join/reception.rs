@@ -8,11 +8,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::inspection::{Inquiry, inspect};
 use super::{Application, Outcome, SharedSettings, Welcome, challenge};
 use crate::enrollment::{Answer, JoinRefusal, Newcomer, Order};
 use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
-use crate::quic::connection::endpoint::joining::REQUEST_BYTES_MAX;
+use crate::quic::connection::endpoint::joining::{REQUEST_BYTES_MAX, is_inspection};
 use crate::quic::server::newcomers::Newcomers;
 use crate::wire::codec;
 
@@ -53,35 +54,45 @@ async fn serve(
 ) -> Option<()> {
     let (mut answer, mut request) = connection.accept_bi().await.ok()?;
     let request = request.read_to_end(REQUEST_BYTES_MAX.into()).await.ok()?;
-    let application: Application = codec::decode_borrowed(&request).ok()?;
-    let outcome = judge(&connection, application, &client, settings).await;
-    metrics::counter!("rivven_joins_total", "result" => result_of(&outcome)).increment(1);
-    if let Outcome::Refused(refusal) = &outcome {
+    let (response, outcome) = if is_inspection(&connection) {
+        let Inquiry { application, nonce } = codec::decode_borrowed(&request).ok()?;
+        let inspected = match verify(&connection, application) {
+            Ok(newcomer) => inspect(newcomer, nonce, &client, settings.changed).await,
+            Err(refusal) => Err(Outcome::Refused(refusal)),
+        };
+        (codec::encode(&inspected), inspected.err())
+    } else {
+        let outcome = match verify(&connection, codec::decode_borrowed(&request).ok()?) {
+            Ok(newcomer) => admit(newcomer, &client, settings).await,
+            Err(refusal) => Outcome::Refused(refusal),
+        };
+        (codec::encode(&outcome), Some(outcome))
+    };
+    outcome
+        .iter()
+        .for_each(|it| metrics::counter!("rivven_joins_total", "result" => result_of(it)).increment(1));
+    if let Some(Outcome::Refused(refusal)) = &outcome {
         tracing::info!(from = %connection.remote_address(), "rejected a join request: {refusal}");
     } else {
         let _ = had_token.send(());
     }
-    answer.write_all(&codec::encode(&outcome)).await.ok()?;
+    answer.write_all(&response).await.ok()?;
     answer.finish().ok()?;
     connection.closed().await;
     Some(())
 }
 
-async fn judge(
+/// Checks that a joining node has both private keys.
+fn verify(
     connection: &Connection,
     Application { newcomer, signatures }: Application,
-    client: &Client,
-    settings: SharedSettings,
-) -> Outcome {
+) -> Result<Newcomer, JoinRefusal> {
     let is_proved = challenge(connection, &newcomer).is_some_and(|signed| {
         let mut proofs = [newcomer.token, newcomer.key].into_iter().zip(signatures);
         proofs
             .all(|(key, signature)| UnparsedPublicKey::new(&ED25519, key).verify(&signed, &signature).is_ok())
     });
-    if !is_proved {
-        return Outcome::Refused(JoinRefusal::Forged);
-    }
-    admit(newcomer, client, settings).await
+    if is_proved { Ok(newcomer) } else { Err(JoinRefusal::Forged) }
 }
 
 /// Asks the leader to admit a joining node that has proved possession of its keys.
@@ -96,7 +107,7 @@ pub(super) async fn admit(newcomer: Newcomer, client: &Client, settings: SharedS
             "this is node {node}, but it has no certificate yet: start a node that has ca.key, or run `token sign` where the key is"
         )),
         Ok(Err(TokenError::Refused(refusal))) => Outcome::Refused(refusal),
-        Ok(_) | Err(_) => Outcome::Wait("the cluster has no leader, so it cannot admit a node".to_owned()),
+        Ok(_) | Err(_) => Outcome::no_leader(),
     }
 }
 
@@ -109,8 +120,11 @@ fn result_of(outcome: &Outcome) -> &'static str {
         Outcome::Refused(JoinRefusal::Revoked(_)) => "revoked",
         Outcome::Refused(JoinRefusal::UsedUp(_)) => "used_up",
         Outcome::Refused(JoinRefusal::Forged) => "forged",
-        Outcome::Refused(JoinRefusal::StillAnswers(_) | JoinRefusal::Full | JoinRefusal::FeatureLevel) => {
-            "refused"
-        }
+        Outcome::Refused(
+            JoinRefusal::StillAnswers(_)
+            | JoinRefusal::Full
+            | JoinRefusal::FeatureLevel
+            | JoinRefusal::KeyUsed(_),
+        ) => "refused",
     }
 }

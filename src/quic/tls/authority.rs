@@ -228,13 +228,30 @@ impl Authority {
         authority_hash(&self.certificate).unwrap_or_default()
     }
 
-    /// Issues a certificate, in DER, for a key that stays with its holder.
+    /// Returns the hash of the trusted CA that has issued this one, if this is an intermediate CA.
+    pub(in crate::quic) fn issuer_among(&self, credentials: &Credentials) -> Option<AuthorityHash> {
+        let (_, own) = x509_parser::parse_x509_certificate(&self.certificate).ok()?;
+        let is_issuer = |root: &&CertificateDer<'_>| {
+            x509_parser::parse_x509_certificate(root).is_ok_and(|(_, root)| root.subject() == own.issuer())
+        };
+        credentials
+            .authorities
+            .iter()
+            .filter(|_| own.subject() != own.issuer())
+            .find(is_issuer)
+            .and_then(authority_hash)
+    }
+
+    /// Issues a certificate, in DER, for a key that stays with its holder. Unless this CA is `root`, its own certificate
+    /// follows.
     pub(in crate::quic) fn certify(
         &self,
         identity: &Identity,
         key: PublicKey,
+        root: AuthorityHash,
     ) -> Result<Vec<u8>, CredentialsError> {
-        Ok(self.sign(identity, &Ed25519Key(key))?.der().to_vec())
+        let intermediate = if root == self.hash() { &[][..] } else { &self.certificate };
+        Ok([self.sign(identity, &Ed25519Key(key))?.der(), intermediate].concat())
     }
 
     fn sign(
@@ -250,6 +267,9 @@ impl Authority {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         params.serial_number = Some(serial_number(key.der_bytes()));
+        if let Ok((_, own)) = x509_parser::parse_x509_certificate(&self.certificate) {
+            params.not_after = params.not_after.min(own.validity().not_after.to_datetime());
+        }
         Ok(params.signed_by(key, &self.issuer)?)
     }
 }

@@ -86,16 +86,21 @@ impl fmt::Debug for JoinToken {
 impl FromStr for JoinToken {
     type Err = MalformedToken;
 
-    /// Parses a token, ignoring any whitespace that a terminal or an editor has added.
+    /// Parses a token, ignoring any whitespace that a terminal or an editor has added, and any text around it, such as
+    /// quotes or the other output of `init`.
     fn from_str(text: &str) -> Result<JoinToken, MalformedToken> {
-        let text: String = text.split_whitespace().collect();
-        let parse = || {
+        let parse = |text: &str| {
+            let text = text[text.find(PREFIX)?..]
+                .split(|it: char| !it.is_ascii_alphanumeric() && it != '-')
+                .next()?;
             let mut parts = text.strip_prefix(PREFIX)?.rsplitn(3, '-');
             let mut next = || hex::decode(parts.next()?).ok()?.first_chunk().copied();
             let (secret, authority) = (next()?, next()?);
-            Some(JoinToken { cluster: parts.next()?.parse().ok()?, authority, secret })
+            let token = JoinToken { cluster: parts.next()?.parse().ok()?, authority, secret };
+            (token.to_string() == text).then_some(token)
         };
-        parse().filter(|token| token.to_string() == text).ok_or(MalformedToken)
+        let joined: String = text.split_whitespace().collect();
+        parse(&joined).or_else(|| text.split_whitespace().find_map(parse)).ok_or(MalformedToken)
     }
 }
 
@@ -115,6 +120,9 @@ mod tests {
         let token = JoinToken { cluster: "eu-prod".parse().unwrap(), authority: [1; 20], secret: [0xab; 20] };
         let text = token.to_string();
         assert_eq!(format!(" {}\r\n{}\n", &text[..50], &text[50..]).parse(), Ok(token.clone()));
+        for saved in [format!("TOKEN='{text}'"), format!("  join a:1 --token {text}\n  run\n")] {
+            assert_eq!(saved.parse(), Ok(token.clone()));
+        }
         for place in 0..text.len() {
             let other = if &text[place..=place] == "2" { "3" } else { "2" };
             assert!(format!("{}{other}{}", &text[..place], &text[place + 1..]).parse::<JoinToken>().is_err());

@@ -39,7 +39,7 @@ struct Choice {
 }
 
 pub async fn elect(options: &Options) -> Result<(), Failure> {
-    let (client, manager) = options.access.partitions().await?;
+    let (client, manager) = options.access.as_operator().partitions().await?;
     let choices = manager.with_metadata(|metadata| choose(metadata, options))?;
     if choices.is_empty() {
         client.close();

@@ -8,12 +8,12 @@
 //!
 //! A former member with the only complete copy of a partition loses its vote and its other replicas, but stays a
 //! member. A former member that responds again for [`silence`] is not replaced, and the joining node becomes an
-//! additional member.
+//! additional member. A replacement stays open until one of these has happened, or until the joining node is removed.
 
 use core::time::Duration;
 use std::collections::BTreeSet;
 
-use crate::enrollment::{Answer, Change, JoinRefusal, Newcomer, Order};
+use crate::enrollment::{Answer, Change, Former, JoinRefusal, JoinStage, Newcomer, Order, PendingJoin};
 use crate::id::NodeId;
 use crate::knobs::Knob;
 use crate::node::context::Context;
@@ -24,6 +24,8 @@ use crate::session::Note;
 
 /// Feature level from which all members understand the entries.
 const ENROLLMENT: u16 = 4;
+/// Feature level from which an admission can be corrected and prolonged.
+const AMENDMENTS: u16 = 5;
 /// Time for which this leader must not have heard a member that is to be retired, in milliseconds.
 const SILENCE_MILLIS: usize = 30_000;
 /// Maximum age of the last time in the log while a token is valid. A restart of all nodes prolongs it by this at most.
@@ -45,9 +47,9 @@ pub(in crate::node) fn answer_enrollment(
 ) -> Reply {
     let may = match &order {
         Order::Change(Change::Create { .. } | Change::Revoke(_)) | Order::Tokens => from == Caller::Operator,
-        Order::Change(Change::Admit(..) | Change::Close(_) | Change::Tick) => false,
+        Order::Change(Change::Admit(..) | Change::Close(_) | Change::Tick | Change::Amend(..)) => false,
         Order::Change(Change::Certify(_, certificate)) => certificate.len() <= CERTIFICATE_BYTES_MAX,
-        Order::Admit(_) | Order::Uncertified => true,
+        Order::Admit(_) | Order::Uncertified | Order::Preview(_) => true,
     };
     let answer = match order {
         _ if !may => return cx.reject(Rejection::Forbidden),
@@ -60,6 +62,8 @@ pub(in crate::node) fn answer_enrollment(
                 .filter(|(_, open)| open.certificate.is_none());
             Ok(Answer::Uncertified(open.map(|(node, open)| (*node, open.clone())).collect()))
         }
+        Order::Preview(newcomer) if cx.leader().is_some() => preview(cx, &newcomer),
+        Order::Preview(_) => return cx.reject(cx.not_leader()),
         _ if !cx.leads() => return cx.reject(cx.not_leader()),
         _ if !cx.has_applied_decisions() => Ok(Answer::Pending),
         _ if cx.metadata().feature_level() < ENROLLMENT => Err(JoinRefusal::FeatureLevel),
@@ -73,34 +77,101 @@ pub(in crate::node) fn answer_enrollment(
     Reply::Answer { applied: cx.applied, answer: extension::encode(&answer.unwrap_or_else(Answer::Refused)) }
 }
 
+/// Checks that a joining node may apply. Returns its ID if it has been admitted before.
+fn check_newcomer(cx: &Context, newcomer: &Newcomer) -> Result<Option<NodeId>, JoinRefusal> {
+    let enrollment = cx.cluster_state.enrollment();
+    match enrollment.admission_of(newcomer) {
+        None if cx.metadata().feature_level() < ENROLLMENT => Err(JoinRefusal::FeatureLevel),
+        None => enrollment.check_token(cx.cluster_time().elapsed(), &newcomer.token).map(|()| None),
+        Some((node, _)) if cx.membership().is_some_and(|members| members.has_known(*node)) => {
+            Err(JoinRefusal::KeyUsed(*node))
+        }
+        Some((node, _)) => Ok(Some(*node)),
+    }
+}
+
+/// Returns the members that a joining node replaces. One that applies again keeps its predecessor unless it has another.
+fn formers(cx: &Context, newcomer: &Newcomer) -> BTreeSet<NodeId> {
+    let enrollment = cx.cluster_state.enrollment();
+    let members = || cx.membership().into_iter().flat_map(|members| members.members());
+    let chain = |named: NodeId| enrollment.predecessors(named).chain([named]);
+    let earlier = enrollment.admission_of(newcomer).map(|(node, _)| *node);
+    let named: BTreeSet<NodeId> =
+        newcomer.replaces.filter(|named| Some(*named) != earlier).into_iter().flat_map(chain).collect();
+    let is_former = |member: &NodeId| {
+        named.contains(member) || cx.address_of(*member).as_ref() == Some(&newcomer.address)
+    };
+    // The predecessors of a node have lower IDs.
+    let found: BTreeSet<NodeId> =
+        members().filter(|member| is_former(member) && earlier.is_none_or(|own| *member < own)).collect();
+    match earlier {
+        Some(own) if found.is_empty() || cx.metadata().feature_level() < AMENDMENTS => {
+            members().filter(|member| chain(own).any(|former| former == *member)).collect()
+        }
+        Some(_) | None => found,
+    }
+}
+
+fn preview(cx: &Context, newcomer: &Newcomer) -> Result<Answer, JoinRefusal> {
+    check_newcomer(cx, newcomer)?;
+    let former = formers(cx, newcomer).last().map(|node| Former {
+        node: *node,
+        votes: cx.listed(*node).is_none_or(|listing| listing.votes),
+        rack: cx.metadata().node(*node).and_then(|record| record.rack.clone()),
+    });
+    Ok(Answer::Preview(former))
+}
+
 fn admit_newcomer(
     cx: &mut Context,
     active: &BTreeSet<NodeId>,
     mut newcomer: Newcomer,
 ) -> Result<Answer, JoinRefusal> {
-    let now = cx.cluster_time().elapsed();
     let (enrollment, directory) = (cx.cluster_state.enrollment(), cx.cluster_state.directory());
     let Some(membership) = cx.membership() else { return Ok(Answer::Pending) };
-    if let Some((node, open)) = enrollment.admission_of(&newcomer) {
-        let addresses = membership.members().filter_map(|member| cx.address_of(member));
-        return Ok(Answer::Admitted(*node, open.certificate.clone(), addresses.collect()));
+    let earlier =
+        check_newcomer(cx, &newcomer)?.and_then(|node| Some((node, enrollment.admissions.get(&node)?)));
+    let formers = formers(cx, &newcomer);
+    newcomer.replaces = formers.last().copied().or(earlier.and_then(|(_, open)| open.newcomer.replaces));
+    if let Some((node, open)) = earlier {
+        newcomer.token = open.newcomer.token;
+        if open.newcomer == newcomer || cx.metadata().feature_level() < AMENDMENTS {
+            let addresses = membership.members().filter_map(|member| cx.address_of(member));
+            return Ok(Answer::Admitted(node, open.certificate.clone(), addresses.collect()));
+        }
     }
-    enrollment.check_token(now, &newcomer.token)?;
-    let named = newcomer.replaces.into_iter().flat_map(|named| enrollment.predecessors(named).chain([named]));
-    let named: BTreeSet<NodeId> = named.collect();
-    let is_former = |member: &NodeId| {
-        named.contains(member) || cx.address_of(*member).as_ref() == Some(&newcomer.address)
-    };
-    if let Some(running) = active.iter().copied().find(is_former) {
-        return Err(JoinRefusal::StillAnswers(running));
+    if let Some(running) = active.intersection(&formers).next() {
+        return Err(JoinRefusal::StillAnswers(*running));
     }
-    newcomer.replaces = membership.members().filter(is_former).max();
+    if let Some((node, _)) = earlier {
+        return enroll(cx, Change::Amend(node, newcomer));
+    }
     let gone = membership.removed().iter().chain(membership.suspended().keys()).copied();
     let known =
         membership.members().chain(gone).chain(directory.iter().map(|(node, _)| node)).chain(enrollment.last);
     let next = known.max().and_then(|last| NodeId::new(last.value().checked_add(1)?));
     let node = next.filter(|_| membership.members().count() < MEMBERS_MAX).ok_or(JoinRefusal::Full)?;
     enroll(cx, Change::Admit(node, newcomer))
+}
+
+/// Returns the open admissions that are neither complete nor cancelled.
+pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
+    let (Some(membership), enrollment) = (cx.membership(), cx.cluster_state.enrollment()) else {
+        return Vec::new();
+    };
+    let open = enrollment.admissions.iter().filter(|(node, _)| !membership.removed().contains(node));
+    let pending = open.filter_map(|(node, open)| {
+        let replaces: Vec<NodeId> = enrollment.predecessors(*node).collect();
+        let stage = match membership.has_known(*node) {
+            false if open.certificate.is_none() => JoinStage::Certificate,
+            false => JoinStage::Start,
+            true if replaces.is_empty() => return None,
+            true if replaces.iter().any(|former| membership.contains(*former)) => JoinStage::Retirement,
+            true => JoinStage::Replicas,
+        };
+        Some(PendingJoin { node: *node, address: open.newcomer.address.clone(), replaces, stage })
+    });
+    pending.collect()
 }
 
 /// Appends a change, unless the applied log has its effect already.
@@ -114,7 +185,7 @@ fn enroll(cx: &mut Context, change: Change) -> Result<Answer, JoinRefusal> {
     Ok(Answer::Pending)
 }
 
-/// Closes an admission that is complete, or records the time. `steady` has the members that have answered throughout the last
+/// Closes an admission that is complete, prolongs one whose former member is still missing, or records the time. `steady` has the members that have answered throughout the last
 /// [`silence`].
 pub(super) fn tend_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
     if !is_enrolling(cx) || !cx.has_applied_decisions() {
@@ -136,8 +207,17 @@ pub(super) fn tend_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
             && enrollment.predecessors(**node).all(|former| is_settled(**node, former))
     });
     let is_due = enrollment.expiries(logged).fold(logged.saturating_add(TICK), Duration::min) <= now;
-    if let Some(change) = complete.map(|node| Change::Close(*node)).or(is_due.then_some(Change::Tick)) {
-        // Neither is ever refused.
+    let is_missing = |former: NodeId| membership.contains(former) && !steady.contains(&former);
+    let expiring = enrollment.admissions.iter().find(|(node, open)| {
+        let is_awaited =
+            !membership.removed().contains(node) && enrollment.predecessors(**node).any(is_missing);
+        is_awaited && open.expires_soon(now) && cx.metadata().feature_level() >= AMENDMENTS
+    });
+    let prolonged = expiring.map(|(node, open)| Change::Amend(*node, open.newcomer.clone()));
+    if let Some(change) =
+        complete.map(|node| Change::Close(*node)).or(prolonged).or(is_due.then_some(Change::Tick))
+    {
+        // None of these is ever refused.
         let _ = enroll(cx, change);
     }
 }

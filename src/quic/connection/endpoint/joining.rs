@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, PoisonError};
 
-use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quinn::{ConnectionId, Incoming, VarInt};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -25,12 +25,20 @@ use crate::quic::tls::identity::server_name;
 use crate::quic::tls::token::{JoinToken, authority_hash};
 
 const PROTOCOL: &[u8] = b"rivven-join/1";
+/// The protocol of the inspection before a join. Members of earlier releases select the other one.
+const INSPECTION: &[u8] = b"rivven-inspection/1";
 const MARK: &[u8; 8] = b"newcomer";
 /// Maximum length of a request to join, in bytes.
 pub(in crate::quic) const REQUEST_BYTES_MAX: u16 = 2048;
 
 pub(in crate::quic) fn is_newcomer(incoming: &Incoming) -> bool {
     incoming.orig_dst_cid().starts_with(MARK)
+}
+
+/// Checks whether both sides have agreed on an inspection.
+pub(in crate::quic) fn is_inspection(connection: &quinn::Connection) -> bool {
+    let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
+    data.is_some_and(|data| data.protocol.as_deref() == Some(INSPECTION))
 }
 
 impl Endpoint {
@@ -68,7 +76,7 @@ impl Endpoint {
             .with_protocol_versions(&[&rustls::version::TLS13]);
         let mut tls =
             tls.ok()?.with_no_client_auth().with_single_cert([chain, authorities].concat(), key).ok()?;
-        (tls.alpn_protocols, tls.send_tls13_tickets) = (vec![PROTOCOL.to_vec()], 0);
+        (tls.alpn_protocols, tls.send_tls13_tickets) = (vec![INSPECTION.to_vec(), PROTOCOL.to_vec()], 0);
         let mut config = quinn::ServerConfig::new(
             Arc::new(QuicServerConfig::try_from(tls).ok()?),
             Arc::new(secrets(entropy).1),
@@ -86,6 +94,8 @@ pub(in crate::quic) struct Applicant {
     pub(in crate::quic) quinn: quinn::Endpoint,
     environment: Environment,
     token: JoinToken,
+    /// Whether it offers an inspection.
+    pub(in crate::quic) inspects: bool,
 }
 
 /// Reason why a joining node could not connect.
@@ -103,6 +113,7 @@ impl Applicant {
             quinn: quinn::Endpoint::new_with_abstract_socket(config, None, socket, runtime)?,
             environment,
             token,
+            inspects: false,
         })
     }
 
@@ -130,7 +141,8 @@ impl Applicant {
             .with_protocol_versions(&[&rustls::version::TLS13]);
         let mut tls =
             tls.map_err(in_tls)?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
-        tls.alpn_protocols = vec![PROTOCOL.to_vec()];
+        tls.alpn_protocols =
+            self.inspects.then_some(INSPECTION).into_iter().chain([PROTOCOL]).map(Vec::from).collect();
         let tls =
             QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
         let id = ConnectionId::new(

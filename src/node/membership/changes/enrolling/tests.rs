@@ -32,7 +32,8 @@ fn order(cluster: &mut Cluster<KeyValue>, order: &Order) -> Answer {
             | Answer::Refused(_)
             | Answer::Admitted(..)
             | Answer::Tokens(_)
-            | Answer::Uncertified(_)) => return answer,
+            | Answer::Uncertified(_)
+            | Answer::Preview(_)) => return answer,
         }
     }
 }

@@ -1,0 +1,142 @@
+//! `health`: shows the health of the whole cluster, and which nodes can be stopped now.
+
+use std::time::Duration;
+
+use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::node::{Part, PendingJoin, Problem};
+use rivven_cluster::quic::{ClusterHealth, MemberHealth};
+use serde::Serialize;
+
+use crate::Failure;
+use crate::access::{Access, id};
+use crate::output::print_json;
+
+/// Show the health of all members, and which of them can be stopped now.
+///
+/// Exits with 0 if the cluster has a leader, all members are ready and report no problem, and all replicas are in sync.
+/// With --can-stop, the exit code answers that question instead.
+#[derive(clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    access: Access,
+    /// Succeed only if stopping this node costs neither the quorum nor the `min_in_sync` of a partition.
+    #[arg(long, value_name = "NODE")]
+    can_stop: Option<u64>,
+    /// Time to wait for a leader, in seconds.
+    #[arg(long, default_value_t = 5, value_parser = crate::values::seconds::<u64, 1, 3600>)]
+    timeout: u64,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// A problem in JSON.
+#[derive(Serialize)]
+pub struct Described {
+    kind: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peer: Option<NodeId>,
+    message: String,
+}
+
+impl From<&Problem> for Described {
+    fn from(problem: &Problem) -> Described {
+        Described { kind: problem.kind(), peer: problem.peer(), message: problem.to_string() }
+    }
+}
+
+/// The output with `--json`.
+#[derive(Serialize)]
+struct Report<'a> {
+    healthy: bool,
+    leader: Option<NodeId>,
+    members: Vec<Member<'a>>,
+    pending_joins: &'a [PendingJoin],
+    leaderless_partitions: usize,
+    under_replicated_partitions: usize,
+}
+
+#[derive(Serialize)]
+struct Member<'a> {
+    node: NodeId,
+    part: Part,
+    address: Option<&'a PeerName>,
+    ready: bool,
+    not_ready: Option<&'a str>,
+    can_stop: bool,
+    stop_obstacle: Option<String>,
+    problems: Vec<Described>,
+}
+
+impl<'a> From<&'a MemberHealth> for Member<'a> {
+    fn from(member: &'a MemberHealth) -> Member<'a> {
+        let alarms =
+            member.alarms.iter().map(|alarm| Described { kind: "alarm", peer: None, message: alarm.clone() });
+        Member {
+            node: member.node,
+            part: member.part,
+            address: member.address.as_ref(),
+            ready: member.not_ready.is_none(),
+            not_ready: member.not_ready.as_deref(),
+            can_stop: member.stop_obstacle.is_none(),
+            stop_obstacle: member.stop_obstacle.as_ref().map(ToString::to_string),
+            problems: member.problems.iter().map(Described::from).chain(alarms).collect(),
+        }
+    }
+}
+
+pub async fn health(options: &Options) -> Result<(), Failure> {
+    let asked = options.can_stop.map(id).transpose()?;
+    let client = options.access.client_with(Duration::from_secs(options.timeout))?;
+    let health = client.cluster_health().await?;
+    client.close();
+    let ClusterHealth { leader, members, pending_joins, leaderless, under_replicated, .. } = &health;
+    let report = Report {
+        healthy: health.is_healthy(),
+        leader: *leader,
+        members: members.iter().map(Member::from).collect(),
+        pending_joins,
+        leaderless_partitions: *leaderless,
+        under_replicated_partitions: *under_replicated,
+    };
+    if options.json {
+        print_json(&report)?;
+    } else {
+        print(&report);
+    }
+    let Some(node) = asked else {
+        return if report.healthy { Ok(()) } else { Err(Failure("the cluster is not healthy".to_owned())) };
+    };
+    let member = members.iter().find(|member| member.node == node);
+    let member = member.ok_or_else(|| Failure(format!("node {node} is no member: see the IDs above")))?;
+    member
+        .stop_obstacle
+        .as_ref()
+        .map_or(Ok(()), |obstacle| Err(Failure(format!("do not stop node {node} now: {obstacle}"))))
+}
+
+fn print(report: &Report<'_>) {
+    let yes = |holds| if holds { "yes" } else { "no" };
+    println!("{:>6}  {:<9} {:<24} {:<6} can stop", "node", "role", "address", "ready");
+    for Member { node, part, address, ready, stop_obstacle, .. } in &report.members {
+        let role = crate::members::role(*part, report.leader == Some(*node));
+        let address = address.map_or("unknown", PeerName::as_str);
+        let can_stop = stop_obstacle.as_ref().map_or("yes".to_owned(), |obstacle| format!("no: {obstacle}"));
+        println!("{node:>6}  {role:<9} {address:<24} {:<6} {can_stop}", yes(*ready));
+    }
+    for Member { node, not_ready, problems, .. } in &report.members {
+        not_ready.iter().for_each(|reason| println!("node {node} is not ready: {reason}"));
+        problems.iter().for_each(|problem| println!("node {node} reports: {}", problem.message));
+    }
+    report.pending_joins.iter().for_each(|join| println!("pending: {join}"));
+    match (report.leader, report.leaderless_partitions, report.under_replicated_partitions) {
+        (None, ..) => println!("the cluster has no leader"),
+        (Some(_), 0, 0) => {}
+        (Some(_), leaderless, under_replicated) => {
+            println!(
+                "partitions: {leaderless} without a leader, {under_replicated} with replicas out of sync"
+            );
+        }
+    }
+    println!("healthy: {}", yes(report.healthy));
+}

@@ -1,0 +1,62 @@
+//! Changes single keys in the text of a configuration file, and keeps its comments and other sections.
+
+use core::ops::Range;
+
+/// Sets a key under `cluster`, or in one of its sections. Returns `None` if a mapping on the way is in flow style.
+pub(super) fn set(text: &str, section: Option<&str>, key: &str, value: &str) -> Option<String> {
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    let (mut block, mut indent) = (0..lines.len(), 0);
+    for name in ["cluster"].into_iter().chain(section) {
+        let entry = find(&lines, &block, indent, name).unwrap_or_else(|| {
+            lines.insert(block.end, format!("{:indent$}{name}:", ""));
+            block.end..block.end + 1
+        });
+        let (_, rest) = lines[entry.start].split_once(':')?;
+        if is_content(rest) {
+            return None;
+        }
+        block = entry.start + 1..entry.end;
+        indent = lines[block.clone()]
+            .iter()
+            .find(|line| is_content(line))
+            .map_or(indent + 2, |line| indent_of(line));
+    }
+    let entry = find(&lines, &block, indent, key).unwrap_or(block.end..block.end);
+    lines.splice(entry, [format!("{:indent$}{key}: {value}", "")]);
+    Some(lines.join("\n") + "\n")
+}
+
+/// Returns the lines of a key and its value.
+fn find(lines: &[String], block: &Range<usize>, indent: usize, key: &str) -> Option<Range<usize>> {
+    let is_key = |line: &str| line.trim_start().strip_prefix(key).is_some_and(|rest| rest.starts_with(':'));
+    let start = block.clone().find(|at| indent_of(&lines[*at]) == indent && is_key(&lines[*at]))?;
+    let is_inner = |line: &str| indent_of(line) > indent || line.trim_start().starts_with("- ");
+    let inner =
+        (start + 1..block.end).filter(|at| is_content(&lines[*at])).take_while(|at| is_inner(&lines[*at]));
+    Some(start..inner.last().unwrap_or(start) + 1)
+}
+
+fn is_content(line: &str) -> bool {
+    !line.trim().is_empty() && !line.trim_start().starts_with('#')
+}
+
+fn indent_of(line: &str) -> usize {
+    line.len() - line.trim_start_matches(' ').len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_are_replaced_or_added_and_the_rest_is_kept() {
+        let text =
+            "shop:\n    raft: 1\ncluster: # ours\n    raft:\n        peers:\n        - a:1\n# end\nmore: 2\n";
+        let text = set(text, Some("raft"), "peers", "[]").unwrap();
+        let text = set(&text, Some("limits"), "reads_max", "5").unwrap();
+        let text = set(&text, None, "rack", "\"a\"").unwrap();
+        let ours = "    raft:\n        peers: []\n    limits:\n      reads_max: 5\n    rack: \"a\"\n";
+        assert_eq!(text, format!("shop:\n    raft: 1\ncluster: # ours\n{ours}# end\nmore: 2\n"));
+        assert_eq!(set("cluster:\n  raft: { learner: true }\n", Some("raft"), "peers", "[]"), None);
+    }
+}

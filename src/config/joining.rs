@@ -1,0 +1,450 @@
+//! `join`: brings a node directory from any state to that of a member, or says why it cannot.
+//!
+//! | the directory holds | the cluster says | result |
+//! |---|---|---|
+//! | nothing | | a new node |
+//! | a node without its data | | a new node that replaces it |
+//! | a node | it was removed | a new node; the data is set aside |
+//! | a node that has not joined yet | it is a member | a new node that replaces it |
+//! | a node that has not joined yet | it is no member | the same key applies again, with the new options |
+//! | a member | it is a member | nothing changes |
+//!
+//! The directory is locked only while files are written. A private key is never overwritten without a copy.
+#![expect(clippy::disallowed_methods, reason = "this writes the files of a node")]
+
+use core::time::Duration;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use tokio::time::{Instant, sleep};
+
+use super::data::{DataState, SET_ASIDE, has_store, is_fixture};
+use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile};
+use super::folder::{FILE, FolderError, FolderState, NodeFolder};
+use super::template::{self, NodeOptions};
+use super::{TlsPaths, decode};
+use crate::driver::SystemFolder;
+use crate::enrollment::JoinRefusal;
+use crate::id::{NodeId, PeerName};
+use crate::node::{Caller, Members};
+use crate::quic::{
+    Authority, Client, ClientConfig, Credentials, Environment, Identity, Inspection, JoinConfig, JoinError,
+    Welcome, generate_key,
+};
+
+/// The private key of a pending join. It is kept until the join completes, so that a retry uses the same key.
+const NEXT_KEY: &str = "next.key";
+/// Prefix of the directory that keeps the files of a former node. Its ID follows.
+const FORMER: &str = "former-";
+/// Time for which the cluster is asked about a node that is set up already.
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval at which a joining node that has the CA key looks for its own request.
+const SIGNING_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What [`NodeFolder::ensure_member`] has done.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Joined {
+    /// The cluster has admitted a node, and the directory is set up for it.
+    #[non_exhaustive]
+    Admitted {
+        /// ID of the node.
+        node: NodeId,
+        /// Whether a member has reached the node's address, and has reported the next two fields.
+        ///
+        /// This is `false` if that member runs a release before 0.1.3.
+        is_inspected: bool,
+        /// The member that the node replaces.
+        replaces: Option<NodeId>,
+        /// Other voters that do not answer the leader.
+        silent_voters: Vec<NodeId>,
+        /// Directories that now hold the files of a former node.
+        kept: Vec<PathBuf>,
+    },
+    /// The directory holds this member. Nothing was changed.
+    Member(NodeId),
+    /// The directory holds this node, but the cluster has not confirmed it, for this reason. Nothing was changed.
+    Unconfirmed(NodeId, String),
+}
+
+impl Joined {
+    /// Returns the ID of the node in the directory.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        let (Joined::Admitted { node, .. } | Joined::Member(node) | Joined::Unconfirmed(node, _)) = self;
+        *node
+    }
+}
+
+/// What a join has to do.
+enum Plan {
+    Nothing(Joined),
+    /// Join with a new key, and replace this member.
+    Enroll(Option<NodeId>),
+    /// Apply again with the key of this node, which has not joined yet.
+    Repeat(NodeId),
+}
+
+impl NodeFolder {
+    /// Joins a cluster and sets up a node in this directory. Returns the node's ID.
+    ///
+    /// If the directory already holds a node that can start, this returns its ID without contacting the cluster, so an
+    /// application can call it at every start. Otherwise it works like [`ensure_member`](Self::ensure_member).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`ensure_member`](Self::ensure_member).
+    pub async fn join(&self, config: &JoinConfig, options: &NodeOptions) -> Result<NodeId, FolderError> {
+        self.check_token(&config.token)?;
+        if let FolderState::Ready(node) = self.state()? {
+            return Ok(node);
+        }
+        Ok(self.ensure_member(config, options).await?.node())
+    }
+
+    /// Makes this directory that of a member, whatever it holds, as `rivven-cluster join` does.
+    ///
+    /// A member first checks that it reaches [`JoinConfig::address`], so the port must be free. A node that has lost its
+    /// data or was removed is succeeded by a new one, and its key and data are kept. The call can be repeated after any
+    /// interruption.
+    ///
+    /// # Errors
+    ///
+    /// [`FolderError`] if the directory belongs to another cluster or to a member with other options, the cluster does not
+    /// admit the node, or the files cannot be written.
+    pub async fn ensure_member(
+        &self,
+        config: &JoinConfig,
+        options: &NodeOptions,
+    ) -> Result<Joined, FolderError> {
+        self.check_token(&config.token)?;
+        template::check_address(&config.address).map_err(FolderError::Invalid)?;
+        let before = fs::read(self.file()).ok();
+        let mut config = config.clone();
+        let key = match self.plan(&config).await? {
+            Plan::Nothing(joined) => return Ok(joined),
+            Plan::Enroll(former) => {
+                config.replaces = config.replaces.or(former);
+                fs::read_to_string(self.path().join(NEXT_KEY)).ok()
+            }
+            Plan::Repeat(node) => {
+                config.replaces = config.replaces.or(Some(node));
+                fs::read_to_string(self.path().join("node.key")).ok()
+            }
+        };
+        let mut admitted = self.apply(&config, key.clone()).await;
+        if key.is_some()
+            && matches!(admitted, Err(FolderError::Join(JoinError::Refused(JoinRefusal::KeyUsed(_)))))
+        {
+            admitted = self.apply(&config, None).await;
+        }
+        let (key, inspection, welcome) = admitted?;
+        let lock = self.lock()?;
+        if fs::read(self.file()).ok() != before {
+            return Err(self.occupied("was set up by another command meanwhile: run `join` again".to_owned()));
+        }
+        let text = self.text_for(&welcome, inspection.as_ref(), &config, options)?;
+        let kept = self.install(&lock, &key, &welcome, &text)?;
+        let (is_inspected, (former, mut silent_voters)) =
+            (inspection.is_some(), inspection.map(|found| (found.former, found.silent)).unwrap_or_default());
+        let replaces = former.map(|former| former.node);
+        silent_voters.retain(|voter| Some(*voter) != replaces);
+        Ok(Joined::Admitted { node: welcome.node, is_inspected, replaces, silent_voters, kept })
+    }
+
+    /// Like [`state`](Self::state), but also asks the cluster whether it has removed the node, or knows it with data that
+    /// is gone. If no member answers within a few seconds, the result is that of `state`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`state`](Self::state).
+    pub async fn confirmed_state(&self, members: &[PeerName]) -> Result<FolderState, FolderError> {
+        let (state, data) = self.inspect()?;
+        let FolderState::Ready(node) = state else { return Ok(state) };
+        Ok(match self.ask_for_members(members).await {
+            Ok(members) if members.removed.contains(&node) && !has(&members, node) => {
+                FolderState::Removed(node)
+            }
+            Ok(members) if has(&members, node) && data == DataState::Empty => FolderState::DataLost(node),
+            Ok(_) | Err(_) => state,
+        })
+    }
+
+    async fn plan(&self, config: &JoinConfig) -> Result<Plan, FolderError> {
+        let (node, data) = match self.inspect()? {
+            (FolderState::Empty, _) => return self.plan_without_file(config),
+            (FolderState::DataLost(former) | FolderState::Removed(former), _) => {
+                return Ok(Plan::Enroll(Some(former)));
+            }
+            (FolderState::Ready(_), DataState::Unusable(reason)) => {
+                return Err(self.occupied(format!(
+                    "has data on which its node cannot start ({reason}): move that data away, or, if it is that of a \
+                     former node, copy that node's files back from {FORMER}ID"
+                )));
+            }
+            (FolderState::Ready(node), data) => (node, data),
+        };
+        let has_joined = !matches!(data, DataState::Empty | DataState::NotJoined);
+        let joined = match self.ask_for_members(&config.members).await {
+            Ok(members) if has(&members, node) && has_joined => Joined::Member(node),
+            Ok(members) if members.removed.contains(&node) && data == DataState::InUse => {
+                return Err(
+                    self.occupied(format!("holds node {node}, which was removed and still runs: stop it"))
+                );
+            }
+            Ok(members) if has(&members, node) || members.removed.contains(&node) => {
+                return Ok(Plan::Enroll(Some(node)));
+            }
+            Ok(_) if !has_joined => return Ok(Plan::Repeat(node)),
+            Ok(members) if members.leader.is_some() && data == DataState::Member => {
+                return Err(self.occupied(format!(
+                    "holds node {node} with the data of a cluster that these members do not belong to: check their \
+                     addresses, or empty the data directory"
+                )));
+            }
+            Ok(_) => Joined::Unconfirmed(node, "it is not a member yet; `status` shows why".to_owned()),
+            Err(_) if !has_joined && self.conflict(config, None)?.is_some() => return Ok(Plan::Repeat(node)),
+            Err(reason) => Joined::Unconfirmed(node, reason),
+        };
+        let members = match config.replaces {
+            Some(_) => self.ask_for_members(&config.members).await.ok(),
+            None => None,
+        };
+        match self.conflict(config, members.as_ref())? {
+            Some(conflict) => Err(self.occupied(format!("already holds node {node}{conflict}"))),
+            None => Ok(Plan::Nothing(joined)),
+        }
+    }
+
+    fn plan_without_file(&self, config: &JoinConfig) -> Result<Plan, FolderError> {
+        if has_store(&self.path().join("data")).map_err(|error| self.failed(error))? {
+            return Err(self.occupied(format!(
+                "has a node's data, but no {FILE}: put that file back, or move the directory data away"
+            )));
+        }
+        let credentials = self.tls().files().read().ok().filter(|found| config.token.is_trusted_by(found));
+        let former = credentials.and_then(|found| match found.identity().caller {
+            Caller::Node(node) => Some(node),
+            Caller::Client | Caller::Operator => None,
+        });
+        Ok(Plan::Enroll(former))
+    }
+
+    /// Describes an option that the node in this directory does not have, and what to do instead.
+    fn conflict(
+        &self,
+        config: &JoinConfig,
+        members: Option<&Members>,
+    ) -> Result<Option<String>, FolderError> {
+        let NodeFile { settings, runnable, .. } = NodeFile::read(&self.file())?;
+        let stays =
+            |former: &NodeId| *former != settings.node_id && members.is_none_or(|it| has(it, *former));
+        Ok(if runnable.advertise_address != config.address {
+            let address = runnable.advertise_address;
+            Some(format!(
+                ", at {address}: to move it, change advertise_address and bind_address in {FILE}, and restart it"
+            ))
+        } else if self.rack.is_some() && self.rack != settings.rack {
+            Some(format!(", in another rack: change rack in {FILE}, and restart it"))
+        } else if self.is_learner && settings.votes {
+            Some(", which has joined as a voter: use `member demote`".to_owned())
+        } else {
+            config.replaces.filter(stays).map(|former| {
+                format!(": if `member list` shows no replacement of node {former} in progress, use `member remove {former}`")
+            })
+        })
+    }
+
+    async fn ask_for_members(&self, members: &[PeerName]) -> Result<Members, String> {
+        let file = NodeFile::read(&self.file()).map_err(|error| error.to_string())?;
+        let credentials = file.runnable.tls.files().read().map_err(|error| error.to_string())?;
+        // The node's own view is what is in question.
+        let remembered =
+            file.addresses().into_iter().filter(|address| *address != file.runnable.advertise_address);
+        let client = open_client(&credentials, members.iter().cloned().chain(remembered).collect())?;
+        let members = client.members().await;
+        client.close();
+        members.map_err(|error| error.to_string())
+    }
+
+    /// Has the node inspected and admitted. Without a key, it generates one.
+    async fn apply(
+        &self,
+        config: &JoinConfig,
+        key: Option<String>,
+    ) -> Result<(String, Option<Inspection>, Welcome), FolderError> {
+        let key = key.map_or_else(generate_key, Ok)?;
+        let lock = self.lock()?;
+        self.write(NEXT_KEY, &key).map_err(|error| self.failed(error))?;
+        drop(lock);
+        let (began, mut config) = (Instant::now(), config.clone());
+        let environment = || Environment::for_client().map_err(JoinError::Socket);
+        let earlier = NodeFile::read(&self.file())
+            .ok()
+            .filter(|file| file.runnable.advertise_address == config.address);
+        let bind = earlier
+            .map_or_else(|| template::bind_address(&config.address), |file| file.settings.bind_address);
+        let inspection = config.inspect(&environment()?, &key, bind).await?;
+        let former = inspection.as_ref().and_then(|found| found.former.as_ref());
+        config.replaces = former.map(|former| former.node).or(config.replaces);
+        config.timeout = config.timeout.saturating_sub(began.elapsed()).max(ASK_TIMEOUT);
+        let environment = environment()?;
+        let welcome = tokio::select! {
+            biased;
+            welcome = config.enroll(&environment, &key) => welcome?,
+            never = self.sign(&config) => match never {},
+        };
+        Ok((key, inspection, welcome))
+    }
+
+    /// Signs the certificates of joining nodes, if this directory has the key of the token's CA.
+    async fn sign(&self, config: &JoinConfig) -> core::convert::Infallible {
+        let authority = Authority::read(&self.path().join(AUTHORITY)).ok();
+        let signer = authority.filter(|found| found.hash() == config.token.authority).and_then(|authority| {
+            let identity = Identity { caller: Caller::Operator, cluster: config.token.cluster.clone() };
+            Some((open_client(&authority.issue(identity).ok()?, config.members.clone()).ok()?, authority))
+        });
+        let Some((client, authority)) = signer else { return core::future::pending().await };
+        loop {
+            sleep(SIGNING_INTERVAL).await;
+            // If this fails, the join reports what it is waiting for.
+            let _ = client.sign_pending_joins(&authority).await;
+        }
+    }
+
+    /// Returns the YAML file of a joining node. An existing file keeps its other settings, and if possible its layout.
+    fn text_for(
+        &self,
+        welcome: &Welcome,
+        inspection: Option<&Inspection>,
+        config: &JoinConfig,
+        options: &NodeOptions,
+    ) -> Result<String, FolderError> {
+        let mut peers: Vec<PeerName> =
+            welcome.members.iter().filter(|peer| **peer != config.address).cloned().collect();
+        peers.sort();
+        peers.dedup();
+        let former = inspection.and_then(|found| found.former.as_ref());
+        let rack = self.rack.as_deref().or(former.and_then(|former| former.rack.as_deref()));
+        let mut changes =
+            template::placement(rack, self.is_learner || former.is_some_and(|former| !former.votes));
+        let text = match fs::read(self.file()) {
+            Ok(earlier) => {
+                let settings = NodeFile::read(&self.file())?.settings;
+                changes.extend(template::identity(
+                    &settings,
+                    &self.tls(),
+                    (welcome.node, &config.address),
+                    &peers,
+                    options,
+                ));
+                let text = decode(&earlier).unwrap_or_default();
+                template::change(&text, &changes).or_else(|| {
+                    tracing::warn!("{FILE} was regenerated; your previous version is in {FILE}.earlier");
+                    self.write(&format!("{FILE}.earlier"), earlier).ok()?;
+                    template::change(&template::spelled_out(&text)?, &changes)
+                })
+            }
+            Err(_) => {
+                let text = template::write(welcome.node, &config.address, &peers, &welcome.settings, options);
+                template::change(&text, &changes)
+            }
+        };
+        let invalid = || {
+            FolderError::Invalid(format!(
+                "cannot make a valid {FILE} from these options and the cluster's settings"
+            ))
+        };
+        let inherited = inspection.map_or(&[][..], |found| &found.settings);
+        Ok(template::inherit(&text.ok_or_else(invalid)?, inherited))
+    }
+
+    /// Writes the files of an admitted node. Returns the directories that have received those of a former one.
+    fn install(
+        &self,
+        lock: &SystemFolder,
+        key: &str,
+        welcome: &Welcome,
+        text: &str,
+    ) -> Result<Vec<PathBuf>, FolderError> {
+        let earlier = NodeFile::read(&self.file()).ok();
+        let data =
+            earlier.as_ref().map_or_else(|| self.path().join("data"), |file| file.runnable.data_dir.clone());
+        let former = earlier.map(|file| file.settings.node_id).filter(|former| *former != welcome.node);
+        let _unused = SystemFolder::claim(&data)?;
+        let write = || {
+            let mut kept = Vec::from_iter(self.keep_former_files(key, former)?);
+            if let Some(former) = former {
+                // From here on, the former node counts as lost.
+                self.write(MARK, former.to_string())?;
+                kept.extend(set_aside(&data, former)?);
+            }
+            let in_pem = |der: &[u8]| pem::encode(&pem::Pem::new("CERTIFICATE", der));
+            self.write("ca.pem", welcome.authorities.iter().map(|der| in_pem(der)).collect::<String>())?;
+            self.write("node.pem", welcome.chain().map(in_pem).collect::<String>())?;
+            self.write("node.key", key)?;
+            remove_if_present(&self.path().join(FIRST_TOKEN))?;
+            self.complete(lock, text, &data)?;
+            remove_if_present(&self.path().join(NEXT_KEY)).map(|()| kept)
+        };
+        write().map_err(|error| self.failed(error))
+    }
+
+    /// Copies the key, the certificates and the file of the former node, unless a copy of that key exists.
+    fn keep_former_files(&self, key: &str, former: Option<NodeId>) -> io::Result<Option<PathBuf>> {
+        let Some(old) = fs::read(self.path().join("node.key")).ok().filter(|old| old != key.as_bytes())
+        else {
+            return Ok(None);
+        };
+        let mut name = former.map_or(format!("{FORMER}node"), |former| format!("{FORMER}{former}"));
+        while let Ok(kept) = fs::read(self.path().join(&name).join("node.key")) {
+            if kept == old {
+                return Ok(Some(self.path().join(name)));
+            }
+            name.push('+');
+        }
+        fs::create_dir_all(self.path().join(&name))?;
+        for file in [FILE, "ca.pem", "node.pem", "node.key"] {
+            if let Ok(content) = fs::read(self.path().join(file)) {
+                self.write(&format!("{name}/{file}"), content)?;
+            }
+        }
+        Ok(Some(self.path().join(name)))
+    }
+
+    fn tls(&self) -> TlsPaths {
+        let [ca, cert, key] = ["ca.pem", "node.pem", "node.key"].map(|name| self.path().join(name));
+        TlsPaths { ca, cert, key }
+    }
+}
+
+/// Moves the data of a former node into a subdirectory, which also works in a mount point and behind a symbolic link.
+fn set_aside(data: &Path, former: NodeId) -> io::Result<Option<PathBuf>> {
+    if !has_store(data)? {
+        return Ok(None);
+    }
+    let aside = data.join(format!("{SET_ASIDE}{former}"));
+    fs::create_dir_all(&aside)?;
+    for entry in fs::read_dir(data)?.collect::<io::Result<Vec<_>>>()? {
+        if !is_fixture(&entry.file_name().to_string_lossy()) {
+            fs::rename(entry.path(), aside.join(entry.file_name()))?;
+        }
+    }
+    super::folder::sync(&aside)?;
+    super::folder::sync(data).map(|()| Some(aside))
+}
+
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    fs::remove_file(path)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+fn has(members: &Members, node: NodeId) -> bool {
+    members.members.iter().any(|member| member.node == node) || members.suspended.contains(&node)
+}
+
+fn open_client(credentials: &Credentials, addresses: Vec<PeerName>) -> Result<Client, String> {
+    let environment = Environment::for_client().map_err(|error| error.to_string())?;
+    Client::open(&environment, credentials, ClientConfig { addresses, timeout: ASK_TIMEOUT })
+        .map_err(|error| error.to_string())
+}

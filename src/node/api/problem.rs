@@ -1,0 +1,132 @@
+//! Lasting faults of a node and its connections, in the words that an operator reads.
+
+use core::net::SocketAddr;
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::status::NotReady;
+use crate::id::{NodeId, PeerName};
+
+/// A lasting fault that a node has diagnosed. Its message says what to check.
+///
+/// [`Health::problems`](super::Health::problems) lists the current ones.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Problem {
+    /// A node of a later release reported a problem that this release does not know. The value is its message.
+    #[error("{0}")]
+    Other(String),
+    /// Each of the last three writes took at least this long, which is more than half the shortest election timeout.
+    #[error(
+        "the disk is slow: a sync takes {} ms, which delays every write and election; check the disk and its other users",
+        .0.as_millis()
+    )]
+    DiskSlow(Duration),
+    /// A write has not completed for this long, so the node takes no part in consensus or replication.
+    #[error(
+        "the disk has not completed a write for {} s, so this node takes no part in the cluster; check the disk",
+        .0.as_secs()
+    )]
+    DiskHung(Duration),
+    /// This node cannot connect to a member, or to a node that wants to join.
+    #[error("{}", unreachable(*.node, .address, .reason, *.is_heard))]
+    #[non_exhaustive]
+    Unreachable {
+        /// The other node.
+        node: NodeId,
+        /// The address that this node dials.
+        address: PeerName,
+        /// Why the last attempt failed.
+        reason: String,
+        /// Whether messages of the other node arrive, so that only this direction is broken.
+        is_heard: bool,
+    },
+    /// This node is connected to another one, which does not connect back.
+    #[error(
+        "node {node} is connected but never answers, so it cannot reach this node at its address {address}; check `advertise_address`, NAT and the firewall"
+    )]
+    #[non_exhaustive]
+    Unanswered {
+        /// The other node.
+        node: NodeId,
+        /// The address of this node.
+        address: PeerName,
+    },
+    /// Another node is connected and gossips, but no gossip passes between the two.
+    #[error(
+        "gossip does not get through to node {node} at {address}, so failures are detected late; open that UDP port on all nodes"
+    )]
+    #[non_exhaustive]
+    GossipBlocked {
+        /// The other node.
+        node: NodeId,
+        /// Its gossip address.
+        address: SocketAddr,
+    },
+    /// A follower of this leader responds, but still lacks entries that were committed a while ago.
+    #[error(
+        "node {node} responds, but stays {entries} log entries behind; see its status, its disk and its network"
+    )]
+    #[non_exhaustive]
+    FollowerBehind {
+        /// The follower.
+        node: NodeId,
+        /// Committed entries that it lacks.
+        entries: u64,
+    },
+    /// This node has not been [ready](super::Health::ready) for a long time.
+    #[error("this node stays unready: {0}")]
+    NotReady(NotReady),
+}
+
+fn unreachable(node: NodeId, address: &PeerName, reason: &str, is_heard: bool) -> String {
+    if is_heard {
+        format!(
+            "node {node} reaches this node, but this node cannot connect back to {address} ({reason}); check that \
+             address, NAT and the firewall"
+        )
+    } else {
+        format!("node {node} is unreachable at {address} ({reason}); start it, or replace it if it is lost")
+    }
+}
+
+impl Problem {
+    /// The values of [`kind`](Self::kind) for the problems that a node of this release diagnoses.
+    pub const KINDS: &[&str] = &[
+        "disk_slow",
+        "disk_hung",
+        "unreachable",
+        "unanswered",
+        "gossip_blocked",
+        "follower_behind",
+        "not_ready",
+    ];
+
+    /// Returns the name of the variant, as in the label of the metric `rivven_problems`.
+    #[must_use]
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Problem::Other(_) => "other",
+            Problem::DiskSlow(_) => "disk_slow",
+            Problem::DiskHung(_) => "disk_hung",
+            Problem::Unreachable { .. } => "unreachable",
+            Problem::Unanswered { .. } => "unanswered",
+            Problem::GossipBlocked { .. } => "gossip_blocked",
+            Problem::FollowerBehind { .. } => "follower_behind",
+            Problem::NotReady(_) => "not_ready",
+        }
+    }
+
+    /// Returns the other node that the problem concerns, if there is one.
+    #[must_use]
+    pub fn peer(&self) -> Option<NodeId> {
+        match self {
+            Problem::Unreachable { node, .. }
+            | Problem::Unanswered { node, .. }
+            | Problem::GossipBlocked { node, .. }
+            | Problem::FollowerBehind { node, .. } => Some(*node),
+            Problem::Other(_) | Problem::DiskSlow(_) | Problem::DiskHung(_) | Problem::NotReady(_) => None,
+        }
+    }
+}

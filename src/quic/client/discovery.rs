@@ -1,0 +1,46 @@
+//! Discovery: a client that is in use asks for the members every few seconds, in the background.
+//!
+//! Any node answers from its own state, so this needs no leader. The question follows another request, so an idle client
+//! sends nothing.
+
+use core::sync::atomic::{AtomicU64, Ordering};
+use core::time::Duration;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::connections::Traffic;
+use super::{Client, Wire};
+use crate::id::PeerName;
+use crate::node::{Reply, Request};
+
+/// Time between two questions, and the time limit for each.
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// The time of the next question, in nanoseconds of the client's clock.
+#[derive(Default)]
+pub(super) struct Discovery(AtomicU64);
+
+impl Client {
+    /// Asks a node that has just answered for the members, unless one was asked recently.
+    pub(super) fn discover_if_due(&self, address: &PeerName) {
+        let (now, next) = (self.now(), &self.shared.discovery.0);
+        let due = next.load(Ordering::Relaxed);
+        let after = (now + INTERVAL).as_nanos();
+        if now.as_nanos() < due
+            || next.compare_exchange(due, after, Ordering::Relaxed, Ordering::Relaxed).is_err()
+        {
+            return;
+        }
+        let (shared, address) = (Arc::clone(&self.shared), address.clone());
+        tokio::spawn(async move {
+            let deadline = Instant::now() + INTERVAL;
+            let reply = shared.ask(&address, Request::Members, (deadline, deadline), Traffic::Requests).await;
+            let Ok(Reply::Members(members)) = reply else { return };
+            shared.nodes().set_members(&members);
+            if let Wire::Quic(connections) = &shared.wire {
+                connections.check_against(&members);
+            }
+        });
+    }
+}

@@ -1,0 +1,202 @@
+//! The health of a whole cluster, and whether it can spare a node.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::id::{NodeId, PeerName};
+use crate::node::{MemberStatus, Members, Part, PendingJoin, Problem};
+use crate::partition::metadata::Metadata;
+use crate::quic::{Client, ClientError};
+
+/// Time after which a member counts as not answering.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The health of a cluster, as returned by [`Client::cluster_health`].
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct ClusterHealth {
+    /// The leader, or `None` if none has confirmed a read with a quorum.
+    pub leader: Option<NodeId>,
+    /// The members, in ascending order of ID.
+    pub members: Vec<MemberHealth>,
+    /// The joins and replacements that are not complete.
+    pub pending_joins: Vec<PendingJoin>,
+    /// The number of partitions without a leader.
+    pub leaderless: usize,
+    /// The number of partitions with a replica outside the ISR.
+    pub under_replicated: usize,
+}
+
+/// The health of one member.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct MemberHealth {
+    /// ID of the member.
+    pub node: NodeId,
+    /// Its role.
+    pub part: Part,
+    /// Its address, if known.
+    pub address: Option<PeerName>,
+    /// Why it is not [ready](crate::node::Health::ready), which includes that it does not answer.
+    pub not_ready: Option<String>,
+    /// The problems that it reports.
+    pub problems: Vec<Problem>,
+    /// The other conditions in its status that need an operator.
+    pub alarms: Vec<String>,
+    /// Why it must not be stopped now, or `None` if the cluster can spare it.
+    pub stop_obstacle: Option<StopObstacle>,
+}
+
+/// The reason why a cluster cannot spare a node.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum StopObstacle {
+    /// The cluster has no leader, so nothing is known for certain.
+    #[error("the cluster has no leader")]
+    NoLeader,
+    /// A joint membership change is in progress.
+    #[error("a membership change is in progress")]
+    MembershipChanges,
+    /// The other voters that are ready are no quorum.
+    #[error("only {ready} of the other voters are ready, and a quorum needs {needed}")]
+    Quorum {
+        /// Number of other voters that are ready.
+        ready: usize,
+        /// Size of a quorum.
+        needed: usize,
+    },
+    /// This many partitions would have fewer in-sync replicas on ready nodes than their `min_in_sync`.
+    #[error(
+        "{count} partitions, such as {partition} of topic {topic:?}, would have too few in-sync replicas"
+    )]
+    Partitions {
+        /// Number of such partitions.
+        count: usize,
+        /// Topic of the first one.
+        topic: String,
+        /// Number of the first one.
+        partition: u32,
+    },
+}
+
+impl ClusterHealth {
+    /// Returns whether there is a leader, all members are ready and report nothing, and all replicas are in sync.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        let is_well =
+            |it: &MemberHealth| it.not_ready.is_none() && it.problems.is_empty() && it.alarms.is_empty();
+        self.leader.is_some()
+            && self.members.iter().all(is_well)
+            && self.leaderless + self.under_replicated == 0
+    }
+}
+
+/// # Health
+impl Client {
+    /// Asks every member for its health, and works out which of them can be stopped without an outage.
+    ///
+    /// The verdict holds for one node at a time. Without a leader, this returns after the client's timeout.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Unavailable`] if no node answers before the timeout.
+    pub async fn cluster_health(&self) -> Result<ClusterHealth, ClientError> {
+        let listed = self.members().await?;
+        let mut asked = JoinSet::new();
+        for member in listed.members.iter().cloned() {
+            let client = self.clone();
+            asked.spawn(async move { client.examine(member).await });
+        }
+        let mut answers = asked.join_all().await;
+        answers.sort_by_key(|(member, _)| member.node);
+        // This read comes last, so that no answer is newer than the ISRs.
+        let metadata = if listed.leader.is_some() { self.metadata().await.ok() } else { None };
+        let metadata = metadata.map(|(_, metadata)| metadata);
+        let leader = listed.leader.filter(|_| metadata.is_some());
+        let (mut members, mut pending_joins) = (Vec::new(), Vec::new());
+        for (member, joins) in answers {
+            if Some(member.node) == listed.leader {
+                pending_joins = joins;
+            }
+            members.push(member);
+        }
+        let ready =
+            members.iter().filter(|member| member.not_ready.is_none()).map(|member| member.node).collect();
+        for member in &mut members {
+            member.stop_obstacle = stop_obstacle(member.node, &ready, &listed, metadata.as_ref());
+        }
+        let partitions = metadata.iter().flat_map(Metadata::all_partitions);
+        let under_replicated = partitions.filter(|(_, it)| it.in_sync.len() < it.replicas.len()).count();
+        let leaderless = metadata.as_ref().map_or(0, Metadata::leaderless_count);
+        Ok(ClusterHealth { leader, members, pending_joins, leaderless, under_replicated })
+    }
+
+    async fn examine(&self, member: MemberStatus) -> (MemberHealth, Vec<PendingJoin>) {
+        let MemberStatus { node, part, address, .. } = member;
+        let (not_ready, problems, alarms, stop_obstacle) = Default::default();
+        let mut found = MemberHealth { node, part, address, not_ready, problems, alarms, stop_obstacle };
+        let reason = match timeout(ANSWER_TIMEOUT, self.ask_for_health(&mut found)).await {
+            Ok(Ok(joins)) => return (found, joins),
+            Ok(Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason))) => reason,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no answer in time".to_owned(),
+        };
+        found.not_ready = Some(format!("it does not answer ({reason})"));
+        (found, Vec::new())
+    }
+
+    async fn ask_for_health(&self, found: &mut MemberHealth) -> Result<Vec<PendingJoin>, ClientError> {
+        let unavailable = |reason: String| ClientError::Unavailable(reason);
+        let address =
+            found.address.clone().ok_or_else(|| unavailable("its address is unknown".to_owned()))?;
+        let status = self.status(&address).await?;
+        if status.node != found.node {
+            return Err(unavailable(format!("node {} has its address", status.node)));
+        }
+        found.alarms.extend(status.refusal.iter().map(ToString::to_string));
+        if let Ok(Some(machine)) = self.state_machine_status(&address).await {
+            found.alarms.extend(machine.difference.iter().map(ToString::to_string));
+        }
+        let Some(health) = self.health(&address).await? else {
+            #[expect(deprecated, reason = "a node of an earlier release reports nothing better")]
+            let ready = status.check_ready();
+            found.not_ready = ready.err().map(|reason| reason.to_string());
+            return Ok(Vec::new());
+        };
+        found.alarms.extend(health.alarms());
+        (found.not_ready, found.problems) =
+            (health.ready.err().map(|reason| reason.to_string()), health.problems);
+        Ok(health.pending_joins)
+    }
+}
+
+fn stop_obstacle(
+    node: NodeId,
+    ready: &BTreeSet<NodeId>,
+    members: &Members,
+    metadata: Option<&Metadata>,
+) -> Option<StopObstacle> {
+    let Some(metadata) = metadata else { return Some(StopObstacle::NoLeader) };
+    if members.is_joint {
+        return Some(StopObstacle::MembershipChanges);
+    }
+    let remains = |other: &NodeId| *other != node && ready.contains(other);
+    let voters =
+        || members.members.iter().filter(|member| member.part == Part::Voter).map(|member| member.node);
+    let (ready, needed) = (voters().filter(remains).count(), voters().count() / 2 + 1);
+    if ready < needed && voters().any(|voter| voter == node) {
+        return Some(StopObstacle::Quorum { ready, needed });
+    }
+    let mut endangered = metadata.partitions_of(node).filter_map(|id| {
+        let (record, topic) = (metadata.partition(id)?, &metadata.topic(id.topic)?.spec);
+        let is_too_few = record.in_sync.iter().filter(|other| remains(other)).count()
+            < record.min_in_sync(topic.min_in_sync);
+        is_too_few.then_some((&topic.name, id.number))
+    });
+    let (topic, partition) = endangered.next()?;
+    Some(StopObstacle::Partitions { count: endangered.count() + 1, topic: topic.clone(), partition })
+}

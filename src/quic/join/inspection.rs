@@ -1,0 +1,180 @@
+//! The inspection that precedes a join: it changes nothing, and consumes no use of the token.
+//!
+//! ```text
+//!   joining node                                                 any member
+//!      ─── its application, and a random number ───────────────►  is the token valid?
+//!      ◄── that number, in a datagram to the advertised address ─
+//!      ◄── the member that it would replace, and the settings ───
+//! ```
+//!
+//! The datagram goes to the node's own port, from which the node has sent nothing. So it passes NAT and firewalls only if
+//! the connections of the members will.
+
+use core::time::Duration;
+use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
+
+use serde::{Deserialize, Serialize};
+use socket2::Type;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::{Application, Outcome, Setting};
+use crate::enrollment::{Former, Newcomer};
+use crate::id::{NodeId, PeerName};
+use crate::node::{Members, Part};
+use crate::quic::connection::socket::bind;
+use crate::quic::{Client, TokenError};
+
+/// Time limit for the answer of the leader, and for each round of DNS lookups. A lookup continues after it.
+const STEP_TIMEOUT: Duration = Duration::from_millis(1800);
+/// Time without a message after which a voter is reported as silent.
+const SILENCE: Duration = Duration::from_secs(2);
+/// Maximum number of addresses of a name that get a datagram.
+const ADDRESSES_MAX: usize = 8;
+
+/// The random number by which a joining node recognizes its datagram.
+pub(super) type Nonce = [u8; 16];
+
+#[derive(Deserialize, Serialize)]
+pub(super) struct Inquiry {
+    pub(super) application: Application,
+    pub(super) nonce: Nonce,
+}
+
+/// What a member has found out about a joining node.
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) struct Inspection {
+    /// The addresses to which the member has sent the datagram, or why it has not.
+    pub(super) probed: Result<Vec<SocketAddr>, String>,
+    /// The member that the node would replace.
+    pub(crate) former: Option<Former>,
+    /// The voters that the leader has not heard lately.
+    pub(crate) silent: Vec<NodeId>,
+    /// The member's settings that differ from the defaults, and do not depend on the host.
+    pub(crate) settings: Vec<Setting>,
+}
+
+/// Inspects a joining node that has proved possession of its keys.
+pub(super) async fn inspect(
+    mut newcomer: Newcomer,
+    nonce: Nonce,
+    client: &Client,
+    settings: Vec<Setting>,
+) -> Result<Inspection, Outcome> {
+    let preview = async |newcomer: &Newcomer| match client.preview(newcomer.clone()).await {
+        Ok(former) => Ok(former),
+        Err(TokenError::Refused(refusal)) => Err(Outcome::Refused(refusal)),
+        Err(TokenError::Client(_) | TokenError::Credentials(_) | TokenError::OtherAuthority(_)) => {
+            Err(Outcome::no_leader())
+        }
+    };
+    // No name is resolved and no datagram sent for a stranger.
+    let mut former = preview(&newcomer).await?;
+    let members = timeout(STEP_TIMEOUT, client.members()).await.ok().and_then(Result::ok);
+    let members = members.ok_or_else(Outcome::no_leader)?;
+    let is_slow = |_| Outcome::Wait("the member is waiting for its name server".to_owned());
+    let addresses = timeout(STEP_TIMEOUT, client.resolve(&newcomer.address)).await.map_err(is_slow)?;
+    if let (None, Ok(addresses)) = (&former, &addresses) {
+        let alias = timeout(STEP_TIMEOUT, member_at(&newcomer.address, addresses, &members, client));
+        newcomer.replaces = alias.await.map_err(is_slow)?.or(newcomer.replaces);
+        former = preview(&newcomer).await?;
+    }
+    let voters = members.members.iter().filter(|member| member.part != Part::Learner);
+    let silent = voters.filter(|member| member.silent >= Some(SILENCE)).map(|member| member.node).collect();
+    let probed = addresses.and_then(|addresses| probe(addresses, &nonce));
+    Ok(Inspection { probed, former, silent, settings })
+}
+
+/// Finds the member whose address is the same, except that one of the two is a name and the other an IP address.
+///
+/// Two names are never compared: with stale DNS records, those of different hosts can have the same address.
+async fn member_at(
+    address: &PeerName,
+    resolved: &[SocketAddr],
+    members: &Members,
+    client: &Client,
+) -> Option<NodeId> {
+    let mut lookups = JoinSet::new();
+    for member in &members.members {
+        let may_match =
+            |other: &PeerName| other.has_name() != address.has_name() && other.port() == address.port();
+        if let Some(other) = member.address.clone().filter(may_match) {
+            let (client, node) = (client.clone(), member.node);
+            lookups.spawn(async move { (node, client.resolve(&other).await.unwrap_or_default()) });
+        }
+    }
+    let found = lookups.join_all().await.into_iter();
+    found
+        .filter(|(_, addresses)| addresses.iter().any(|it| resolved.contains(it)))
+        .map(|(node, _)| node)
+        .max()
+}
+
+fn probe(mut addresses: Vec<SocketAddr>, nonce: &Nonce) -> Result<Vec<SocketAddr>, String> {
+    addresses.truncate(ADDRESSES_MAX);
+    let socket = bind((Ipv6Addr::UNSPECIFIED, 0).into(), Type::DGRAM).map(UdpSocket::from);
+    let socket = socket.and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
+    let socket = socket.map_err(|error| format!("it has no socket: {error}"))?;
+    let is_ipv6 = socket.local_addr().is_ok_and(|local| local.is_ipv6());
+    for address in &addresses {
+        let to = match address {
+            SocketAddr::V4(address) if is_ipv6 => (address.ip().to_ipv6_mapped(), address.port()).into(),
+            SocketAddr::V4(_) | SocketAddr::V6(_) => *address,
+        };
+        // An address without a route is reported like a silent one.
+        let _ = socket.send_to(nonce, to);
+    }
+    Ok(addresses)
+}
+
+/// The port of a joining node, which waits for the datagram.
+#[cfg(feature = "config")]
+pub(super) struct Listener(SocketAddr, std::io::Result<tokio::net::UdpSocket>);
+
+#[cfg(feature = "config")]
+impl Listener {
+    /// Time for which the datagram may arrive after the answer.
+    const PATIENCE: Duration = Duration::from_millis(300);
+
+    pub(super) fn open(address: SocketAddr) -> Listener {
+        let socket =
+            bind(address, Type::DGRAM).and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
+        Listener(address, socket.and_then(|socket| tokio::net::UdpSocket::from_std(socket.into())))
+    }
+
+    /// Checks that the member's datagram to `address` has arrived.
+    pub(super) async fn verify(
+        self,
+        address: &PeerName,
+        inspection: &Inspection,
+        nonce: &Nonce,
+    ) -> Result<(), crate::quic::JoinError> {
+        use crate::quic::{JoinError, JoinRefusal};
+
+        let socket = self.1.map_err(|error| match &inspection.former {
+            Some(former)
+                if error.kind() == std::io::ErrorKind::AddrInUse
+                    && !inspection.silent.contains(&former.node) =>
+            {
+                JoinRefusal::StillAnswers(former.node).into()
+            }
+            Some(_) | None => JoinError::Listen(self.0, error),
+        })?;
+        let arrives = async {
+            let mut datagram = [0; size_of::<Nonce>() + 1];
+            while socket.recv(&mut datagram).await.is_ok_and(|length| datagram[..length] != *nonce) {}
+        };
+        let reason = match &inspection.probed {
+            Ok(_) if timeout(Listener::PATIENCE, arrives).await.is_ok() => return Ok(()),
+            Ok(addresses) => {
+                let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+                format!("its UDP datagram to {} does not arrive", addresses.join(" and "))
+            }
+            Err(reason) => reason.clone(),
+        };
+        Err(JoinError::TooLate(format!(
+            "the member cannot reach this host at {address} ({reason}): pass an address that it can reach to --address, \
+             and open that port"
+        )))
+    }
+}
