@@ -21,7 +21,6 @@ use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::quic::{
     Authority, Client, CredentialFiles, Credentials, CredentialsError, RaftNode, RaftNodeError,
 };
-use crate::session::Proposal;
 use crate::state_machine::StateMachine;
 
 /// Interval at which certificate files are checked for changes.
@@ -290,7 +289,7 @@ async fn record_first_token(node: Handle, request: Request, path: PathBuf) {
         if answer == Some(Answer::Refused(JoinRefusal::FeatureLevel)) {
             // An earlier process of this new cluster has ended before it could raise the level.
             let raise = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
-            node.request(Caller::Operator, Request::Propose(Proposal::Metadata(Box::new(raise)))).await;
+            node.request(Caller::Operator, Request::metadata(raise)).await;
         }
         if answer == Some(Answer::Done) {
             if let Ok(Err(error)) = spawn_blocking(|| fs::remove_file(path)).await {

@@ -4,6 +4,8 @@ use super::extension::{self, NodeRequest};
 use super::membership::changes::enrolling::{answer_enrollment, pending_joins};
 use super::{Caller, Health, MachineStatus, Node, NotReady, Rejection, Reply, Request};
 use crate::id::{LogIndex, RequestId};
+use crate::partition::metadata::Command;
+use crate::session::Proposal;
 use crate::state_machine::{RulesInForce, StateMachine};
 
 impl Request {
@@ -11,6 +13,11 @@ impl Request {
     #[must_use]
     pub fn snapshot() -> Request {
         NodeRequest::Snapshot.into()
+    }
+
+    /// Creates a request that proposes a change of the cluster metadata.
+    pub(crate) fn metadata(command: Command) -> Request {
+        Request::Propose(Proposal::Metadata(Box::new(command)))
     }
 }
 

@@ -21,7 +21,6 @@ use crate::ledger::write_metadata;
 use crate::partition::controller::Search;
 use crate::partition::metadata::{Command, PlanPart, Shared};
 use crate::partition::planner::Change;
-use crate::session::Proposal;
 use crate::state_machine::Frozen;
 
 /// CPU-intensive work that the driver runs on another thread, returned by [`Node::poll_job`](super::Node::poll_job).
@@ -146,7 +145,7 @@ impl BackgroundJob {
 
 fn submit(changes: Vec<Change>) -> Request {
     let command = Command::SubmitPlan { part: PlanPart::First { last: None }, changes, is_last: true };
-    Request::Propose(Proposal::Metadata(Box::new(command)))
+    Request::metadata(command)
 }
 
 fn written(metadata: &[u8]) -> Request {

@@ -19,6 +19,7 @@ use super::readiness::send_probe;
 use super::{Event, NotReady, Problem};
 use crate::id::{LogIndex, NodeId};
 use crate::raft::{Progress, SoftState};
+use crate::swim::State;
 use crate::time::Instant;
 
 /// Reviews without a message after which a peer is probed.
@@ -49,8 +50,8 @@ struct Symptoms {
     silent: u32,
     connected: u32,
     disconnected: u32,
-    /// The peer's gossip address, and the time from which it has asked in vain to be contacted there.
-    invites: Option<(SocketAddr, Instant)>,
+    /// The peer's gossip address, and the time since which it is known to gossip there without being heard.
+    unheard_at: Option<(SocketAddr, Instant)>,
     /// A committed index that the follower lacks, and the reviews for which it has.
     lacks: Option<(LogIndex, u32)>,
 }
@@ -83,8 +84,7 @@ impl Diagnosis {
         if cx.links.reached_at(from).is_some()
             || cx.membership().is_some_and(|members| members.contains(from))
         {
-            let invites = &mut self.peers.entry(from).or_default().invites;
-            *invites = Some((address, invites.map_or(cx.now, |(_, since)| since)));
+            self.peers.entry(from).or_default().note_unheard(address, cx.now);
         }
     }
 
@@ -132,9 +132,13 @@ impl Diagnosis {
         for node in peers {
             let symptoms = self.peers.entry(node).or_default();
             symptoms.observe(reached.contains(&node), cx.can_send());
-            let is_alive = |swim: &crate::swim::Swim| swim.member(node).is_some_and(|it| it.state.is_live());
-            if cx.swim.as_deref().is_some_and(is_alive) || symptoms.disconnected > 1 {
-                symptoms.invites = None;
+            match cx.swim.as_deref().and_then(|swim| swim.member(node)) {
+                _ if symptoms.disconnected > 1 => symptoms.unheard_at = None,
+                Some(member) if member.state.is_live() => symptoms.unheard_at = None,
+                Some(member) if member.state == State::Dead => {
+                    symptoms.note_unheard(member.record.address, cx.now)
+                }
+                Some(_) | None => {}
             }
             if symptoms.connected > 0 && symptoms.silent >= QUIET_REVIEWS {
                 send_probe(cx, node);
@@ -164,6 +168,10 @@ impl Symptoms {
         self.disconnected = count(self.disconnected, !is_connected);
     }
 
+    fn note_unheard(&mut self, address: SocketAddr, now: Instant) {
+        self.unheard_at = Some((address, self.unheard_at.map_or(now, |(_, since)| since)));
+    }
+
     fn problems(&self, cx: &Context, node: NodeId) -> impl Iterator<Item = Problem> {
         [self.connection_problem(cx, node), self.gossip_problem(cx, node), self.lag(cx, node)]
             .into_iter()
@@ -184,9 +192,10 @@ impl Symptoms {
     }
 
     fn gossip_problem(&self, cx: &Context, node: NodeId) -> Option<Problem> {
-        let ((address, since), gossip) = self.invites.zip(cx.config.gossip.as_ref())?;
-        let has_lasted =
-            self.connected >= PATIENCE_REVIEWS && since + gossip.timing.period * GOSSIP_PERIODS <= cx.now;
+        let ((address, since), gossip) = self.unheard_at.zip(cx.config.gossip.as_ref())?;
+        let has_lasted = self.connected >= PATIENCE_REVIEWS
+            && self.silent < PATIENCE_REVIEWS
+            && since + gossip.timing.period * GOSSIP_PERIODS <= cx.now;
         has_lasted.then_some(Problem::GossipBlocked { node, address })
     }
 

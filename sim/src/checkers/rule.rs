@@ -88,6 +88,8 @@ rules! {
     Groups "groups",
     /// A node reports that it is ready only if the conditions of the manual hold.
     Readiness "readiness",
+    /// A lasting fault of a disk, a port or a follower is named, no absent one is, and slow disks or a stale name are overcome.
+    Diagnosis "diagnosis",
     /// A documented procedure ends, and never costs the quorum or the availability of a partition.
     Procedures "procedures",
     /// A node discards its damaged store only when the cluster can spare it.

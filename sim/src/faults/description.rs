@@ -73,6 +73,7 @@ impl fmt::Display for Fault {
             Fault::DiskFills { node } => write!(f, "the files of node {node} cannot grow"),
             Fault::Decay => f.write_str("old records decay on several nodes"),
             Fault::UnreadableState => f.write_str("the application cannot decode its own state"),
+            Fault::Ailment { node, what } => write!(f, "node {node} {what}"),
             Fault::SlowMachine { node, command, query } => {
                 write!(
                     f,

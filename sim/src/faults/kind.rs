@@ -87,6 +87,7 @@ kinds! {
     Decay "decay",
     UnreadableState "unreadable-state",
     Divergence "divergence",
+    Ailment "ailment",
     SlowMachine "slow-machine",
     Poison "poison",
     FailingRestore "failing-restore",

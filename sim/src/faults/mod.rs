@@ -4,6 +4,7 @@
 //! effect, such as a dropped message or a lost block. A sweep reports each planned kind of fault that never had an
 //! effect, because it tested nothing.
 
+mod ailment;
 mod database;
 mod description;
 mod draw;
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::storage::block_device::DiskFaults;
 
+pub use self::ailment::Ailment;
 pub use self::database::{Substitute, add_database};
 pub(crate) use self::draw::of_tape;
 pub use self::draw::{budget, bursts, damaged_nodes, lost_nodes, plan, voters_taken};
@@ -296,6 +298,13 @@ pub enum Fault {
         /// The node.
         node: u64,
     },
+    /// A deployment has a lasting fault, which the nodes must name or work around.
+    Ailment {
+        /// The node.
+        node: u64,
+        /// What is wrong.
+        what: Ailment,
+    },
     /// The state machine of a node is slow, if it runs on its own thread.
     SlowMachine {
         /// The node.
@@ -389,6 +398,7 @@ impl Fault {
             | Fault::WrongProgram { node }
             | Fault::DiskFills { node }
             | Fault::Divergence { node }
+            | Fault::Ailment { node, .. }
             | Fault::SlowMachine { node, .. }
             | Fault::FailingRestore { node }
             | Fault::WrongDatabase { node, .. }

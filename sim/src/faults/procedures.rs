@@ -21,7 +21,7 @@ const PROCEDURE_MAX: u64 = 90_000;
 const SILENCES: [u64; 2] = [2000, 6000];
 
 /// The kinds of maintenance, in the order in which a run with several of them has them.
-const KINDS: [FaultKind; 9] = [
+const KINDS: [FaultKind; 10] = [
     FaultKind::RollingUpgrade,
     FaultKind::ScaleUp,
     FaultKind::RollingRestart,
@@ -31,6 +31,7 @@ const KINDS: [FaultKind; 9] = [
     FaultKind::UnreadableState,
     FaultKind::DiskFills,
     FaultKind::Divergence,
+    FaultKind::Ailment,
 ];
 
 /// Adds the maintenance of this variant (see [`Kind::of`](crate::scenario::kind::Kind::of)), and adapts the shape to it.
@@ -91,6 +92,7 @@ impl Plan<'_> {
             FaultKind::Decay => self.decay(),
             FaultKind::DiskFills => self.full_disks(),
             FaultKind::UnreadableState => self.unreadable_state(),
+            FaultKind::Ailment => self.ailment(node),
             _ => self.divergence(node),
         }
     }

@@ -10,7 +10,7 @@ use rivven_cluster::id::{LogIndex, NodeId, PeerName};
 use rivven_cluster::node::{Caller, Members, Part};
 use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, Recovery, TopicSpec};
 use rivven_cluster::partition::retention::Retention;
-use rivven_cluster::quic::{JoinConfig, JoinError, JoinToken, Welcome};
+use rivven_cluster::quic::{JoinConfig, JoinError, JoinToken, StopObstacle, Welcome};
 use rivven_cluster::raft::Step;
 use rivven_cluster::{Client, ClientError};
 use tokio::time::sleep;
@@ -126,13 +126,37 @@ impl Operator {
         sleep(self.actor.millis(10, if self.actor.one_in(3) { 3000 } else { 300 })).await;
     }
 
-    /// Operating, Graceful shutdown.
+    /// Operating, Restart a node.
     async fn restart(&self) {
-        for (host, _) in self.wait_all_ready().await {
+        for (host, node) in self.wait_all_ready().await {
+            let client = self.actor.open_at(address_of(host));
+            // Only a query lets it learn the members by itself.
+            let is_connected = self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
+            self.wait_until_spared(node).await;
             self.restart_host(host).await;
+            if is_connected && self.hosts > 2 {
+                let step = || async { client.metadata().await.map_err(text) };
+                self.repeat("a client that was given only the stopped node has found another", step).await;
+            }
+            client.close();
             self.order(host, Order::Start);
-            self.wait_all_ready().await;
         }
+        self.wait_all_ready().await;
+    }
+
+    /// Waits until `health --can-stop` succeeds, or until a healthy cluster shows that it never will.
+    async fn wait_until_spared(&self, node: NodeId) {
+        let step = || async {
+            let health = self.client.cluster_health().await.map_err(text)?;
+            let own = health.members.iter().find(|member| member.node == node).ok_or("it is no member")?;
+            let are_ready = health.members.iter().all(|member| member.not_ready.is_none());
+            match &own.stop_obstacle {
+                Some(StopObstacle::Partitions { .. }) if are_ready => Ok(()),
+                Some(obstacle) => Err(format!("{obstacle}: {health:?}")),
+                None => Ok(()),
+            }
+        };
+        self.repeat("a node can be stopped", step).await;
     }
 
     /// Upgrading, Rolling upgrade.
@@ -298,10 +322,36 @@ impl Operator {
             .await;
     }
 
+    /// Joining, Cancel a join. The node never starts.
+    async fn join_and_cancel(&self, host: u64) {
+        let token = self.create_token().await;
+        let Ok(Welcome { node, .. }) = self.enroll(&token, host, Duration::from_secs(60)).await else {
+            return;
+        };
+        let is_listed = || async {
+            let pending = self.client.pending_joins().await.map_err(text)?;
+            pending
+                .iter()
+                .any(|join| join.node == node)
+                .then_some(())
+                .ok_or(format!("{pending:?} are pending"))
+        };
+        self.repeat("the join is listed", is_listed).await;
+        let cancel = || async { self.client.cancel_join(node).await.map_err(text) };
+        if !self.repeat("the join is cancelled", cancel).await.removed.contains(&node) {
+            self.violates(format!("node {node} can still become a member after its join was cancelled"));
+        }
+        self.repeat("the join is not listed", || async { is_listed().await.err().ok_or("it is".to_owned()) })
+            .await;
+    }
+
     /// Operating, Add a node.
     async fn scale_up(&mut self) {
         self.wait_all_ready().await;
         let host = self.actor.shape().nodes + 1;
+        if self.actor.one_in(2) {
+            self.join_and_cancel(host).await;
+        }
         self.join(host).await;
         self.hosts += 1;
         self.wait_ready(host).await;

@@ -30,8 +30,13 @@ const MILLISECOND: u64 = 1_000_000;
 
 /// What a world provides to programs.
 pub(crate) trait Site: Send + Sync {
-    /// Opens a client.
-    fn client(&self, caller: Caller, timeout: Duration, seed: Seed) -> Client;
+    /// Opens a client that knows all hosts.
+    fn client(&self, caller: Caller, timeout: Duration, seed: Seed) -> Client {
+        self.client_of(None, caller, timeout, seed)
+    }
+
+    /// Opens a client that knows this address, or all hosts.
+    fn client_of(&self, only: Option<PeerName>, caller: Caller, timeout: Duration, seed: Seed) -> Client;
 
     /// Performs the token exchange for a node whose keys follow from `seed`.
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>>;
@@ -268,6 +273,16 @@ impl Actor {
 
     pub(crate) fn open(&self, caller: Caller) -> Client {
         self.site.client(caller, REQUEST_TIMEOUT, Seed::new(self.draw(Stream::draw)))
+    }
+
+    /// Opens a client that knows only one address.
+    pub(crate) fn open_at(&self, address: PeerName) -> Client {
+        self.site.client_of(
+            Some(address),
+            Caller::Client,
+            REQUEST_TIMEOUT,
+            Seed::new(self.draw(Stream::draw)),
+        )
     }
 
     /// Performs the token exchange for a new node.

@@ -7,7 +7,6 @@ use quinn::VarInt;
 use tokio::sync::Semaphore;
 
 use super::connections::Connections;
-use super::discovery::Discovery;
 use super::simulated::SimulatedTransport;
 use super::{Client, ClientConfig, OWN_REQUESTS_MAX, OwnNode, Shared, Wire};
 use crate::client::{Namespace, Nodes};
@@ -75,7 +74,7 @@ impl Client {
             clock: TokioClock::start(),
             patience: config.timeout,
             nodes: Mutex::new(Nodes::new(config.addresses)),
-            discovery: Discovery::default(),
+            discovers_at: 0.into(),
             jitter: Mutex::new(entropy.stream("client backoff", 0)),
             proposals: Semaphore::new(usize::try_from(super::PROPOSALS).unwrap_or_default()),
         };

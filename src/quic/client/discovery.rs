@@ -3,7 +3,7 @@
 //! Any node answers from its own state, so this needs no leader. The question follows another request, so an idle client
 //! sends nothing.
 
-use core::sync::atomic::{AtomicU64, Ordering};
+use core::sync::atomic::Ordering;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -17,14 +17,10 @@ use crate::node::{Reply, Request};
 /// Time between two questions, and the time limit for each.
 const INTERVAL: Duration = Duration::from_secs(3);
 
-/// The time of the next question, in nanoseconds of the client's clock.
-#[derive(Default)]
-pub(super) struct Discovery(AtomicU64);
-
 impl Client {
     /// Asks a node that has just answered for the members, unless one was asked recently.
     pub(super) fn discover_if_due(&self, address: &PeerName) {
-        let (now, next) = (self.now(), &self.shared.discovery.0);
+        let (now, next) = (self.now(), &self.shared.discovers_at);
         let due = next.load(Ordering::Relaxed);
         let after = (now + INTERVAL).as_nanos();
         if now.as_nanos() < due

@@ -46,7 +46,7 @@ impl<A: Application> World<A> {
             micros += self.choices.choose(Draw::Fault, window.id * 10_000, most * 1000);
             self.effects.count(window.id, FaultKind::SlowSync);
         }
-        let done = self.now + micros * MICROSECOND;
+        let done = self.delay_write(node, self.now + micros * MICROSECOND);
         let host = &mut self.hosts[place];
         let (id, process) = (batch.id, host.started);
         // A power loss that waits for this write is to hit in the middle of it.

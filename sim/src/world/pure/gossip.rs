@@ -118,6 +118,9 @@ impl<A: Application> World<A> {
     /// Returns the delay of each copy that arrives, in microseconds. It is empty if the message is lost. A stream
     /// passes the length 0, because QUIC splits it into packets that fit the path.
     fn gossip_fate(&mut self, from: u64, to: u64, length: usize) -> Vec<u64> {
+        if self.blocks_gossip(from, to) {
+            return Vec::new();
+        }
         let (from, to) = (Host(from), Host(to));
         let fate = self.gossip_faults.fate(from, to, length, self.now, &mut self.effects);
         self.trace.record(self.now, &Record::Message { from, to, fate });

@@ -23,6 +23,7 @@
 //! [`Node`]: rivven_cluster::node::Node
 
 mod addresses;
+mod ailments;
 mod clients;
 mod databases;
 mod decay;
@@ -127,6 +128,10 @@ pub struct World<A: Application> {
     connected: BTreeSet<(u64, u64)>,
     /// The link from each host to each other one, if bandwidth is limited.
     links: BTreeMap<(u64, u64), Link>,
+    /// Place in the plan of the ailment that is in effect.
+    ailment: Option<usize>,
+    /// Time of the last election.
+    elected_at: u64,
     arrivals: Arrivals,
     checkers: Checkers,
     history: History,
@@ -177,6 +182,8 @@ impl<A: Application> World<A> {
             stage: Stage::new(shape, &scenario.faults),
             connected: BTreeSet::new(),
             links: BTreeMap::new(),
+            ailment: None,
+            elected_at: 0,
             app,
             seed,
             now: 0,
@@ -241,6 +248,8 @@ impl<A: Application> World<A> {
             stage: self.stage.clone(),
             connected: self.connected.clone(),
             links: self.links.clone(),
+            ailment: self.ailment,
+            elected_at: self.elected_at,
             seed: self.seed,
             now: self.now,
             queue: self.queue.clone(),

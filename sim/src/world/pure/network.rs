@@ -21,8 +21,10 @@ impl<A: Application> World<A> {
         let tells = message.lane() != Lane::Records;
         let sender = self.identity(from);
         let route = self.host(from).process.as_ref().and_then(|process| process.route(to));
-        let is_sent = route
-            .is_some_and(|(host, id)| self.transmit((from, host), Parcel::Message((sender, id), message)));
+        let is_sent = route.is_some_and(|(host, id)| {
+            let receiver = self.receiver((host, id), &message);
+            receiver.is_none_or(|host| self.transmit((from, host), Parcel::Message((sender, id), message)))
+        });
         match to {
             Peer::Node(id) if tells && !is_sent => Some(id.value()),
             Peer::Node(_) | Peer::Address(_) => None,
@@ -150,8 +152,9 @@ impl<A: Application> World<A> {
         if !self.host(node).process.as_ref().is_some_and(|process| process.dials.contains(&address)) {
             return;
         }
-        let (peer, now) = (address.node, self.now);
-        let listens = self.host(peer).process.is_some() && !self.host(peer).is_paused;
+        let (found, now) = (self.host_at(node, address.node), self.now);
+        let peer = found.unwrap_or(address.node);
+        let listens = found.is_some() && self.host(peer).process.is_some() && !self.host(peer).is_paused;
         let both_ways = self.cross((node, peer), now, || 0).and_then(|_| self.cross((peer, node), now, || 0));
         if !listens || both_ways.is_none() || !self.names.lead_to(address) {
             let delay = self.pause(link_key(node, peer), 100, 500);
@@ -200,7 +203,7 @@ impl<A: Application> World<A> {
     }
 }
 
-fn link_down(address: Address) -> Input {
+pub(super) fn link_down(address: Address) -> Input {
     Input::Link {
         name: address.name(),
         state: LinkState::Down { reason: "the connection was lost".to_owned() },

@@ -169,7 +169,7 @@ impl<A: Application> World<A> {
 
     /// Counts the election of `node`, and passes the leases of the other nodes to the checkers.
     fn note_election(&mut self, node: u64, term: Term) {
-        self.elections += 1;
+        (self.elections, self.elected_at) = (self.elections + 1, self.now);
         if self.is_watched {
             let with_a_lease = |(holder, host): (u64, &Host<A::Machine>)| {
                 let process = host.process.as_ref()?;

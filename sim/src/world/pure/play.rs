@@ -109,6 +109,7 @@ impl<A: Application> World<A> {
                 let by = self.choices.choose(Draw::Fault, window.id * 10_000, 64) + 1;
                 self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = Some(by));
             }
+            Fault::Ailment { node, what } => self.begin_ailment(place, *node, *what),
             Fault::Forgery { .. } => self.queue.push(now, Event::Forge { place }),
             _ => self.begin_operation(place, &window.fault),
         }
@@ -170,6 +171,7 @@ impl<A: Application> World<A> {
                     self.start_within(*node, 50, 300);
                 }
             }
+            Fault::Ailment { node, what } => self.end_ailment(*node, *what),
             _ => self.end_operation(place, window),
         }
     }

@@ -97,14 +97,14 @@ impl SimulatedTransport for Transport {
 }
 
 impl Site for Outbox {
-    fn client(&self, caller: Caller, timeout: Duration, seed: Seed) -> Client {
+    fn client_of(&self, only: Option<PeerName>, caller: Caller, timeout: Duration, seed: Seed) -> Client {
         let mut mail = lock(&self.0);
         let client = FIRST_CLIENT + mail.clients;
         mail.clients += 1;
         // Each client begins with another node.
         let count = u64::try_from(mail.ids.len()).unwrap_or(1);
-        let addresses =
-            (0..count).map(|place| Names::default().own((client + place) % count + 1).name()).collect();
+        let all = (0..count).map(|place| Names::default().own((client + place) % count + 1).name());
+        let addresses = only.map_or_else(|| all.collect(), |only| vec![only]);
         let transport = Transport { outbox: self.clone(), client, caller, is_closed: AtomicBool::new(false) };
         Client::simulated(
             Box::new(transport),

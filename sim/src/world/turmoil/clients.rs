@@ -39,10 +39,13 @@ struct ClientHost {
 }
 
 impl Site for ClientHost {
-    fn client(&self, caller: Caller, timeout: Duration, seed: Seed) -> Client {
+    fn client_of(&self, only: Option<PeerName>, caller: Caller, timeout: Duration, seed: Seed) -> Client {
         let environment =
             self.wires.environment(Host::CLIENTS, 0, seed, Turnstile::default()).expect("a port is free");
-        let config = ClientConfig { addresses: self.addresses.clone(), timeout };
+        let config = ClientConfig {
+            addresses: only.map_or_else(|| self.addresses.clone(), |only| vec![only]),
+            timeout,
+        };
         let client = Client::open(&environment, &self.renewals.credentials(caller), config)
             .expect("the credentials are valid");
         if self.renewals.steps.is_some() {
