@@ -45,6 +45,11 @@ fn cluster_survives_bootstrap_join_disk_loss_and_removal_across_hosts() {
     third.stop("-KILL");
     fs::remove_dir_all(third.volume().join("rivven/data")).expect("it has data");
     assert!(third.exec("run").expect_err("it has no data").contains("`join` again"));
+    let key = fs::read(third.volume().join("rivven/node.key")).expect("a key");
+    let printed = third.exec(&join).expect("a valid token");
+    assert!(printed.contains("It replaces node 3,"), "{printed}");
+    assert_eq!(fs::read(third.volume().join("rivven/former-3/node.key")).ok(), Some(key));
+    assert!(first.exec("member list").expect("a leader").contains("replacing node 3"));
     let third = joined(third, &join, 5);
     third.has_voters(&[1, 2, 4, 5]);
     assert_eq!(third.exec("kv get colour").expect("it has the state").trim(), "blue");
@@ -113,4 +118,74 @@ fn invalid_token_is_rejected_with_a_reason_and_counted() {
     assert_eq!(newcomer.exec(&of_stranger), Err(refusal), "its id means nothing in the second cluster");
     lab.names.set("node1", &[12]);
     assert!(late.exec(&join).expect_err("a stranger has the name").contains("no secret was sent"));
+}
+
+#[test]
+fn join_verifies_its_address_can_be_corrected_and_cancelled_and_inherits_settings() {
+    let Some(lab) = Lab::open() else { return };
+    let (mut first, join) = founder(&lab, 1);
+    first.has_voters(&[1]);
+    first.stop("-TERM");
+    let path = first.volume().join("rivven/node.yaml");
+    let text = fs::read_to_string(&path).expect("a file");
+    fs::write(path, text + "  limits:\n    command_bytes_max: 2097152\n").expect("a writable folder");
+    first.launch(&["run"]);
+
+    let mut second = lab.host(2, 12);
+    let refusal = second.exec(&format!("{join} --address 10.77.0.99:9093")).expect_err("no host is there");
+    assert!(refusal.contains("10.77.0.99:9093"), "{refusal}");
+    second.exec(&format!("{join} --address 10.77.0.99:9093 --no-verify")).expect("it is not checked");
+    let corrected = second.exec(&format!("{join} --address 10.77.0.12:9094")).expect("it has not started");
+    assert!(corrected.contains("this is node 2, at 10.77.0.12:9094"), "{corrected}");
+    assert!(first.exec("member list").expect("a leader").contains("pending: node 2 at 10.77.0.12:9094"));
+
+    first.exec("member cancel 2").expect("it is pending");
+    assert!(!first.exec("member list").expect("a leader").contains("pending"));
+    assert!(
+        second.exec(&format!("{join} --rack b --learner")).expect("a new ID").contains("this is node 3,")
+    );
+    let settings = second.exec("check").expect("it can run");
+    for setting in ["command_bytes_max: 2097152", "learner: true", "rack: "] {
+        assert!(settings.contains(setting), "{settings}");
+    }
+    second.launch(&["run"]);
+    until("the learner is ready", || second.exec("status --ready").ok());
+    assert!(
+        second
+            .exec(&format!("{join} --address 10.77.0.12:9095"))
+            .expect_err("a member")
+            .contains("to move it")
+    );
+    assert!(first.exec("member cancel 3").expect_err("a member").contains("`member remove`"));
+}
+
+#[test]
+fn health_names_a_stopped_node_and_a_closed_gossip_port_from_any_host() {
+    let Some(lab) = Lab::open() else { return };
+    let (mut first, join) = founder(&lab, 1);
+    let [second, third] = [2, 3].map(|number| joined(lab.host(number, 10 + number), &join, number.into()));
+    third.has_voters(&[1, 2, 3]);
+    until("a healthy cluster", || first.exec("health").ok());
+    first.exec("health --can-stop 1").expect("two voters remain");
+
+    first.stop("-TERM");
+    until("the first host finds the others", || first.exec("kv put colour blue").ok());
+    first.exec("health --can-stop 1").expect("it is stopped already");
+    assert!(first.exec("health --can-stop 2").expect_err("no quorum").contains("a quorum needs 2"));
+    assert!(first.exec("transfer --to 1").is_err());
+    let reports = |host: &Host, text: &str| {
+        until(text, || host.exec("status").ok().filter(|status| status.contains(text)));
+        assert!(host.output().contains(text), "{}", host.output());
+    };
+    reports(&second, "node 1 is unreachable at node1:9093");
+
+    first.shell(
+        "ip rule add ipproto udp dport 10093 blackhole; ip rule add ipproto udp sport 10093 blackhole",
+    );
+    first.launch(&["run"]);
+    reports(&first, "gossip does not get through");
+    let is_raised =
+        |line: &str| line.starts_with("rivven_problems{kind=\"gossip_blocked\"}") && !line.ends_with(" 0");
+    until("the metric", || first.http(9100, "/metrics").filter(|metrics| metrics.lines().any(is_raised)));
+    assert!(second.exec("health").expect_err("a problem").contains("not healthy"));
 }

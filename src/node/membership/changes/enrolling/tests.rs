@@ -127,6 +127,24 @@ fn lose_a_follower(cluster: &mut Cluster<KeyValue>) -> u64 {
     former
 }
 
+fn pending(cluster: &Cluster<KeyValue>) -> Vec<String> {
+    cluster.nodes[&cluster.leader()].health().pending_joins.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn admission_is_corrected_until_its_node_has_started() {
+    let mut cluster = with_token();
+    assert_eq!(admit(&mut cluster, 1, 7), Ok(4));
+    let former = lose_a_follower(&mut cluster);
+    let expected = format!("node 4 at node{former}:9093, replacing node {former}, waits for its certificate");
+    assert_eq!(pending(&cluster), [expected]);
+    cluster.start(4, KeyValue::default()).unwrap();
+    cluster.pass(SECOND * 5);
+    assert_eq!(admit(&mut cluster, 1, 7), Err(Answer::Refused(JoinRefusal::KeyUsed(id(4)))));
+    cluster.pass(silence() * 2);
+    assert_eq!((voters(&cluster), pending(&cluster)), (vec![1, 5 - former, 4], vec![]));
+}
+
 #[test]
 fn losing_joining_node_keeps_quorum_and_next_one_replaces_both() {
     let mut cluster = with_token();
