@@ -111,6 +111,9 @@ impl Rendezvous {
         candidates.sort_unstable_by(|a, b| b.order(a));
         let (mut chosen, mut passed): (Vec<Candidate<'_>>, Vec<Candidate<'_>>) = (Vec::new(), Vec::new());
         for candidate in candidates {
+            if chosen.len() == count {
+                break;
+            }
             let is_taken =
                 |other: &Candidate<'_>| other.node.rack.is_some() && other.node.rack == candidate.node.rack;
             if policy == RackPolicy::Spread && chosen.iter().any(is_taken) {

@@ -25,8 +25,8 @@ const POINTS_MAX: u64 = 1 << 20;
 /// [weights and racks](RingNode).
 ///
 /// The mapping is deterministic. It depends on the nodes and on the number of points, but not on the order in which the
-/// nodes were added, the platform or the release. The ring is a plain data structure that performs no IO and needs no
-/// cluster.
+/// nodes were added, the platform or the release. Two rings are equal if they have the same nodes and number of points.
+/// The ring is a plain data structure that performs no IO and needs no cluster.
 ///
 /// # Examples
 ///
@@ -56,7 +56,7 @@ const POINTS_MAX: u64 = 1 << 20;
 ///     Ok(())
 /// }
 /// ```
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct HashRing {
     /// Number of points of a node of weight 1.
     points: u32,
@@ -66,6 +66,10 @@ pub struct HashRing {
     nodes: Vec<Option<RingNode>>,
     /// IDs of the same nodes; empty for a free number.
     ids: Vec<Box<str>>,
+    /// Number of the rack of each of these nodes. A node without a rack has a number of its own.
+    racks: Vec<usize>,
+    /// Number of distinct racks, counted in the same way.
+    rack_count: usize,
     /// Position of each point and the number of its node, in ascending order. Of two points at one position, that of
     /// the smaller ID is first.
     ring: Vec<(u64, u32)>,
@@ -75,6 +79,15 @@ pub struct HashRing {
     index: Vec<u32>,
     bits: u32,
 }
+
+// The other fields follow from these, except for the numbers of the nodes, which depend on the order of insertion.
+impl PartialEq for HashRing {
+    fn eq(&self, other: &HashRing) -> bool {
+        self.points == other.points && self.nodes().eq(other.nodes())
+    }
+}
+
+impl Eq for HashRing {}
 
 /// A node of a [`HashRing`] or a [`Rendezvous`](super::Rendezvous).
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -160,6 +173,8 @@ impl HashRing {
             numbers: BTreeMap::new(),
             nodes: Vec::new(),
             ids: Vec::new(),
+            racks: Vec::new(),
+            rack_count: 0,
             ring: Vec::new(),
             brief: Vec::new(),
             index: Vec::new(),
@@ -262,28 +277,28 @@ impl HashRing {
     #[must_use]
     pub fn replicas(&self, key: u64, count: usize, policy: RackPolicy) -> Vec<&str> {
         let count = count.min(self.len());
+        let is_spread = policy == RackPolicy::Spread;
+        // The walk ends when each rack has a replica, and enough other nodes were passed for the remaining ones.
+        let chosen_max = if is_spread { count.min(self.rack_count) } else { count };
         let mut chosen: Vec<u32> = Vec::with_capacity(count);
-        let mut passed: Vec<u32> = Vec::new();
-        let start = self.next(hash::place(key));
-        for step in 0..self.ring.len() {
-            if chosen.len() == count {
+        let mut passed: Vec<u32> = Vec::with_capacity(count - chosen_max);
+        let (before, after) = self.brief.split_at(self.next(hash::place(key)));
+        for (_, number) in after.iter().chain(before) {
+            if chosen.len() + passed.len() == count {
                 break;
             }
-            let (_, number) = self.ring[(start + step) % self.ring.len()];
-            if chosen.contains(&number) || passed.contains(&number) {
-                continue;
-            }
-            if policy == RackPolicy::Spread && self.shares_rack(number, &chosen) {
-                passed.push(number);
-                if chosen.len() + passed.len() == self.len() {
-                    break;
-                }
-            } else {
-                chosen.push(number);
+            let is_taken =
+                if is_spread { self.shares_rack(*number, &chosen) } else { chosen.contains(number) };
+            if !is_taken {
+                chosen.push(*number);
+            } else if passed.len() < count - chosen_max
+                && !chosen.contains(number)
+                && !passed.contains(number)
+            {
+                passed.push(*number);
             }
         }
-        let missing = count - chosen.len();
-        chosen.extend(passed.into_iter().take(missing));
+        chosen.extend(passed);
         chosen.into_iter().filter_map(|number| self.id_of(number)).collect()
     }
 
@@ -371,8 +386,7 @@ impl HashRing {
     }
 
     fn shares_rack(&self, number: u32, chosen: &[u32]) -> bool {
-        let rack = |number: u32| self.nodes[size(number)].as_ref().and_then(|node| node.rack.as_deref());
-        rack(number).is_some_and(|own| chosen.iter().any(|other| rack(*other) == Some(own)))
+        chosen.iter().any(|other| self.racks[size(*other)] == self.racks[size(number)])
     }
 
     /// Returns the index of the first point at or after a position, around the ring.
@@ -433,7 +447,21 @@ impl HashRing {
         self.build_index();
     }
 
+    /// Gives each rack the number of its first node.
+    fn number_racks(&mut self) {
+        let mut named: BTreeMap<&str, usize> = BTreeMap::new();
+        self.racks.clear();
+        self.rack_count = 0;
+        for (number, node) in self.nodes.iter().enumerate() {
+            let name = node.as_ref().and_then(|node| node.rack.as_deref());
+            let rack = name.map_or(number, |name| *named.entry(name).or_insert(number));
+            self.rack_count += usize::from(node.is_some() && rack == number);
+            self.racks.push(rack);
+        }
+    }
+
     fn build_index(&mut self) {
+        self.number_racks();
         let id = |node: &Option<RingNode>| node.as_ref().map_or("", |node| &node.id).into();
         self.ids = self.nodes.iter().map(id).collect();
         self.bits = self.ring.len().checked_ilog2().unwrap_or(0).saturating_sub(2);

@@ -52,7 +52,9 @@ fn ring_is_independent_of_insertion_order() {
     for id in ["d", "b", "x", "a", "c"] {
         back.add_node(id).unwrap();
     }
+    assert_ne!(forth, back);
     back.remove_node("x").unwrap();
+    assert_eq!(forth, back);
     for key in keys(2000) {
         assert_eq!(forth.owner(key), back.owner(key));
         let replicas = |ring: &HashRing| -> Vec<String> {
@@ -129,6 +131,47 @@ fn replicas_use_distinct_nodes_and_racks_while_available() {
         assert_eq!(all.len(), 5);
         let three: BTreeSet<&str> = ring.replicas(key, 3, RackPolicy::Ignore).into_iter().collect();
         assert_eq!(three.len(), 3);
+    }
+}
+
+#[test]
+fn rings_differ_by_points_weights_and_racks() {
+    let of = |points, node| {
+        let mut ring = HashRing::new(points);
+        ring.add_nodes([node]).unwrap();
+        ring
+    };
+    let plain = of(8, RingNode::new("a"));
+    assert_ne!(plain, of(9, RingNode::new("a")));
+    assert_ne!(plain, of(8, RingNode { weight: 2, ..RingNode::new("a") }));
+    assert_ne!(plain, of(8, racked("a", "1")));
+}
+
+/// Compares `replicas` with its definition: all nodes in ring order, the first of each rack before the others.
+#[test]
+fn replicas_match_a_walk_around_the_whole_ring() {
+    for racks in ["aaaaaaaa", "abababab", "aaaaaaab", "aab-b-cc", "--------", "caaaaaab"] {
+        let node = |(number, rack): (usize, char)| RingNode {
+            rack: (rack != '-').then(|| rack.to_string()),
+            ..RingNode::new(&number.to_string())
+        };
+        let mut ring = HashRing::new(8);
+        ring.add_nodes(racks.chars().enumerate().map(node)).unwrap();
+        ring.remove_node("0").unwrap();
+        for key in keys(50) {
+            let (before, after) = ring.ring.split_at(ring.next(hash::place(key)));
+            let mut seen = BTreeSet::new();
+            let numbers =
+                after.iter().chain(before).map(|(_, number)| *number).filter(|number| seen.insert(*number));
+            let nodes = numbers.map(|number| ring.nodes[size(number)].as_ref().unwrap());
+            let mut taken = BTreeSet::new();
+            let (first, rest): (Vec<&RingNode>, Vec<&RingNode>) =
+                nodes.partition(|node| node.rack.clone().is_none_or(|rack| taken.insert(rack)));
+            let all: Vec<&str> = first.iter().chain(&rest).map(|node| node.id.as_str()).collect();
+            for count in 0..9 {
+                assert_eq!(ring.replicas(key, count, RackPolicy::Spread), all[..count.min(7)], "{racks}");
+            }
+        }
     }
 }
 
