@@ -221,6 +221,7 @@ impl<S: StateMachine> Node<S> {
             | swim::Event::Converged(_)
             | swim::Event::BacklogHigh(_)
             | swim::Event::VersionMismatch(_)
+            | swim::Event::DialFailed(..)
             | swim::Event::Fenced => {}
         }
     }

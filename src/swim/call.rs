@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::metadata::Fetch;
 use super::{Answer, CallId, Epoch, Output, Question, Swim, Target};
 use crate::id::NodeId;
 use crate::time::Instant;
@@ -36,14 +37,26 @@ pub(super) enum Purpose {
     },
     Digest,
     Exchange,
-    Metadata {
-        of: NodeId,
-    },
+    Metadata(Fetch),
     /// Checks whether another process with this member's ID runs at an address.
     DuplicateProcess {
         epoch: Epoch,
         boot: u32,
     },
+}
+
+impl Calls {
+    /// Returns the members whose metadata is being fetched.
+    pub(super) fn fetches(&self) -> impl Iterator<Item = NodeId> {
+        self.open.values().filter_map(|call| match call.purpose {
+            Purpose::Metadata(fetch) => Some(fetch.of),
+            Purpose::Join
+            | Purpose::Ping { .. }
+            | Purpose::Digest
+            | Purpose::Exchange
+            | Purpose::DuplicateProcess { .. } => None,
+        })
+    }
 }
 
 impl Swim {
@@ -96,8 +109,8 @@ impl Swim {
             (Purpose::Digest, Answer::Differences { buckets, known }) => self.differ(to, buckets, known),
             (Purpose::Exchange, Answer::Exchanged { cards, accused }) => self.exchanged(to, cards, accused),
             (Purpose::DuplicateProcess { epoch, boot }, Answer::Pong) => self.handle_id_conflict(epoch, boot),
-            (Purpose::Metadata { .. }, Answer::Metadata { version, bytes }) => {
-                self.described(from, version, bytes);
+            (Purpose::Metadata(fetch), Answer::Metadata { version, bytes }) => {
+                self.described(fetch, version, bytes);
             }
             (purpose, _) => self.call_has_failed(purpose, call.to),
         }
@@ -112,7 +125,7 @@ impl Swim {
     fn call_has_failed(&mut self, purpose: Purpose, to: Target) {
         match purpose {
             Purpose::Digest | Purpose::Exchange => self.sync_has_failed(to),
-            Purpose::Metadata { of } => self.want_description(of),
+            Purpose::Metadata(fetch) => self.want_description(fetch.of),
             Purpose::Join | Purpose::Ping { .. } | Purpose::DuplicateProcess { .. } => {}
         }
     }

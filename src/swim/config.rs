@@ -32,7 +32,8 @@ pub struct Config {
     pub zone: u16,
     /// Application metadata to publish, at most 64 KiB. The other members are notified when it changes.
     pub metadata: Vec<u8>,
-    /// Seed nodes to contact at startup and after a network partition. Unlike dead members, they never expire.
+    /// Seeds to join through. Unlike dead members, they never expire: the member keeps contacting each of their
+    /// addresses at which it knows no live member.
     pub seeds: Vec<PeerName>,
     /// Timeouts, intervals and gossip parameters.
     pub timing: Timing,
@@ -269,7 +270,8 @@ impl Timing {
 /// Keep all of them enabled in production. They can be disabled individually to measure their effects.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct Caution {
-    /// Probe less often when the local health score is poor (Lifeguard §4.1).
+    /// Probe less often when the local health score is poor (Lifeguard §4.1), and ping all members to find out whether
+    /// a mass failure is the cause.
     pub awareness: bool,
     /// Begin with a long suspicion timeout, and shorten it with each confirmation (Lifeguard §4.2).
     pub confirmation: bool,

@@ -1,9 +1,10 @@
 //! Pings dead members, so that the two sides of a network partition find each other again.
 //!
 //! After a partition, each side considers the other dead, and members do not probe dead members. Every few seconds, a
-//! member may therefore ping one dead member, or a seed that is not live. In a cluster of n members, each does so with
-//! probability `10 / n`, so a large cluster makes about two attempts per second regardless of its size. An isolated
-//! member makes three attempts per second indefinitely. Seeds never expire, and their names are resolved again.
+//! member may therefore ping one dead member, or the lost addresses of one [seed](super::seeds). In a cluster of n
+//! members, each does so with probability `10 / n`, so a large cluster makes about two attempts per second regardless of
+//! its size. An isolated member makes three attempts per second indefinitely. An attempt also resolves the names of the
+//! seeds again, if their addresses are old.
 //!
 //! The ping carries the state that the receiver has in the sender's table. A receiver that was wrongly declared
 //! dead refutes that with a higher epoch, and then the two compare their [tables](super::sync).
@@ -13,7 +14,8 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::member::State;
-use super::message::{Body, Kind};
+use super::message::{Body, Header, Kind};
+use super::seeds::Seed;
 use super::send::FirstItem;
 use super::{Lifecycle, Output, Swim, Target, random_part};
 use crate::id::NodeId;
@@ -27,8 +29,6 @@ const ALONE_INTERVAL: Duration = Duration::from_secs(1);
 const ALONE_TRIES: usize = 3;
 /// Factor for `recently_dead`. Members that died within the resulting time are preferred here.
 const RECENTLY: u32 = 4;
-/// Minimum time before the name of a seed is resolved again.
-const RESOLVE_AGAIN: Duration = Duration::from_secs(30);
 
 /// Timer for the attempts to reach dead members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -43,10 +43,11 @@ impl Healing {
 }
 
 impl Swim {
-    /// Starts the timer if a member is dead or a seed is lost, and stops it otherwise.
+    /// Starts the timer if a member is dead or a seed may lead to unknown members, and stops it otherwise.
     pub(super) fn arm_healing(&mut self) {
         let is_idle = matches!(self.lifecycle, Lifecycle::Idle | Lifecycle::Joining | Lifecycle::Leaving);
-        let has_reason = !self.table.dead().is_empty() || self.joining.has_lost_seed(&self.table);
+        let is_open = |seed: &Seed| seed.may_change() || seed.is_lost(&self.table);
+        let has_reason = !self.table.dead().is_empty() || self.joining.seeds.iter().any(is_open);
         if is_idle || !has_reason {
             self.healing.next = None;
         } else if self.healing.next.is_none() {
@@ -82,8 +83,12 @@ impl Swim {
 
     /// Pings one dead member or one lost seed.
     fn try_one(&mut self) {
+        for seed in self.joining.seeds.iter_mut().filter(|seed| seed.is_lookup_due(self.now)) {
+            self.outputs.push(Output::Resolve(seed.begin_lookup(self.now)));
+        }
         // Dead members may be many, and seeds are few: half of the attempts go to a lost seed.
-        let lost = self.joining.lost_seeds(&self.table);
+        let seeds = &self.joining.seeds;
+        let lost: Vec<usize> = (0..seeds.len()).filter(|seed| seeds[*seed].is_lost(&self.table)).collect();
         if !lost.is_empty() && (self.table.dead().is_empty() || self.draws.heal.chance(1, 2)) {
             let bound = u64::try_from(lost.len()).expect("a length fits");
             let chosen = usize::try_from(self.draws.heal.below(bound)).expect("below a length");
@@ -121,22 +126,18 @@ impl Swim {
         self.table.find(id).is_some_and(|place| self.table.entry(place).state == State::Dead)
     }
 
-    fn try_seed(&mut self, seed: usize) {
-        let seed = self.joining.seed_mut(seed);
-        if seed.resolved_at.is_none_or(|at| self.now >= at + RESOLVE_AGAIN) {
-            seed.resolved_at = Some(self.now);
-            self.outputs.push(Output::Resolve(seed.name.clone()));
-        }
-        for address in seed.addresses.clone() {
-            if address != self.config.address {
-                self.call_back(Target { id: None, address });
-            }
+    /// Pings addresses of a seed at which no live member is known.
+    pub(super) fn try_seed(&mut self, seed: usize) {
+        for address in self.joining.seeds[seed].lost_addresses(&self.table, &mut self.draws.heal) {
+            self.call_back(Target { id: None, address });
         }
     }
 
     /// Handles the answer to a heal ping.
-    pub(super) fn healed(&mut self, from: NodeId, to: Target) {
-        self.joining.note_member(to.address, from);
-        self.compare_tables(to);
+    pub(super) fn healed(&mut self, header: &Header, to: Target) {
+        self.joining.note_member(to.address, header.source);
+        if header.membership_hash != self.table.hash() {
+            self.compare_tables(to);
+        }
     }
 }

@@ -211,6 +211,8 @@ pub enum Event {
     /// A new member joined.
     Joined(NodeId),
     /// The member changed its metadata or its failure domain, or its metadata has been fetched.
+    ///
+    /// A change of large metadata is reported twice: when it is announced, and when the new value has arrived.
     Updated(NodeId),
     /// The member is suspected, usually because it did not answer a probe.
     Suspected(NodeId),
@@ -249,6 +251,33 @@ pub enum Event {
     VersionMismatch(NodeId),
     /// This process lost an ID conflict and was fenced. It sends no further messages.
     Fenced,
+    /// The member cannot connect to this address because of how one of the two is configured.
+    ///
+    /// The transport of a `SwimNode` reports this for each attempt, and the member keeps trying.
+    DialFailed(SocketAddr, DialFailure),
+}
+
+/// Reason for an [`Event::DialFailed`]. Its `Display` text says what to do.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum DialFailure {
+    /// One side does not trust the certificate authority (CA) of the other.
+    #[error(
+        "the certificates are from different authorities; give all members `credentials` from the same CA"
+    )]
+    OtherAuthority,
+    /// The certificate at a seed's address is not that of a member of this cluster.
+    #[error("the peer belongs to another cluster; check `cluster` and `known_peers`")]
+    OtherCluster,
+    /// The certificate of one side has expired or is not valid yet.
+    #[error("a certificate has expired or is not valid yet; renew it, or correct the clock")]
+    Expired,
+    /// The peer does not speak the gossip protocol.
+    #[error("the peer speaks another protocol; check that the port is its gossip port")]
+    OtherProtocol,
+    /// The peer has no address of the family (IPv4 or IPv6) that this member listens on.
+    #[error("the peer has no address of the family that this member listens on; bind to `[::]` to use both")]
+    AddressFamily,
 }
 
 /// Lifecycle state of a member.

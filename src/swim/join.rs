@@ -17,15 +17,14 @@ use serde::{Deserialize, Serialize};
 
 use super::call::Purpose;
 use super::message::METADATA_INLINE_MAX;
-use super::table::{Place, Table};
+use super::seeds::Seed;
+use super::table::Place;
 use super::{Answer, Card, Epoch, Event, Lifecycle, Output, Question, Swim, Target, random_part};
 use crate::id::{NodeId, PeerName};
 use crate::time::Instant;
 
 /// Maximum number of other members in the answer to a join request.
 const WELCOME_MAX: usize = 64;
-/// Maximum number of addresses of one seed.
-const ADDRESSES_MAX: usize = 8;
 /// Average pause before the first retry.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 /// Number of times that the pause doubles.
@@ -34,63 +33,23 @@ const RETRY_DOUBLINGS: u32 = 5;
 /// The seeds, and the timer for the next join request.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) struct Joining {
-    seeds: Vec<Seed>,
+    pub(super) seeds: Vec<Seed>,
     retry: Option<Instant>,
     attempts: u32,
 }
 
-/// A seed: a name that is used to join and to find the cluster again after a partition.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Seed {
-    pub(super) name: PeerName,
-    pub(super) addresses: Vec<SocketAddr>,
-    pub(super) resolved_at: Option<Instant>,
-    /// Member that answered last at one of the addresses.
-    member: Option<NodeId>,
-}
-
 impl Joining {
     pub(super) fn start(seeds: &[PeerName]) -> Joining {
-        let seed = |name: &PeerName| Seed {
-            name: name.clone(),
-            addresses: Vec::new(),
-            resolved_at: None,
-            member: None,
-        };
-        Joining { seeds: seeds.iter().map(seed).collect(), retry: None, attempts: 0 }
+        Joining { seeds: seeds.iter().map(Seed::new).collect(), retry: None, attempts: 0 }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.retry
     }
 
-    pub(super) fn has_lost_seed(&self, table: &Table) -> bool {
-        self.seeds.iter().any(|seed| seed.is_lost(table))
-    }
-
-    pub(super) fn lost_seeds(&self, table: &Table) -> Vec<usize> {
-        (0..self.seeds.len()).filter(|index| self.seeds[*index].is_lost(table)).collect()
-    }
-
-    pub(super) fn seed_mut(&mut self, index: usize) -> &mut Seed {
-        &mut self.seeds[index]
-    }
-
     /// Notes that `member` answered at `address`.
     pub(super) fn note_member(&mut self, address: SocketAddr, member: NodeId) {
-        for seed in &mut self.seeds {
-            if seed.addresses.contains(&address) {
-                seed.member = Some(member);
-            }
-        }
-    }
-}
-
-impl Seed {
-    /// Checks that no live member is known at this seed.
-    fn is_lost(&self, table: &Table) -> bool {
-        let place = self.member.and_then(|member| table.find(member));
-        place.is_none_or(|place| !table.entry(place).state.is_live())
+        self.seeds.iter_mut().for_each(|seed| seed.note_member(address, member));
     }
 }
 
@@ -101,8 +60,7 @@ impl Swim {
             return;
         }
         for seed in &mut self.joining.seeds {
-            seed.resolved_at = Some(self.now);
-            self.outputs.push(Output::Resolve(seed.name.clone()));
+            self.outputs.push(Output::Resolve(seed.begin_lookup(self.now)));
         }
         let longest = RETRY_MIN * (1 << self.joining.attempts.min(RETRY_DOUBLINGS));
         self.joining.attempts += 1;
@@ -117,23 +75,20 @@ impl Swim {
         }
     }
 
-    /// Stores the addresses of a seed. While joining, sends a join request to each.
-    pub(super) fn resolved(&mut self, name: &PeerName, mut addresses: Vec<SocketAddr>) {
-        addresses.truncate(ADDRESSES_MAX);
-        let own = self.config.address;
-        let Some(seed) = self.joining.seeds.iter_mut().find(|seed| seed.name == *name) else { return };
-        if addresses.contains(&own) {
-            seed.member = Some(self.config.id);
-        }
-        if !addresses.is_empty() {
-            seed.addresses.clone_from(&addresses);
-        }
-        if self.lifecycle != Lifecycle::Joining {
-            return;
-        }
-        for address in addresses.into_iter().filter(|address| *address != own) {
-            let card = self.own_card();
-            self.ask(Target { id: None, address }, Purpose::Join, Question::Join(card));
+    /// Stores the addresses of a seed, and contacts those at which no live member is known.
+    pub(super) fn resolved(&mut self, name: &PeerName, addresses: Vec<SocketAddr>) {
+        let seed = self.joining.seeds.iter().position(|seed| seed.name == *name);
+        let Some(seed) = seed.filter(|_| !addresses.is_empty()) else { return };
+        self.joining.seeds[seed].store(addresses, self.config.address, &self.table, &mut self.draws.heal);
+        match self.lifecycle {
+            Lifecycle::Joining => {
+                for address in self.joining.seeds[seed].lost_addresses(&self.table, &mut self.draws.heal) {
+                    let card = self.own_card();
+                    self.ask(Target { id: None, address }, Purpose::Join, Question::Join(card));
+                }
+            }
+            Lifecycle::Active | Lifecycle::Isolated => self.try_seed(seed),
+            Lifecycle::Idle | Lifecycle::Leaving | Lifecycle::Gone | Lifecycle::Fenced => {}
         }
     }
 
@@ -155,9 +110,9 @@ impl Swim {
     /// Returns the record of a member, with its metadata if that is short.
     pub(super) fn card(&self, place: Place) -> Card {
         let record = self.table.record(place);
-        let metadata = self.metadata(record.id);
-        let metadata = if metadata.len() <= METADATA_INLINE_MAX { metadata.to_vec() } else { Vec::new() };
-        Card { record, metadata }
+        let own = Some(&self.config.metadata[..]).filter(|bytes| bytes.len() <= METADATA_INLINE_MAX);
+        let metadata = if place == Place::OWN { own } else { self.descriptions.inline(&record) };
+        Card { record, metadata: metadata.unwrap_or_default().to_vec() }
     }
 
     /// Returns the record of a member, unless it is outdated.

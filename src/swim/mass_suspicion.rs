@@ -3,7 +3,8 @@
 //! A mass suspicion begins when more than 5% of all members, or more than half of one failure domain, are suspects.
 //! While it lasts, no member that is suspected for a failed probe is declared dead, even if others report its death.
 //! The application is notified. A mass suspicion lasts for the maximum suspicion timeout, which gives a switch time to
-//! restart before the cluster begins to rebuild itself.
+//! restart before the cluster begins to rebuild itself. The time for which that many members have not answered a
+//! [roll call](super::roll_call) counts toward it.
 //!
 //! All suspects share one deadline, including those that are suspected later. Without this protection, late suspects
 //! would be declared dead first. Members differ in which suspects are late, so together they would soon report all
@@ -22,7 +23,7 @@ use super::{Event, Swim};
 use crate::time::Instant;
 
 /// Maximum number of suspects that never counts as a mass suspicion.
-const NORMAL_SUSPECTS_MAX: usize = 3;
+pub(super) const NORMAL_SUSPECTS_MAX: usize = 3;
 
 /// State of a mass suspicion.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -57,10 +58,13 @@ impl Swim {
             self.mass_suspicion = MassSuspicion::default();
         }
         let in_zone = self.suspicions.in_zone(zone) + 1;
-        let too_many = size > NORMAL_SUSPECTS_MAX.max(self.table.size() / 20);
+        let normal_max = NORMAL_SUSPECTS_MAX.max(self.table.size() / 20);
         let zone_is_gone = in_zone > NORMAL_SUSPECTS_MAX && in_zone * 2 > self.table.zone_size(zone);
-        if too_many || zone_is_gone {
-            let until = self.now + self.config.timing.suspicion_longest(self.table.size());
+        if size > normal_max || zone_is_gone {
+            let (timing, n) = (&self.config.timing, self.table.size());
+            let elapsed = self.period() * self.roll_call.rounds_with_more_silent_than(normal_max);
+            let left = timing.suspicion_longest(n).saturating_sub(elapsed);
+            let until = self.now + left.max(timing.suspicion_shortest(n));
             self.mass_suspicion = MassSuspicion { until: Some(until), size, is_passing: false };
             self.suspicions.hold(until);
             self.emit(Event::ZoneUnreachable(zone));

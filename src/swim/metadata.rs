@@ -1,8 +1,13 @@
 //! Metadata of the members: application data such as a rack, further addresses or tags.
 //!
 //! The record of a member contains the version and the hash of its metadata. Short metadata is sent with the
-//! record. Longer metadata is fetched from its owner. Each member fetches from one owner per period, so that a
-//! new member does not receive requests from all others at once.
+//! record. Longer metadata is fetched from its owner, and the previous value stays readable until then. Fetches begin
+//! with a protocol period, so that an owner does not receive the requests of all members at once. A few run at a time,
+//! and each answer starts the next one.
+//!
+//! An answer can be older or newer than the record, because the owner may change its metadata at any time. It is stored
+//! whenever it is newer than the stored value. So metadata that changes faster than gossip spreads still arrives, and a
+//! reader never sees an older value after a newer one of the same process.
 
 use core::ops::Bound;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,13 +17,18 @@ use serde::{Deserialize, Serialize};
 use super::call::Purpose;
 use super::member::Record;
 use super::message::{METADATA_INLINE_MAX, METADATA_MAX, hash_of};
-use super::{Answer, Event, Question, Swim};
+use super::{Answer, Epoch, Event, Question, Swim};
 use crate::id::NodeId;
+
+/// Maximum number of fetches in progress.
+const FETCHES_MAX: usize = 8;
+/// Maximum number of wanted members that one step looks at. Some may be dead, or have a fetch in progress.
+const CANDIDATES_MAX: usize = 64;
 
 /// Known metadata of the other members.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Descriptions {
-    all: BTreeMap<NodeId, Vec<u8>>,
+    all: BTreeMap<NodeId, Description>,
     /// Members whose metadata is to be fetched. Each is in the table.
     wanted: BTreeSet<NodeId>,
     /// Member that was asked last. The search continues after it, so that one that does not answer delays no
@@ -26,14 +36,43 @@ pub(super) struct Descriptions {
     asked: Option<NodeId>,
 }
 
+/// The latest metadata of a member that has arrived.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Description {
+    bytes: Vec<u8>,
+    hash: u32,
+    /// Boot number of the process that published it. Each process counts its versions from 1.
+    boot: u32,
+    version: u32,
+}
+
+/// A request for metadata, with the owner's epoch and boot number when it was sent.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Fetch {
+    pub(super) of: NodeId,
+    epoch: Epoch,
+    boot: u32,
+}
+
 impl Descriptions {
     pub(super) fn of(&self, id: NodeId) -> &[u8] {
-        self.all.get(&id).map(Vec::as_slice).unwrap_or_default()
+        self.all.get(&id).map(|held| held.bytes.as_slice()).unwrap_or_default()
+    }
+
+    /// Returns the metadata to send with a record: the one that belongs to it, if it has arrived and is short.
+    pub(super) fn inline(&self, record: &Record) -> Option<&[u8]> {
+        let held = self.all.get(&record.id).filter(|held| held.hash == record.metadata_hash)?;
+        Some(&held.bytes[..]).filter(|bytes| bytes.len() <= METADATA_INLINE_MAX)
     }
 
     pub(super) fn forget(&mut self, id: NodeId) {
         self.all.remove(&id);
         self.wanted.remove(&id);
+    }
+
+    /// Returns the stored version of a member's metadata, or 0 if there is none from the process with this boot number.
+    fn version(&self, id: NodeId, boot: u32) -> u32 {
+        self.all.get(&id).filter(|held| held.boot == boot).map_or(0, |held| held.version)
     }
 
     fn next_wanted(&mut self) -> Option<NodeId> {
@@ -49,24 +88,22 @@ impl Descriptions {
 impl Swim {
     /// Stores the metadata that came with a record, or schedules a request for it.
     pub(super) fn keep_description(&mut self, record: &Record, metadata: Option<&[u8]>) {
-        let id = record.id;
-        if record.metadata_version == 0 {
+        let Record { id, boot, metadata_version: version, metadata_hash: hash, .. } = *record;
+        if version == 0 {
             self.descriptions.forget(id);
             return;
         }
-        let is_held =
-            self.descriptions.all.get(&id).is_some_and(|held| hash_of(held) == record.metadata_hash);
-        // Longer metadata is accepted only from its owner.
-        match metadata.filter(|bytes| bytes.len() <= METADATA_INLINE_MAX) {
-            _ if is_held => {}
-            Some(bytes) if hash_of(bytes) == record.metadata_hash => {
-                self.descriptions.all.insert(id, bytes.to_vec());
-            }
-            Some(_) | None => {
-                self.descriptions.forget(id);
-                self.want_description(id);
-            }
+        let held_version = self.descriptions.version(id, boot);
+        // Longer metadata is accepted only from its owner. Empty metadata is recognized by its hash.
+        let bytes = metadata.filter(|bytes| bytes.len() <= METADATA_INLINE_MAX).unwrap_or_default();
+        if let Some(held) = self.descriptions.all.get_mut(&id).filter(|held| held.hash == hash) {
+            (held.boot, held.version) = (boot, version.max(held_version));
+        } else if hash_of(bytes) == hash && version >= held_version {
+            self.descriptions.all.insert(id, Description { bytes: bytes.to_vec(), hash, boot, version });
+        } else {
+            return self.want_description(id);
         }
+        self.descriptions.wanted.remove(&id);
     }
 
     pub(super) fn want_description(&mut self, id: NodeId) {
@@ -75,14 +112,23 @@ impl Swim {
         }
     }
 
-    /// Requests the metadata of one member.
-    pub(super) fn fetch_description(&mut self) {
-        let Some(id) = self.descriptions.next_wanted() else { return };
-        let is_live = self.table.find(id).is_some_and(|place| self.held(place).0.is_live());
-        if let Some(to) = self.target_of(id).filter(|_| is_live)
-            && !self.ask(to, Purpose::Metadata { of: id }, Question::Metadata)
-        {
-            self.want_description(id);
+    /// Requests missing metadata, up to the limit on fetches in progress.
+    pub(super) fn fetch_descriptions(&mut self) {
+        for _ in 0..self.descriptions.wanted.len().min(CANDIDATES_MAX) {
+            if self.calls.fetches().count() >= FETCHES_MAX {
+                return;
+            }
+            let Some(id) = self.descriptions.next_wanted() else { return };
+            let Some(place) = self.table.find(id).filter(|place| self.held(*place).0.is_live()) else {
+                continue;
+            };
+            let entry = self.table.entry(place);
+            let purpose = Purpose::Metadata(Fetch { of: id, epoch: entry.epoch, boot: entry.boot });
+            // With one fetch per owner, its answers arrive in order.
+            let is_open = self.calls.fetches().any(|of| of == id);
+            if is_open || !self.ask(self.target_at(place), purpose, Question::Metadata) {
+                self.want_description(id);
+            }
         }
     }
 
@@ -90,18 +136,24 @@ impl Swim {
         Answer::Metadata { version: self.own.record().metadata_version, bytes: self.config.metadata.clone() }
     }
 
-    /// Stores metadata that was fetched from its owner.
-    pub(super) fn described(&mut self, from: NodeId, version: u32, bytes: Vec<u8>) {
-        let Some(place) = self.table.find(from) else { return };
-        let record = self.table.record(place);
-        let fits = record.metadata_version == version && record.metadata_hash == hash_of(&bytes);
-        if fits && bytes.len() <= METADATA_MAX {
-            self.descriptions.all.insert(from, bytes);
-            self.emit(Event::Updated(from));
-        } else if version <= record.metadata_version {
-            // Another member altered the record on the way. The owner must publish it again with a higher
-            // epoch.
-            self.accuse(from, record.epoch);
+    /// Stores metadata that was fetched from its owner, and starts the next fetch.
+    pub(super) fn described(&mut self, fetch: Fetch, version: u32, bytes: Vec<u8>) {
+        let id = fetch.of;
+        let Some(place) = self.table.find(id) else { return };
+        let (record, hash) = (self.table.record(place), hash_of(&bytes));
+        let fits = record.metadata_version == version && record.metadata_hash == hash;
+        let is_newer = record.boot == fetch.boot && version > self.descriptions.version(id, record.boot);
+        if (fits || is_newer) && bytes.len() <= METADATA_MAX {
+            self.descriptions.all.insert(id, Description { bytes, hash, boot: record.boot, version });
+            self.emit(Event::Updated(id));
         }
+        if fits {
+            self.descriptions.wanted.remove(&id);
+        } else if version <= record.metadata_version && record.epoch == fetch.epoch {
+            // The owner answered after it had published this record, so another member altered the record on the way.
+            // The owner must publish it again with a higher epoch.
+            self.accuse(id, record.epoch);
+        }
+        self.fetch_descriptions();
     }
 }

@@ -26,6 +26,10 @@
 //! * *After a network partition, each side considers the other dead forever.* Members keep pinging dead members
 //!   (`heal`). When one responds, the two compare their membership tables (`sync`), and each member that was wrongly
 //!   declared dead refutes the claim once.
+//! * *Groups that start apart never hear of each other.* Members keep resolving their seeds, and ping each address at
+//!   which they know no live member (`seeds`).
+//! * *After a mass failure, too few members are left to probe the others.* The survivors ping all members in batches
+//!   (`roll_call`).
 //! * *Gossip can lose updates.* Every datagram carries a hash of the membership table (`table`). If their hashes
 //!   differ, two members compare their tables and repair the differences (anti-entropy).
 //! * *Incarnation numbers can be lost or exhausted.* A member that restarts without its disk would start below the
@@ -61,6 +65,8 @@ mod own;
 mod probe;
 mod receive;
 mod relay;
+mod roll_call;
+mod seeds;
 mod send;
 mod stats;
 mod suspicion;
@@ -88,6 +94,7 @@ use self::own::Own;
 use self::probe::Probing;
 use self::receive::{Effect, RateLimit};
 use self::relay::Relays;
+use self::roll_call::RollCall;
 use self::send::Sender;
 use self::suspicion::Suspicions;
 use self::sync::Syncing;
@@ -100,7 +107,9 @@ use crate::time::Instant;
 
 pub use self::config::{Caution, Config, ConfigError, IdConflictPolicy, Timing};
 pub use self::epoch::Epoch;
-pub use self::io::{Answer, CallId, Card, Event, Input, Known, Lifecycle, Member, Output, Question, Target};
+pub use self::io::{
+    Answer, CallId, Card, DialFailure, Event, Input, Known, Lifecycle, Member, Output, Question, Target,
+};
 pub use self::member::{Record, State};
 #[cfg(test)]
 pub(crate) use self::message::hash_of;
@@ -136,6 +145,7 @@ pub struct Swim {
     suspicions: Suspicions,
     rate_limit: RateLimit,
     relays: Relays,
+    roll_call: RollCall,
     healing: Healing,
     joining: Joining,
     leave_state: Option<LeaveState>,
@@ -155,6 +165,7 @@ struct Draws {
     gossip: Stream,
     heal: Stream,
     order: Stream,
+    roll_call: Stream,
 }
 
 /// The values besides its [`Config`] that a member needs to start.
@@ -182,6 +193,7 @@ impl Swim {
             gossip: seed.stream("swim gossip", 0),
             heal: seed.stream("swim heal", 0),
             order: seed.stream("swim order", 0),
+            roll_call: seed.stream("swim roll call", 0),
         };
         let own = Own::start(&config, Epoch::at_start(wall, remembered));
         let first_probe = now + random_part(&mut draws.probe, config.timing.period);
@@ -198,6 +210,7 @@ impl Swim {
             mass_suspicion: MassSuspicion::default(),
             probing: Probing::start(first_probe),
             relays: Relays::default(),
+            roll_call: RollCall::default(),
             healing: Healing::default(),
             joining: Joining::start(&config.seeds),
             calls: Calls::default(),
@@ -294,7 +307,10 @@ impl Swim {
         self.table.find(id).map(|place| self.view(place))
     }
 
-    /// Returns the metadata of a member. It is empty if the member has none, or if it has not arrived yet.
+    /// Returns the latest metadata of a member that has arrived.
+    ///
+    /// During an update, this is the previous value. It is empty if the member has none, or before its first value
+    /// has arrived.
     #[must_use]
     pub fn metadata(&self, id: NodeId) -> &[u8] {
         if id == self.config.id { &self.config.metadata } else { self.descriptions.of(id) }
@@ -342,6 +358,7 @@ impl Swim {
             self.table.live().iter().filter(|place| self.table.entry(**place).state == State::Suspect);
         assert_eq!(suspects.count(), self.suspicions.len(), "each suspect has its time");
         self.relays.assert_invariants();
+        self.roll_call.assert_invariants();
     }
 
     fn view(&self, place: Place) -> Member {
@@ -393,6 +410,7 @@ impl Swim {
         self.mass_suspicion.extend(stall);
         self.syncing.extend(stall);
         self.relays.clear();
+        self.roll_call.postpone(self.now + self.period());
         self.adjust_awareness(2);
         self.others_due = self.next_other();
     }
@@ -420,9 +438,9 @@ impl Swim {
         self.due = Some(self.next_due());
     }
 
-    /// Checks that no updates are queued and no suspicion is in progress.
+    /// Checks that no updates are queued and no suspicion or roll call is in progress.
     fn is_quiet(&self) -> bool {
-        self.news.len() == 0 && self.suspicions.len() == 0
+        self.news.len() == 0 && self.suspicions.len() == 0 && self.roll_call.deadline().is_none()
     }
 
     fn next_due(&self) -> Instant {
@@ -434,6 +452,7 @@ impl Swim {
         let timers = [
             self.suspicions.deadline(),
             self.relays.deadline(),
+            self.roll_call.deadline(),
             self.sender.deadline(),
             self.healing.deadline(),
             self.joining.deadline(),

@@ -17,7 +17,8 @@
 //! a score of its own health. Helpers that send neither an ack nor a nack, suspicions against this member and
 //! late timers raise it. Successful probes lower it. All times of a probe are multiplied by the score plus one.
 //! The maximum is 7, as in memberlist, where the Lifeguard paper has 8. So the period grows to at most eight
-//! times its length.
+//! times its length. If the helpers are silent because they have crashed too, a [roll call](super::roll_call) makes up
+//! for the slower probes.
 
 use core::time::Duration;
 
@@ -141,9 +142,14 @@ impl Swim {
         if asks.is_some_and(|at| at <= now) {
             self.ask_others();
         }
-        if self.probing.next > now {
-            return;
+        if self.probing.next <= now {
+            self.begin_period();
         }
+        self.roll_call_if_due();
+    }
+
+    fn begin_period(&mut self) {
+        let now = self.now;
         self.conclude_probe();
         let whole = self.period() * (self.probing.awareness + 1);
         self.probing.next = self.probing.next + whole;
@@ -153,8 +159,8 @@ impl Swim {
         self.rate_limit.begin_period();
         self.doubt_accused();
         self.sync_if_due();
-        self.fetch_description();
         self.forget_calls();
+        self.fetch_descriptions();
         self.begin_probe();
     }
 
@@ -251,6 +257,7 @@ impl Swim {
         if self.probing.current.take_if(|probe| is_ours(probe)).is_some() {
             self.stats.probes_saved += 1;
             self.adjust_awareness_down();
+            self.roll_call.note_stream_answer();
         }
     }
 
@@ -291,6 +298,9 @@ impl Swim {
         let asked = u32::try_from(probe.helpers.len()).unwrap_or(0);
         let blame = if asked == 0 { 1 } else { asked.saturating_sub(probe.nacks) };
         self.adjust_awareness(blame);
+        if probe.nacks < asked {
+            self.begin_roll_call();
+        }
         self.apply_suspect(probe.id, probe.epoch, self.config.id, None);
     }
 

@@ -123,6 +123,7 @@ impl Swim {
         }
         self.stats.received[header.kind.number()] += 1;
         self.note_suspect_answer(from);
+        self.roll_call.note_answer(from);
         for update in datagram.updates() {
             self.hear(&update, from, Some(to));
         }
@@ -186,7 +187,7 @@ impl Swim {
             }
             (Kind::Nack, Body::About { target }) => self.handle_nack(header.source, target, sequence),
             (Kind::HealPing, _) => self.send(to, Kind::HealAck, Body::Empty, sequence, FirstItem::OwnRecord),
-            (Kind::HealAck, _) => self.healed(header.source, to),
+            (Kind::HealAck, _) => self.healed(header, to),
             (Kind::WrongNode, _) => self.met_another_member(to, sequence),
             (Kind::VersionMismatch, _) => _ = self.note_version(header.source),
             (Kind::Gossip | Kind::PingReq | Kind::ForwardedAck | Kind::Nack, _) => {}

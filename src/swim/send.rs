@@ -212,9 +212,7 @@ impl Swim {
         match entry.state {
             State::Alive => {
                 let record = self.table.record(place);
-                let metadata = (record.metadata_version > 0).then(|| self.descriptions.of(id));
-                let metadata = metadata.filter(|bytes| bytes.len() <= METADATA_INLINE_MAX);
-                Update::Alive { record, metadata }
+                Update::Alive { record, metadata: self.descriptions.inline(&record) }
             }
             State::Suspect => match self.suspicions.accuser(place) {
                 Some((_, true)) => Update::Left { id, epoch },

@@ -315,6 +315,15 @@ impl Suspicions {
         is_first == Some(true)
     }
 
+    /// Shortens a suspicion to end at `until`, but not below the shortest timeout or before a mass suspicion ends.
+    pub(super) fn limit(&mut self, place: Place, until: Instant) {
+        self.change(place, |suspicion| {
+            let range = &mut suspicion.timeout_range;
+            let limit_ms = millis_until(suspicion.began, until).get().max(range.shortest_ms);
+            range.longest_ms = range.longest_ms.min(limit_ms);
+        });
+    }
+
     /// Ends a suspicion, because the suspect refuted it or is dead.
     pub(super) fn end(&mut self, place: Place) {
         let Some(suspicion) = self.all.remove(place) else { return };

@@ -220,6 +220,13 @@ impl Table {
         &self.dead
     }
 
+    /// Returns the place with this index, if it holds a live member other than this one.
+    pub(super) fn live_at(&self, index: usize) -> Option<Place> {
+        let place = Place::new(index);
+        let entry = self.entry(place);
+        (place != Place::OWN && entry.id.is_some() && entry.state.is_live()).then_some(place)
+    }
+
     /// Returns the number of live members in a failure domain, without this one.
     pub(super) fn zone_size(&self, zone: u16) -> usize {
         if zone == 0 {

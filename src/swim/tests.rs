@@ -4,6 +4,7 @@
 
 mod attacks;
 mod identity;
+mod metadata;
 mod storm;
 
 use core::net::SocketAddr;

@@ -138,7 +138,7 @@ fn a_lost_seed_is_found_among_thousands_of_dead() {
 }
 
 /// The members that are asked for their metadata, with the number of the question.
-fn asked_for_metadata(outputs: &[Output]) -> Vec<(u64, CallId)> {
+pub(super) fn asked_for_metadata(outputs: &[Output]) -> Vec<(u64, CallId)> {
     let ask = |output: &Output| match output {
         Output::Ask { call, to, question: Question::Metadata } => Some((to.id.unwrap().value(), *call)),
         Output::Ask { .. }
@@ -168,21 +168,6 @@ fn failed_metadata_fetch_is_retried_without_delaying_others() {
     }
     assert!(asked.len() >= 4, "{asked:?}");
     assert!(asked.windows(2).all(|pair| pair[0] != pair[1]), "in turn: {asked:?}");
-}
-
-#[test]
-fn metadata_that_became_empty_is_fetched_once() {
-    let mut swim = member(3);
-    hears(&mut swim, 10, 3, &[Update::Alive { record: described(2, b""), metadata: None }]);
-    let mut asked = 0;
-    for second in 1..=5 {
-        for (_, call) in asked_for_metadata(&pass(&mut swim, second * 1000)) {
-            asked += 1;
-            let answer = Answer::Metadata { version: 1, bytes: Vec::new() };
-            swim.handle(at(second * 1000), Input::Answered { call, from: node(2), answer });
-        }
-    }
-    assert_eq!(asked, 1);
 }
 
 #[test]

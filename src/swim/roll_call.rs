@@ -1,0 +1,227 @@
+//! Roll call: finds the members that are gone when too few are left to probe them in time.
+//!
+//! SWIM detects a crash quickly because every member probes. If most members crash at once, the survivors have to probe
+//! all of them, one per period. Their helpers are dead too, so their health scores rise, and the periods grow eightfold.
+//!
+//! A member therefore starts a roll call when a probe fails and one of the helpers is silent as well. It pings the other
+//! members in batches, one batch per period. It stops once enough of them have answered: there are then enough
+//! survivors to share the work, and gossip spreads what each one finds.
+//!
+//! ```text
+//!   0          1/6          2/6          3/6                                   1 = the maximum suspicion timeout
+//!   ├─ ping ────┼─ ping ─────┼─ ping ─────┼─ ping ─┼─ Suspect ─────────────────┼─ Dead
+//! ```
+//!
+//! The member that calls the roll may itself be slow or cut off, so for the first half of the timeout it accuses no
+//! member. Any datagram clears its sender. A member that is still silent then becomes a suspect, and the time for which
+//! it has been silent counts toward its timeout. The pings are heal pings, which every release answers, and which do not
+//! use up the transmissions of queued updates.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::config::wide;
+use super::mass_suspicion::NORMAL_SUSPECTS_MAX;
+use super::member::State;
+use super::message::{Body, Kind};
+use super::send::FirstItem;
+use super::table::Place;
+use super::{Epoch, Swim};
+use crate::id::NodeId;
+use crate::time::Instant;
+
+/// Number of members in the first batch. Later batches double the number of members called so far.
+const BATCH_MIN: usize = 16;
+/// Maximum number of members in a batch.
+const BATCH_MAX: usize = 64;
+/// Maximum number of table entries that are read for one batch. Most may be those of dead members.
+const SCAN_MAX: usize = 4096;
+/// Number of answers that end a pass, if at least half of the called members have answered. Each crashed member is
+/// then called by about this many survivors.
+const ANSWERS_ENOUGH: usize = 16;
+/// Number of pings that a member must miss to become a suspect.
+const PINGS: u32 = 4;
+/// Number of rounds in which the last ping can be answered.
+const LAST_WAIT_ROUNDS: u32 = 2;
+/// Number of probes that succeed only over a stream, after which a roll call is abandoned.
+const STREAM_ANSWERS_MAX: u32 = 2;
+
+/// State of a roll call. It counts time in rounds of one period, so a pause of this process does not count as silence.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct RollCall {
+    /// Start of the next round; `None` if there is no roll call.
+    next: Option<Instant>,
+    round: u32,
+    /// Maximum suspicion timeout when the roll call began.
+    timeout: Duration,
+    pass: Option<Pass>,
+    /// Number of probes that have succeeded only over a stream.
+    stream_answers: u32,
+    /// Members that were called and have not answered.
+    silent: BTreeMap<NodeId, Silence>,
+    /// The same members, ordered by the round of their next ping or their suspicion.
+    order: BTreeSet<(u32, NodeId)>,
+}
+
+/// A pass over the table, with a random start and stride. Neighbors in the table joined together, and often fail together.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Pass {
+    position: usize,
+    /// Distance between two positions. It is coprime to `places`, so the pass visits each entry once.
+    stride: usize,
+    places: usize,
+    /// Number of entries that are still to be read.
+    left: usize,
+    called: usize,
+    answered: usize,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Silence {
+    /// Epoch of the member at the first ping. A higher one shows that it was alive later.
+    epoch: Epoch,
+    /// Round of the first ping.
+    since: u32,
+    pings: u32,
+    /// Round of the next action.
+    due: u32,
+}
+
+impl RollCall {
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.next
+    }
+
+    /// Notes that a datagram of a member arrived.
+    pub(super) fn note_answer(&mut self, id: NodeId) {
+        let Some(silence) = self.silent.remove(&id) else { return };
+        self.order.remove(&(silence.due, id));
+        if let Some(pass) = &mut self.pass {
+            pass.answered += 1;
+        }
+    }
+
+    /// Notes that a probe succeeded only over a stream. If datagrams keep getting lost, unanswered pings prove nothing.
+    pub(super) fn note_stream_answer(&mut self) {
+        self.stream_answers += u32::from(self.next.is_some());
+        if self.stream_answers >= STREAM_ANSWERS_MAX {
+            *self = RollCall::default();
+        }
+    }
+
+    /// Postpones the next round after a pause of this process, so that waiting answers are read first.
+    pub(super) fn postpone(&mut self, until: Instant) {
+        self.next = self.next.map(|_| until);
+    }
+
+    /// Returns the number of rounds for which more than `count` members have been silent.
+    pub(super) fn rounds_with_more_silent_than(&self, count: usize) -> u32 {
+        let mut since: Vec<u32> = self.silent.values().map(|silence| silence.since).collect();
+        since.sort_unstable();
+        since.get(count).map_or(0, |since| self.round - since)
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        assert_eq!(self.silent.len(), self.order.len(), "each silent member has one next action");
+        assert!(self.next.is_some() || self.silent.is_empty(), "a roll call with silent members has a timer");
+    }
+}
+
+impl Swim {
+    /// Starts a pass over all members, unless one is in progress. A few members are probed soon enough without it.
+    pub(super) fn begin_roll_call(&mut self) {
+        let is_needed = self.config.caution.awareness && self.table.live().len() > NORMAL_SUSPECTS_MAX;
+        if !is_needed || self.roll_call.pass.is_some() {
+            return;
+        }
+        let places = self.table.places();
+        let mut draw = || usize::try_from(self.draws.roll_call.below(wide(places))).expect("below a length");
+        let (position, mut stride) = (draw(), draw());
+        while greatest_common_divisor(stride, places) != 1 {
+            stride += 1;
+        }
+        self.roll_call.pass = Some(Pass { position, stride, places, left: places, called: 0, answered: 0 });
+        self.roll_call.next.get_or_insert(self.now);
+        let timeout = self.config.timing.suspicion_longest(self.table.size());
+        self.roll_call.timeout = self.roll_call.timeout.max(timeout);
+    }
+
+    /// Runs one round: pings or suspects the silent members whose turn it is, and calls the next batch.
+    pub(super) fn roll_call_if_due(&mut self) {
+        if self.roll_call.next.is_none_or(|next| next > self.now) {
+            return;
+        }
+        self.roll_call.next = Some(self.now + self.period());
+        self.roll_call.round += 1;
+        let later =
+            self.roll_call.order.split_off(&(self.roll_call.round + 1, NodeId::new(1).expect("not zero")));
+        let mut due = core::mem::replace(&mut self.roll_call.order, later);
+        due.retain(|(_, id)| !self.follow_up(*id));
+        // They are removed last, because a mass suspicion asks how long they have been silent.
+        for (_, id) in due {
+            self.roll_call.silent.remove(&id);
+        }
+        self.call_batch();
+        if self.roll_call.pass.is_none() && self.roll_call.silent.is_empty() {
+            self.roll_call = RollCall::default();
+        }
+    }
+
+    fn call_batch(&mut self) {
+        let Some(mut pass) = self.roll_call.pass.take() else { return };
+        if pass.answered >= ANSWERS_ENOUGH && pass.answered * 2 >= pass.called {
+            return;
+        }
+        let called_max = pass.called + pass.called.clamp(BATCH_MIN, BATCH_MAX);
+        let left_min = pass.left.saturating_sub(SCAN_MAX);
+        while pass.called < called_max && pass.left > left_min {
+            pass.position = (pass.position + pass.stride) % pass.places;
+            pass.left -= 1;
+            let Some(place) = self.table.live_at(pass.position) else { continue };
+            let entry = self.table.entry(place);
+            if !self.roll_call.silent.contains_key(&entry.id()) {
+                let round = self.roll_call.round;
+                self.call(place, Silence { epoch: entry.epoch, since: round, pings: 0, due: round });
+                pass.called += 1;
+            }
+        }
+        self.roll_call.pass = Some(pass).filter(|pass| pass.left > 0);
+    }
+
+    /// Pings a member, and schedules the next action for the case that it does not answer.
+    fn call(&mut self, place: Place, mut silence: Silence) {
+        silence.pings += 1;
+        let rounds =
+            self.roll_call.timeout.as_nanos() / self.period().as_nanos() / u128::from(2 * (PINGS - 1));
+        let pause =
+            if silence.pings < PINGS { u32::try_from(rounds).unwrap_or(u32::MAX) } else { LAST_WAIT_ROUNDS };
+        silence.due = self.roll_call.round.saturating_add(pause.max(1));
+        let id = self.table.entry(place).id();
+        self.roll_call.silent.insert(id, silence);
+        self.roll_call.order.insert((silence.due, id));
+        self.send(self.target_at(place), Kind::HealPing, Body::Empty, 0, FirstItem::Nothing);
+    }
+
+    /// Pings a silent member again, or suspects it after the last ping. Returns whether it was pinged.
+    fn follow_up(&mut self, id: NodeId) -> bool {
+        let silence = self.roll_call.silent[&id];
+        let is_unchanged = |(state, epoch): (State, Epoch)| state.is_live() && epoch == silence.epoch;
+        let Some(place) = self.table.find(id).filter(|place| is_unchanged(self.held(*place))) else {
+            return false;
+        };
+        if silence.pings < PINGS {
+            self.call(place, silence);
+            return true;
+        }
+        self.apply_suspect(id, silence.epoch, self.config.id, None);
+        let silent_for = self.period() * (self.roll_call.round - silence.since);
+        self.suspicions.limit(place, self.now + self.roll_call.timeout.saturating_sub(silent_for));
+        false
+    }
+}
+
+fn greatest_common_divisor(a: usize, b: usize) -> usize {
+    if b == 0 { a } else { greatest_common_divisor(b, a % b) }
+}

@@ -1,0 +1,137 @@
+//! Seeds: the names through which a member joins, and finds the parts of its cluster that it has never heard of.
+//!
+//! One name can stand for many members, and these may have formed separate clusters. So each address of a name counts
+//! by itself: it is *lost* while no live member is known there, and [healing](super::heal) pings it. Names are resolved
+//! again for as long as the member runs, because their addresses change.
+
+use core::net::SocketAddr;
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::config::wide;
+use super::member::Compact;
+use super::table::Table;
+use crate::id::{NodeId, PeerName};
+use crate::rng::Stream;
+use crate::time::Instant;
+
+/// Maximum number of addresses that are kept for one name. Each lookup keeps a new random sample of a longer answer.
+const ADDRESSES_MAX: usize = 64;
+/// Maximum number of addresses of one name that are contacted at a time.
+const CONTACTS_MAX: usize = 8;
+/// Minimum time before a member that has joined resolves a name again.
+const RESOLVE_AGAIN: Duration = Duration::from_secs(30);
+
+/// A seed, and what is known about its addresses.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Seed {
+    pub(super) name: PeerName,
+    /// The name is an IP address, so a second lookup has the same result.
+    is_literal: bool,
+    /// Addresses from the last lookup that had any, without this member's own. `None` before that lookup.
+    contacts: Option<Vec<Contact>>,
+    requested_at: Option<Instant>,
+}
+
+/// One address of a seed.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+struct Contact {
+    address: SocketAddr,
+    /// Member that answered there last.
+    member: Option<NodeId>,
+}
+
+impl Contact {
+    fn is_lost(&self, table: &Table) -> bool {
+        let place = self.member.and_then(|member| table.find(member));
+        place.is_none_or(|place| !table.entry(place).state.is_live())
+    }
+
+    /// Checks that the member that answered here advertises this address.
+    fn is_advertised(&self, table: &Table) -> bool {
+        let place = self.member.and_then(|member| table.find(member));
+        place.is_some_and(|place| is_same(table.address(place), self.address))
+    }
+}
+
+impl Seed {
+    pub(super) fn new(name: &PeerName) -> Seed {
+        let is_literal = name.as_str().parse::<SocketAddr>().is_ok();
+        Seed { name: name.clone(), is_literal, contacts: None, requested_at: None }
+    }
+
+    /// Checks whether a lookup can find further addresses.
+    pub(super) fn may_change(&self) -> bool {
+        !self.is_literal || self.contacts.is_none()
+    }
+
+    pub(super) fn is_lookup_due(&self, now: Instant) -> bool {
+        self.may_change() && self.requested_at.is_none_or(|at| now >= at + RESOLVE_AGAIN)
+    }
+
+    /// Notes that a lookup begins, and returns the name to resolve.
+    pub(super) fn begin_lookup(&mut self, now: Instant) -> PeerName {
+        self.requested_at = Some(now);
+        self.name.clone()
+    }
+
+    /// Stores the result of a lookup.
+    ///
+    /// An address whose member advertises another one is lost again. The member may have moved, or the address may be
+    /// that of a load balancer, which leads to another member the next time.
+    pub(super) fn store(
+        &mut self,
+        mut addresses: Vec<SocketAddr>,
+        own: SocketAddr,
+        table: &Table,
+        draws: &mut Stream,
+    ) {
+        addresses.retain(|address| !is_same(*address, own));
+        let before = self.contacts.take().unwrap_or_default();
+        let contact = |address| {
+            let known = before.iter().find(|known| known.address == address && known.is_advertised(table));
+            known.copied().unwrap_or(Contact { address, member: None })
+        };
+        self.contacts = Some(sample(addresses, ADDRESSES_MAX, draws).into_iter().map(contact).collect());
+    }
+
+    /// Notes that `member` answered at `address`.
+    pub(super) fn note_member(&mut self, address: SocketAddr, member: NodeId) {
+        for contact in self.contacts.iter_mut().flatten().filter(|contact| is_same(contact.address, address))
+        {
+            contact.member = Some(member);
+        }
+    }
+
+    /// Checks whether no live member is known at one of the addresses.
+    pub(super) fn is_lost(&self, table: &Table) -> bool {
+        self.contacts.iter().flatten().any(|contact| contact.is_lost(table))
+    }
+
+    /// Returns some of the addresses at which no live member is known.
+    pub(super) fn lost_addresses(&self, table: &Table, draws: &mut Stream) -> Vec<SocketAddr> {
+        let lost = self.contacts.iter().flatten().filter(|contact| contact.is_lost(table));
+        sample(lost.map(|contact| contact.address).collect(), CONTACTS_MAX, draws)
+    }
+}
+
+/// Compares two addresses. A dual-stack socket reports an IPv4 address as an IPv4-mapped IPv6 address.
+fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
+    Compact::of(one) == Compact::of(other)
+}
+
+/// Returns at most `count` of the addresses, chosen at random.
+///
+/// The first ones would not do: resolvers sort the addresses of the caller's own network to the front (RFC 6724).
+fn sample(mut addresses: Vec<SocketAddr>, count: usize, draws: &mut Stream) -> Vec<SocketAddr> {
+    if addresses.len() > count {
+        for position in 0..count {
+            let offset =
+                usize::try_from(draws.below(wide(addresses.len() - position))).expect("below a length");
+            addresses.swap(position, position + offset);
+        }
+        addresses.truncate(count);
+    }
+    addresses
+}
