@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use rivven_cluster::proto::swim::Event;
 use rivven_cluster::quic::Credentials;
 use rivven_cluster::{SwimConfig, SwimNode};
 
@@ -30,6 +31,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         // A subscriber that falls behind gets `Lagged`. Reading the list again covers the missed events.
         match events.recv().await {
+            Ok(Event::DialFailed(address, why)) => eprintln!("cannot connect to {address}: {why}"),
             Ok(event) => println!("{event:?}"),
             Err(lagged) => println!("{lagged}"),
         }

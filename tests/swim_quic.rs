@@ -22,7 +22,7 @@ use rivven_cluster::quic::{
     SwimNodeError,
 };
 use rivven_cluster::raft;
-use rivven_cluster::swim::{Event, Lifecycle, State, Timing};
+use rivven_cluster::swim::{DialFailure, Event, Lifecycle, State, Timing};
 use tokio::time::{sleep, timeout};
 
 #[path = "support/ports.rs"]
@@ -98,20 +98,83 @@ async fn dropped_member_is_declared_dead_and_rejoins_with_its_id() {
         state(&first).await == Some(State::Dead) && state(&second).await == Some(State::Dead)
     })
     .await;
-    // The socket is closed some time after the last connection.
-    let config =
-        || SwimConfig { node_id: id.value(), bind_addr: address, known_peers: peer(&first), ..quick() };
-    let mut back = SwimNode::new(config()).await;
-    while matches!(back, Err(SwimNodeError::Bind { .. })) {
-        sleep(Duration::from_millis(50)).await;
-        back = SwimNode::new(config()).await;
-    }
-    let back = back.unwrap();
+    let config = SwimConfig { node_id: id.value(), bind_addr: address, known_peers: peer(&first), ..quick() };
+    let back = SwimNode::new(config).await.unwrap();
     until("it is back", 20, async || {
         state(&first).await == Some(State::Alive) && state(&second).await == Some(State::Alive)
     })
     .await;
     assert_eq!(back.lifecycle(), Lifecycle::Active);
+}
+
+/// The runtime has one thread, so no task of the dropped member runs before the port is bound again.
+#[tokio::test]
+async fn dropped_member_frees_its_port_at_once() {
+    let [first, _second, third] = three().await;
+    let config = SwimConfig { bind_addr: third.address(), known_peers: peer(&first), ..quick() };
+    drop(third);
+    let invalid = SwimNode::new(SwimConfig { protocol_period_ms: 0, ..config.clone() }).await;
+    assert!(matches!(invalid, Err(SwimNodeError::Config(_))), "{invalid:?}");
+    let next = SwimNode::new(config.clone()).await.unwrap();
+    until("it has joined", 10, async || next.lifecycle() == Lifecycle::Active).await;
+    next.leave().await.unwrap();
+    SwimNode::new(config).await.unwrap();
+}
+
+#[tokio::test]
+async fn dual_stack_member_dials_and_accepts_ipv4_members() {
+    let seed = SwimNode::new(quick()).await.unwrap();
+    let address = free_address();
+    let bind_addr = SocketAddr::from((std::net::Ipv6Addr::UNSPECIFIED, address.port()));
+    let config = SwimConfig { bind_addr, advertise_addr: Some(address), known_peers: peer(&seed), ..quick() };
+    let dual = SwimNode::new(config).await.unwrap();
+    until("it has dialed its seed", 10, async || live(&dual).await == 2).await;
+    let last = SwimNode::new(SwimConfig { known_peers: peer(&dual), ..quick() }).await.unwrap();
+    for node in [&seed, &dual, &last] {
+        until("all three know each other", 10, async || live(node).await == 3).await;
+        assert!(node.members().await.unwrap().iter().all(|member| member.address.is_ipv4()));
+    }
+}
+
+async fn dial_failure(node: &SwimNode) -> (SocketAddr, DialFailure) {
+    let mut events = node.events();
+    let failure = async {
+        loop {
+            if let Event::DialFailed(address, failure) = events.recv().await.unwrap() {
+                return (address, failure);
+            }
+        }
+    };
+    timeout(Duration::from_secs(20), failure).await.expect("each attempt is reported")
+}
+
+#[tokio::test]
+async fn member_reports_a_seed_that_does_not_trust_its_authority() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str| folder.path().join(name);
+    let mut authorities = String::new();
+    for id in [2, 1] {
+        let authority = Authority::generate(&format!("ca-{id}")).unwrap();
+        let identity = Identity {
+            caller: Caller::Node(NodeId::new(id).unwrap()),
+            cluster: "development".parse().unwrap(),
+        };
+        std::fs::create_dir(file(&id.to_string())).unwrap();
+        authority.write(&file(&id.to_string())).unwrap();
+        authority.issue_files(&identity, &file(&id.to_string()), "node").unwrap();
+        authorities += &std::fs::read_to_string(file(&format!("{id}/ca.pem"))).unwrap();
+    }
+    std::fs::write(file("both.pem"), authorities).unwrap();
+    let read = |ca: &str, id: u64| {
+        Some(
+            Credentials::read(&file(ca), &file(&format!("{id}/node.pem")), &file(&format!("{id}/node.key")))
+                .unwrap(),
+        )
+    };
+    let seed = SwimNode::new(SwimConfig { credentials: read("1/ca.pem", 1), ..quick() }).await.unwrap();
+    let config = SwimConfig { credentials: read("both.pem", 2), known_peers: peer(&seed), ..quick() };
+    let member = SwimNode::new(config).await.unwrap();
+    assert_eq!(dial_failure(&member).await, (seed.address(), DialFailure::OtherAuthority));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,7 +189,10 @@ async fn unauthenticated_peers_are_rejected_and_invalid_configurations_explained
     let other =
         SwimNode::new(SwimConfig { cluster: "other".to_owned(), known_peers: peer(&first), ..quick() });
     let other = other.await.unwrap();
-    sleep(Duration::from_secs(1)).await;
+    assert_eq!(dial_failure(&foreign).await, (first.address(), DialFailure::OtherAuthority));
+    assert_eq!(dial_failure(&other).await, (first.address(), DialFailure::OtherCluster));
+    let ipv6 = SwimNode::new(SwimConfig { known_peers: vec!["[::1]:7946".parse().unwrap()], ..quick() });
+    assert_eq!(dial_failure(&ipv6.await.unwrap()).await.1, DialFailure::AddressFamily);
     assert_eq!((live(&first).await, live(&foreign).await, live(&other).await), (1, 1, 1));
     assert_eq!(foreign.lifecycle(), Lifecycle::Joining, "it goes on asking");
 

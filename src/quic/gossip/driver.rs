@@ -18,8 +18,6 @@ use crate::time::Instant;
 
 /// Maximum number of commands that wait. Beyond it, their senders wait.
 const COMMANDS_MAX: usize = 64;
-/// Maximum number of events that are buffered for a slow subscriber. It receives the number of events that it missed.
-const EVENTS_MAX: usize = 1024;
 /// Maximum number of further inputs that are handled before their outputs are carried out.
 const BATCH: usize = 64;
 /// Interval at which the wall clock is read.
@@ -48,9 +46,9 @@ pub(in crate::quic) fn start(
     clock: TokioClock,
     gossip: Gossip,
     received: mpsc::Receiver<Incoming>,
+    events: broadcast::Sender<Event>,
 ) -> Controls {
     let (commands, commanded) = mpsc::channel(COMMANDS_MAX);
-    let (events, _) = broadcast::channel(EVENTS_MAX);
     let (living, lifecycle) = watch::channel(swim.lifecycle());
     let pending_answers = PendingAnswers::default();
     let driver = Driver { swim, clock, gossip, events: events.clone(), living, pending_answers };

@@ -40,7 +40,7 @@ impl NodeGossip {
     ) -> Result<(NodeGossip, Renewable), EndpointError> {
         let (endpoint, renewable) = endpoint::open(environment, credentials, &Use::Gossip(Arc::default()))?;
         let (incoming, received) = mpsc::channel(INPUTS_MAX);
-        let gossip = Gossip::start(endpoint, cluster, own, incoming);
+        let gossip = Gossip::start(endpoint, cluster, own, incoming, None);
         let pending_answers = Arc::new(Mutex::new(PendingAnswers::default()));
         let task = tokio::spawn(feed(node, received, Arc::clone(&pending_answers)));
         Ok((

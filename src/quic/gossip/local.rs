@@ -25,6 +25,23 @@ impl LocalAddress {
         self.listens == Some(address)
     }
 
+    /// Checks whether the socket can send to the family of this address.
+    pub(super) fn has_family_of(&self, address: SocketAddr) -> bool {
+        self.listens.is_none_or(|listens| {
+            let is_dual_stack = listens.is_ipv6() && listens.ip().is_unspecified();
+            is_dual_stack || listens.ip().to_canonical().is_ipv4() == address.ip().to_canonical().is_ipv4()
+        })
+    }
+
+    /// Checks whether this address leads to the socket itself. A wildcard socket has all addresses of its host.
+    pub(super) fn is_own(&self, address: SocketAddr) -> bool {
+        let is_local =
+            |ip: IpAddr| ip.is_loopback() || source_towards(address).is_ok_and(|source| source == ip);
+        let is_wildcard =
+            |listens: SocketAddr| listens.ip().is_unspecified() && listens.port() == address.port();
+        self.is_at(address) || (self.listens.is_some_and(is_wildcard) && is_local(address.ip()))
+    }
+
     /// Records the address of a peer, or of a possible peer.
     pub(super) fn note_peer(&self, address: SocketAddr) {
         let Some(listens) = self.listens else { return };
@@ -78,6 +95,26 @@ mod tests {
         assert_eq!(local.find(), None, "it does not listen there");
         local.note_peer(address("127.0.0.1:7947"));
         assert_eq!(local.find(), Some(address("127.0.0.1:7946")));
+    }
+
+    #[test]
+    fn only_a_wildcard_ipv6_socket_has_both_families() {
+        let families = |listens| {
+            let local = LocalAddress::new(Some(address(listens)));
+            ["127.0.0.1:1", "[::1]:1"].map(|peer| local.has_family_of(address(peer)))
+        };
+        assert_eq!(
+            ["0.0.0.0:2", "[::1]:2", "[::]:2"].map(families),
+            [[true, false], [false, true], [true, true]]
+        );
+    }
+
+    #[test]
+    fn wildcard_socket_recognizes_its_other_addresses() {
+        let local = LocalAddress::new(Some(address("[::]:7946")));
+        let peers = ["127.0.1.1:7946", "[::1]:7946", "127.0.0.1:7947"];
+        assert_eq!(peers.map(|peer| local.is_own(address(peer))), [true, true, false]);
+        assert!(!LocalAddress::new(Some(address("127.0.0.1:7946"))).is_own(address("127.0.0.2:7946")));
     }
 
     #[test]

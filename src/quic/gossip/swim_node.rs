@@ -2,19 +2,18 @@
 
 use core::time::Duration;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 
-use quinn::AsyncUdpSocket;
 use tokio::sync::{broadcast, mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::Gossip;
 use super::driver::{self, Command, Controls};
+use super::port::Port;
 use crate::driver::{Clock as _, TokioClock};
 use crate::id::{ClusterName, NameError, NodeId, PeerName};
 use crate::node::Caller;
-use crate::quic::connection::closing;
 use crate::quic::connection::endpoint::{self, Use};
 use crate::quic::{
     CertificateReloader, Credentials, CredentialsError, EndpointError, Environment, Identity,
@@ -24,6 +23,10 @@ use crate::swim::{Config, ConfigError, Event, Lifecycle, METADATA_MAX, Member, S
 
 /// Maximum number of inputs that wait for the member. Beyond it, datagrams are dropped and requests wait.
 const INPUTS_MAX: usize = 4096;
+/// Maximum number of events that are buffered for a slow subscriber. It receives the number of events that it missed.
+const EVENTS_MAX: usize = 1024;
+/// Time limit for telling the peers that the connections are closed.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time limit for leaving.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum length of a gossip datagram, in bytes. It fits into a QUIC packet on any path.
@@ -44,7 +47,10 @@ pub struct SwimConfig {
     pub bind_addr: SocketAddr,
     /// The address that other members dial. Defaults to the bound address, and is required if that is a wildcard.
     pub advertise_addr: Option<SocketAddr>,
-    /// The seed members to join through, as `host:port`. DNS names are resolved again each time they are needed.
+    /// The seed members to join through, as `host:port`.
+    ///
+    /// A DNS name can stand for many members, including this one. It is [resolved again](crate::guide::membership#seeds)
+    /// for as long as the member runs.
     #[doc(alias = "seeds")]
     pub known_peers: Vec<PeerName>,
     /// The interval between two probes in milliseconds, at least 10. Defaults to 1000.
@@ -143,12 +149,13 @@ pub enum SwimNodeError {
 /// member that was declared dead can come back.
 ///
 /// Call [`leave`](Self::leave) to shut down gracefully. If you drop the member instead, the others detect a crash.
+/// Either way, its port is free at once.
 ///
 /// # Certificates
 ///
 /// **Members in different processes need [`credentials`](SwimConfig::credentials) from the same certificate authority
 /// (CA).** Without credentials, each process generates its own CA. The TLS handshakes then fail, and each member stays
-/// alone without returning an error. Create the certificates with `rivven-cluster certs` or with
+/// alone and reports [`Event::DialFailed`]. Create the certificates with `rivven-cluster certs` or with
 /// [`Authority`](crate::quic::Authority).
 ///
 /// # Examples
@@ -207,8 +214,8 @@ pub struct SwimNode {
     controls: Controls,
     resumed: Arc<AtomicU64>,
     gossip: Gossip,
-    socket: Weak<dyn AsyncUdpSocket>,
     renewal: CertificateReloader,
+    _port: Port,
 }
 
 impl SwimNode {
@@ -222,7 +229,8 @@ impl SwimNode {
     /// Fails if the configuration is invalid, or if the certificate or the address cannot be used.
     pub async fn new(config: SwimConfig) -> Result<SwimNode, SwimNodeError> {
         let bind = |reason| SwimNodeError::Bind { address: config.bind_addr, reason };
-        let environment = Environment::system(config.bind_addr).map_err(bind)?;
+        let mut environment = Environment::system(config.bind_addr).map_err(bind)?;
+        let port = Port::take_over(&mut environment.socket).map_err(bind)?;
         let listening = environment.socket.local_addr().map_err(bind)?;
         let address = config.advertise_addr.unwrap_or(listening);
         if address.ip().is_unspecified() {
@@ -246,10 +254,10 @@ impl SwimNode {
         let start =
             Start { wall: clock.wall(), remembered: None, seed: environment.entropy.child("swim", 0) };
         let swim = Swim::start(swim, start, clock.now())?;
-        let gossip = Gossip::start(endpoint, cluster, id, incoming);
-        let controls = driver::start(swim, clock, gossip.clone(), received);
-        let socket = Arc::downgrade(&environment.socket);
-        Ok(SwimNode { id, address, controls, resumed, gossip, socket, renewal })
+        let (events, _) = broadcast::channel(EVENTS_MAX);
+        let gossip = Gossip::start(endpoint, cluster, id, incoming, Some(events.clone()));
+        let controls = driver::start(swim, clock, gossip.clone(), received, events);
+        Ok(SwimNode { id, address, controls, resumed, gossip, renewal, _port: port })
     }
 
     /// Returns the ID of this member.
@@ -296,7 +304,10 @@ impl SwimNode {
         self.ask(Command::Stats).await
     }
 
-    /// Returns the metadata of a member. It is empty if the member has none, or if it has not arrived yet.
+    /// Returns the latest metadata of a member that has arrived.
+    ///
+    /// During an update, this is the previous value. It is empty if the member has none, or before its first value
+    /// has arrived.
     ///
     /// # Errors
     ///
@@ -350,9 +361,7 @@ impl SwimNode {
             tracing::warn!("no member acknowledged this member's departure within {LEAVE_TIMEOUT:?}");
         }
         self.gossip.close();
-        let (endpoint, socket) = (self.gossip.endpoint(), self.socket.clone());
-        drop(self);
-        closing::release(endpoint, socket).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.gossip.endpoint().wait_idle()).await;
         Ok(())
     }
 
