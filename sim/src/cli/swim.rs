@@ -1,6 +1,7 @@
 //! `swim`: measures SWIM membership alone, and prints the results beside the expected values.
 
 use core::time::Duration;
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use anstream::println;
@@ -49,6 +50,8 @@ enum Measurement {
     Load,
     /// Time until a crash is detected.
     Detection,
+    /// Time until the survivors of a mass failure have detected it.
+    Mass,
     /// Time until an update has reached all members.
     News,
     /// Time until a joining member knows all members, and all members know it.
@@ -109,6 +112,13 @@ fn measure(what: Measurement, members: usize, seed: u64, crashes: Option<usize>)
         Measurement::Load => vec![quiet_load(members, seed)],
         Measurement::Detection => {
             detection(members, crashes.unwrap_or(if is_large { 100 } else { 1500 }), seed)
+        }
+        Measurement::Mass => {
+            // Each survivor suspects all others, which takes too much memory if thousands survive.
+            let shares = [1, 2, members / 10, members / 4, members / 2].into_iter();
+            let survivors: BTreeSet<usize> =
+                shares.filter(|survivors| (1..=500).contains(survivors)).collect();
+            survivors.into_iter().map(|survivors| gates::mass_failure(members, survivors, seed)).collect()
         }
         Measurement::News => vec![dissemination(members, if is_large { 3 } else { 20 }, seed)],
         Measurement::Join => join(members, seed),

@@ -11,12 +11,15 @@
 //! Another seed in eight instead splits dozens of members into two halves for a short time. No member may be declared
 //! dead, during or after the split. In a quarter of these seeds, the split lasts until each half considers the other
 //! dead. The halves must then merge again, and the merge must not get any member declared dead.
+//!
+//! Five seeds in sixteen also play one of the situations in [`fleet`].
 
 use core::time::Duration;
 
 use rivven_cluster::rng::{Seed, Stream};
 use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
 
+use super::fleet;
 use super::gates::is_whole;
 use super::world::{Setting, World, id_of, is_death, slot_of};
 use crate::runtime::panics::caught;
@@ -46,7 +49,17 @@ pub fn play(seed: u64) -> Outcome {
         4 => double(seed, &mut trace),
         _ => run_with_faults(Seed::new(seed).stream("chaos", 0), seed, &mut trace),
     });
-    Outcome { trace, violation }
+    let mut second = 0;
+    let violation = violation.or_else(|| {
+        contain(|| match seed % 16 {
+            1 | 9 => fleet::start_apart(seed, &mut second),
+            2 => fleet::vanish(seed, &mut second),
+            3 => fleet::cut_off(seed, &mut second),
+            5 => fleet::update_metadata(seed, &mut second),
+            _ => None,
+        })
+    });
+    Outcome { trace: trace ^ second, violation }
 }
 
 /// Runs with draws from the bytes of a fuzzer. They decide what happens to the members. What happens to a single

@@ -165,6 +165,31 @@ pub fn detection(members: usize, crashes: usize, seed: u64) -> Vec<Gate> {
     gates
 }
 
+/// Returns the maximum suspicion timeout of `Timing::LAN`.
+#[must_use]
+pub fn suspicion_longest(members: usize) -> Duration {
+    Duration::from_secs_f64(24.0 * float(count(members)).log10().max(1.0))
+}
+
+/// Returns the time within which the guide promises that all survivors detect a mass failure.
+#[must_use]
+pub fn mass_failure_limit(members: usize) -> Duration {
+    suspicion_longest(members) + Duration::from_secs(15 + count(members) / 64)
+}
+
+/// Measures the time until `survivors` members have declared all others dead, which crashed at once.
+#[must_use]
+pub fn mass_failure(members: usize, survivors: usize, seed: u64) -> Gate {
+    let mut world = World::new(Setting::new(members, seed));
+    world.run_for(Duration::from_secs(3));
+    (survivors..members).for_each(|member| world.crash(member));
+    let limit = mass_failure_limit(members);
+    let is_done = |world: &World| world.running().all(|(_, swim)| swim.size() == survivors);
+    let took = world.run_until_done(Duration::from_millis(500), limit * 4, is_done);
+    let name = format!("crash of {} members known to all {survivors} survivors", members - survivors);
+    Gate::below(&name, float(limit.as_secs()), "s", took.map(|took| took.as_secs_f64()))
+}
+
 /// Measures the time until all members know a new description of one member.
 #[must_use]
 pub fn dissemination(members: usize, tries: u64, seed: u64) -> Gate {

@@ -2,9 +2,10 @@
 //!
 //! [`world`] runs the production state machines on a queue of events. [`gates`] measures what the literature
 //! promises, and reports where it is not met. [`chaos`] searches for an order of events that breaks a small cluster.
-//! [`small`] tries all orders of a few events.
+//! [`fleet`] plays what happens to many members at once. [`small`] tries all orders of a few events.
 
 pub mod chaos;
+pub mod fleet;
 pub mod gates;
 pub mod small;
 pub mod world;

@@ -49,6 +49,10 @@ struct Slot {
     boot: u32,
     /// Seconds by which the wall clock of the member is behind when it starts.
     clock_behind: u32,
+    /// Metadata with which the member starts.
+    metadata: Vec<u8>,
+    /// Addresses that its name server returns for each name.
+    names: BTreeMap<PeerName, Vec<SocketAddr>>,
     /// Highest epoch of its earlier processes.
     minted_before: u64,
     paused_until: Option<Instant>,
@@ -200,6 +204,8 @@ impl World {
             address: address_of(slot),
             boot: 0,
             clock_behind: 0,
+            metadata: Vec::new(),
+            names: BTreeMap::new(),
             minted_before: 0,
             paused_until: None,
             socket: VecDeque::new(),
@@ -234,7 +240,10 @@ impl World {
         config.timing = self.setting.timing;
         config.caution = self.setting.caution;
         config.zone = u16::try_from(member % self.setting.zones).expect("a few zones");
-        config.seeds = if is_first || self.setting.is_warm && self.now == Instant::ORIGIN {
+        config.metadata.clone_from(&slot.metadata);
+        config.seeds = if !self.setting.seeds.is_empty() {
+            self.setting.seeds.clone()
+        } else if is_first || self.setting.is_warm && self.now == Instant::ORIGIN {
             Vec::new()
         } else {
             (0..3.min(self.setting.members)).map(name_of).collect()
@@ -526,7 +535,8 @@ impl World {
                 }
             }
             Output::Resolve(name) => {
-                let addresses = name.as_str().parse().into_iter().collect();
+                let listed = self.slots[member].names.get(&name).cloned();
+                let addresses = listed.unwrap_or_else(|| name.as_str().parse().into_iter().collect());
                 let at = self.now + self.latency();
                 let input = Box::new(Input::Resolved { name, addresses });
                 self.push(at, Happening::Input { member, input });

@@ -1,13 +1,14 @@
 //! Membership in the simulated world: few members with every step checked, and what theory promises.
 use core::time::Duration;
 
+use rivven_cluster::id::PeerName;
 use rivven_cluster::swim::{Event, Input, State, Swim};
 use rivven_sim::swim::chaos;
 use rivven_sim::swim::gates::{
-    Gate, detection, dissemination, false_deaths, false_suspicions, is_dead_to_all, is_whole, join, merge,
-    pause, quiet_load,
+    Gate, detection, dissemination, false_deaths, false_suspicions, is_dead_to_all, is_whole, join,
+    mass_failure, merge, pause, quiet_load,
 };
-use rivven_sim::swim::world::{Setting, World, id_of};
+use rivven_sim::swim::world::{Setting, World, address_of, id_of};
 
 const STEP: Duration = Duration::from_millis(100);
 
@@ -68,6 +69,53 @@ fn members_isolated_together_are_all_declared_dead_or_none_is() {
     for cut in [10, 15, 20, 30, 40, 47, 52, 60] {
         hold((1..4).flat_map(|seed| merge(100, cut, seed)));
     }
+}
+
+#[test]
+fn survivors_detect_a_mass_failure_within_the_documented_time() {
+    let cases = [(5, 1), (24, 2), (30, 3), (100, 1), (100, 10), (100, 40), (300, 2)];
+    hold(cases.map(|(members, survivors)| mass_failure(members, survivors, 1)));
+}
+
+#[test]
+fn groups_merge_behind_a_name_with_more_addresses_than_a_member_keeps() {
+    let name: PeerName = "service:7946".parse().unwrap();
+    let mut world = World::new(Setting { is_warm: false, seeds: vec![name.clone()], ..Setting::new(140, 1) });
+    for member in 0..140 {
+        let side = member / 70;
+        world.set_side(member, u8::try_from(side).unwrap());
+        // A resolver lists the addresses of the caller's own network first.
+        world.set_addresses(
+            member,
+            &name,
+            (0..140).map(|slot| address_of((slot + side * 70) % 140)).collect(),
+        );
+    }
+    world.run_for(seconds(20));
+    assert!(world.running().all(|(_, swim)| swim.size() == 70));
+    (0..140).for_each(|member| world.set_side(member, 0));
+    assert!(world.run_until_done(STEP, seconds(30), is_whole).is_some());
+}
+
+#[test]
+fn groups_merge_through_an_address_that_has_a_new_owner() {
+    let name: PeerName = "service:7946".parse().unwrap();
+    let mut world = checked(Setting { is_warm: false, seeds: vec![name.clone()], ..Setting::new(6, 1) });
+    (0..6).for_each(|member| world.set_addresses(member, &name, vec![address_of(member / 3 * 3)]));
+    world.run_for(seconds(10));
+    assert!(world.running().all(|(_, swim)| swim.size() == 3));
+    world.swap(0, 3);
+    assert!(world.run_until_done(STEP, seconds(60), is_whole).is_some());
+}
+
+#[test]
+fn member_that_receives_only_streams_suspects_no_healthy_member() {
+    let mut world = checked(Setting::new(20, 1));
+    world.ingress_loss_ppm.insert(0, 1_000_000);
+    (15..20).for_each(|member| world.crash(member));
+    world.run_for(seconds(90));
+    let is_wrong = |event| matches!(event, Event::Suspected(id) if (2..=15).contains(&id.value()));
+    assert!(!world.told.iter().any(|told| is_wrong(told.event)));
 }
 
 #[test]

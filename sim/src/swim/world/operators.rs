@@ -1,5 +1,8 @@
-//! Actions of operators: swapped addresses, clocks that are set back, cloned machines.
+//! Actions of operators: swapped addresses, clocks that are set back, cloned machines, DNS records.
 
+use core::net::SocketAddr;
+
+use rivven_cluster::id::PeerName;
 use rivven_cluster::swim::{Answer, CallId, Input, Target};
 
 use super::{Happening, World, slot_at};
@@ -22,6 +25,18 @@ impl World {
     pub fn restart_behind(&mut self, member: usize, seconds: u32) {
         self.slots[member].clock_behind = seconds;
         self.restart(member);
+    }
+
+    /// Crashes a member, and restarts it at once with this metadata.
+    pub fn restart_with(&mut self, member: usize, metadata: Vec<u8>) {
+        self.crash(member);
+        self.slots[member].metadata = metadata;
+        self.restart(member);
+    }
+
+    /// Sets the addresses that the name server of a member returns for a name.
+    pub fn set_addresses(&mut self, member: usize, name: &PeerName, addresses: Vec<SocketAddr>) {
+        self.slots[member].names.insert(name.clone(), addresses);
     }
 
     /// Starts a copy of the machine of a stopped member at its own address, and returns its slot. When the original

@@ -2,6 +2,7 @@
 
 use core::time::Duration;
 
+use rivven_cluster::id::PeerName;
 use rivven_cluster::swim::{Caution, Timing};
 
 /// Parameters of the members and of the network.
@@ -21,6 +22,8 @@ pub struct Setting {
     pub loss_ppm: u64,
     /// Whether all members know each other from the start, instead of only the first three as seeds.
     pub is_warm: bool,
+    /// Seeds of all members. If there are none, the addresses of the first three members are used.
+    pub seeds: Vec<PeerName>,
     /// Number of failure domains. Members are assigned to them in turn.
     pub zones: usize,
     /// Maximum size of a datagram in bytes. Longer ones are lost on every path, as behind a tunnel with a smaller
@@ -40,6 +43,7 @@ impl Setting {
             latency: (Duration::from_micros(200), Duration::from_millis(2)),
             loss_ppm: 0,
             is_warm: true,
+            seeds: Vec::new(),
             zones: 1,
             longest: usize::MAX,
         }
