@@ -132,7 +132,7 @@ async fn dual_stack_member_dials_and_accepts_ipv4_members() {
     let last = SwimNode::new(SwimConfig { known_peers: peer(&dual), ..quick() }).await.unwrap();
     for node in [&seed, &dual, &last] {
         until("all three know each other", 10, async || live(node).await == 3).await;
-        assert!(node.members().await.unwrap().iter().all(|member| member.address.is_ipv4()));
+        assert!(node.members().await.unwrap().iter().all(|member| member.record.address.is_ipv4()));
     }
 }
 
