@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::metadata::Fetch;
 use super::{Answer, CallId, Epoch, Output, Question, Swim, Target};
 use crate::id::NodeId;
 use crate::time::Instant;
@@ -43,6 +42,14 @@ pub(super) enum Purpose {
         epoch: Epoch,
         boot: u32,
     },
+}
+
+/// A request for metadata, with the owner's epoch and boot number when it was sent.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Fetch {
+    pub(super) of: NodeId,
+    pub(super) epoch: Epoch,
+    pub(super) boot: u32,
 }
 
 impl Calls {

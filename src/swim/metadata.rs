@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::call::Purpose;
+use super::call::{Fetch, Purpose};
 use super::member::Record;
 use super::message::{METADATA_INLINE_MAX, METADATA_MAX, hash_of};
-use super::{Answer, Epoch, Event, Question, Swim};
+use super::{Answer, Event, Question, Swim};
 use crate::id::NodeId;
 
 /// Maximum number of fetches in progress.
@@ -44,14 +44,6 @@ struct Description {
     /// Boot number of the process that published it. Each process counts its versions from 1.
     boot: u32,
     version: u32,
-}
-
-/// A request for metadata, with the owner's epoch and boot number when it was sent.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Fetch {
-    pub(super) of: NodeId,
-    epoch: Epoch,
-    boot: u32,
 }
 
 impl Descriptions {

@@ -118,6 +118,7 @@ fn describe_gossip(event: swim::Event) -> String {
         swim::Event::BacklogHigh(pieces) => format!("{pieces} updates are waiting to be sent"),
         swim::Event::VersionMismatch(node) => format!("node {node} uses an incompatible protocol version"),
         swim::Event::Fenced => "another process with this node's id was started later".to_owned(),
+        swim::Event::DialFailed(address, why) => format!("cannot connect to {address}: {why}"),
         other => format!("{other:?}"),
     };
     format!("gossip: {what}")
