@@ -36,14 +36,34 @@ pub(super) enum Purpose {
     },
     Digest,
     Exchange,
-    Metadata {
-        of: NodeId,
-    },
+    Metadata(Fetch),
     /// Checks whether another process with this member's ID runs at an address.
     DuplicateProcess {
         epoch: Epoch,
         boot: u32,
     },
+}
+
+/// A request for metadata, with the owner's epoch and boot number when it was sent.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Fetch {
+    pub(super) of: NodeId,
+    pub(super) epoch: Epoch,
+    pub(super) boot: u32,
+}
+
+impl Calls {
+    /// Returns the members whose metadata is being fetched.
+    pub(super) fn fetches(&self) -> impl Iterator<Item = NodeId> {
+        self.open.values().filter_map(|call| match call.purpose {
+            Purpose::Metadata(fetch) => Some(fetch.of),
+            Purpose::Join
+            | Purpose::Ping { .. }
+            | Purpose::Digest
+            | Purpose::Exchange
+            | Purpose::DuplicateProcess { .. } => None,
+        })
+    }
 }
 
 impl Swim {
@@ -96,8 +116,8 @@ impl Swim {
             (Purpose::Digest, Answer::Differences { buckets, known }) => self.differ(to, buckets, known),
             (Purpose::Exchange, Answer::Exchanged { cards, accused }) => self.exchanged(to, cards, accused),
             (Purpose::DuplicateProcess { epoch, boot }, Answer::Pong) => self.handle_id_conflict(epoch, boot),
-            (Purpose::Metadata { .. }, Answer::Metadata { version, bytes }) => {
-                self.described(from, version, bytes);
+            (Purpose::Metadata(fetch), Answer::Metadata { version, bytes }) => {
+                self.described(fetch, version, bytes);
             }
             (purpose, _) => self.call_has_failed(purpose, call.to),
         }
@@ -112,7 +132,7 @@ impl Swim {
     fn call_has_failed(&mut self, purpose: Purpose, to: Target) {
         match purpose {
             Purpose::Digest | Purpose::Exchange => self.sync_has_failed(to),
-            Purpose::Metadata { of } => self.want_description(of),
+            Purpose::Metadata(fetch) => self.want_description(fetch.of),
             Purpose::Join | Purpose::Ping { .. } | Purpose::DuplicateProcess { .. } => {}
         }
     }
