@@ -384,7 +384,8 @@ impl Formation {
         {
             return Ok(None);
         }
-        let founders = self.founders()?;
+        // A flaw in the list of peers prevents a bootstrap, but not a join: the name of a lost member may lead to its successor.
+        let founders = self.founders();
         match (&self.standing, founders) {
             (FormationState::Damaged, _) => {
                 let cluster = self.cluster_of_peers().map(|(_, cluster)| cluster);
@@ -404,7 +405,7 @@ impl Formation {
                         repairs: false,
                     }));
                 }
-                let Some(founders) = founders else { return Ok(None) };
+                let Some(founders) = founders? else { return Ok(None) };
                 let agreed = self.all_list_same_voters(&founders)?;
                 if self.now < self.listens_until {
                     return self.addressed_by.map_or(Ok(None), |peer| Err(Refusal::KnownAsMember { peer }));
@@ -418,7 +419,8 @@ impl Formation {
                 }
                 Ok(agreed.then_some(FormationState::Pledged(founders)))
             }
-            (FormationState::Pledged(pledged), Some(found)) if *pledged != found => {
+            (FormationState::Pledged(_), Err(refusal)) => Err(refusal),
+            (FormationState::Pledged(pledged), Ok(Some(found))) if *pledged != found => {
                 Err(Refusal::PledgedToOthers { pledged: pledged.clone(), found })
             }
             (FormationState::Pledged(pledged), _) => {

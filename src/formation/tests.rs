@@ -263,6 +263,8 @@ fn duplicate_peer_and_self_as_peer_are_rejected() {
     assert_eq!(identify(&mut machine, 3, 2), [Output::Refused(twice)]);
     let own = Refusal::PeerIsSelf { name: peer(3), node: node(1) };
     assert_eq!(identify(&mut machine, 3, 1), [Output::Refused(own)]);
+    let outputs = hear(&mut machine, 2, FormationState::Formed(set(&[2, 3])));
+    assert!(matches!(outputs[..], [Output::Record(FormationState::Joining { .. })]), "{outputs:?}");
 }
 
 #[test]
