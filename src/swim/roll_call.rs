@@ -45,8 +45,6 @@ const ANSWERS_ENOUGH: usize = 16;
 const PINGS: u32 = 4;
 /// Number of rounds in which the last ping can be answered.
 const LAST_WAIT_ROUNDS: u32 = 2;
-/// Number of probes that succeed only over a stream, after which a roll call is abandoned.
-const STREAM_ANSWERS_MAX: u32 = 2;
 
 /// State of a roll call. It counts time in rounds of one period, so a pause of this process does not count as silence.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -57,8 +55,8 @@ pub(super) struct RollCall {
     /// Maximum suspicion timeout when the roll call began.
     timeout: Duration,
     pass: Option<Pass>,
-    /// Number of probes that have succeeded only over a stream.
-    stream_answers: u32,
+    /// Whether a probe has succeeded only over a stream, and no datagram has arrived since. Silence then proves nothing.
+    is_deaf: bool,
     /// Members that were called and have not answered.
     silent: BTreeMap<NodeId, Silence>,
     /// The same members, ordered by the round of their next ping or their suspicion.
@@ -96,6 +94,7 @@ impl RollCall {
 
     /// Notes that a datagram of a member arrived.
     pub(super) fn note_answer(&mut self, id: NodeId) {
+        self.is_deaf = false;
         let Some(silence) = self.silent.remove(&id) else { return };
         self.order.remove(&(silence.due, id));
         if let Some(pass) = &mut self.pass {
@@ -103,12 +102,9 @@ impl RollCall {
         }
     }
 
-    /// Notes that a probe succeeded only over a stream. If datagrams keep getting lost, unanswered pings prove nothing.
+    /// Notes that a probe succeeded only over a stream.
     pub(super) fn note_stream_answer(&mut self) {
-        self.stream_answers += u32::from(self.next.is_some());
-        if self.stream_answers >= STREAM_ANSWERS_MAX {
-            *self = RollCall::default();
-        }
+        self.is_deaf = true;
     }
 
     /// Postpones the next round after a pause of this process, so that waiting answers are read first.
@@ -165,7 +161,7 @@ impl Swim {
         }
         self.call_batch();
         if self.roll_call.pass.is_none() && self.roll_call.silent.is_empty() {
-            self.roll_call = RollCall::default();
+            self.roll_call = RollCall { is_deaf: self.roll_call.is_deaf, ..RollCall::default() };
         }
     }
 
@@ -214,6 +210,9 @@ impl Swim {
         if silence.pings < PINGS {
             self.call(place, silence);
             return true;
+        }
+        if self.roll_call.is_deaf {
+            return false;
         }
         self.apply_suspect(id, silence.epoch, self.config.id, None);
         let silent_for = self.period() * (self.roll_call.round - silence.since);
