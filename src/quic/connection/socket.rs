@@ -22,3 +22,9 @@ pub(crate) fn bind(mut address: SocketAddr, kind: Type) -> io::Result<Socket> {
     socket.bind(&address.into())?;
     Ok(socket)
 }
+
+/// Returns a peer's address in its own family. A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
+pub(in crate::quic) fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
+}

@@ -14,6 +14,7 @@ use crate::enrollment::{Answer, JoinRefusal, Newcomer, Order};
 use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
 use crate::quic::connection::endpoint::joining::{REQUEST_BYTES_MAX, is_inspection};
+use crate::quic::connection::socket::canonical;
 use crate::quic::server::newcomers::Newcomers;
 use crate::wire::codec;
 
@@ -72,7 +73,7 @@ async fn serve(
         .iter()
         .for_each(|it| metrics::counter!("rivven_joins_total", "result" => result_of(it)).increment(1));
     if let Some(Outcome::Refused(refusal)) = &outcome {
-        tracing::info!(from = %connection.remote_address(), "rejected a join request: {refusal}");
+        tracing::info!(from = %canonical(connection.remote_address()), "rejected a join request: {refusal}");
     } else {
         let _ = had_token.send(());
     }

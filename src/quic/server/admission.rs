@@ -22,6 +22,7 @@ use tokio::time::{Instant, timeout};
 use super::failures::Failures;
 use crate::quic::connection::endpoint::IDLE_TIMEOUT;
 use crate::quic::connection::reason::Reason;
+use crate::quic::connection::socket::canonical;
 
 /// Maximum duration of a handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,7 +82,7 @@ impl Admission {
         incoming: Incoming,
         config: impl FnOnce() -> Option<Arc<quinn::ServerConfig>>,
     ) -> Option<Connection> {
-        let from = incoming.remote_address();
+        let from = canonical(incoming.remote_address());
         // Without a validated address, the packets may come from another sender that forged it.
         let is_address_validated = incoming.remote_address_validated();
         if self.failures().are_too_many(from.ip(), Instant::now()) {

@@ -7,6 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::admission::Admission;
 use crate::quic::connection::endpoint::Endpoint;
+use crate::quic::connection::socket::canonical;
 
 /// Queue of connections, each with a channel that receives a message if the joining node had a valid token.
 pub(crate) type Newcomers = mpsc::Sender<(Connection, oneshot::Sender<()>)>;
@@ -17,7 +18,7 @@ pub(super) async fn welcome(
     admission: Arc<Admission>,
     newcomers: Newcomers,
 ) {
-    let from = incoming.remote_address().ip();
+    let from = canonical(incoming.remote_address()).ip();
     let Some(connection) =
         admission.complete_handshake_with(incoming, || endpoint.config_for_newcomer()).await
     else {
