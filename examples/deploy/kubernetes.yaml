@@ -1,4 +1,4 @@
-# A cluster of three nodes. src/guide/joining.md has the commands that bootstrap it and create the Secret.
+# A cluster of three nodes. src/guide/kubernetes.md has the commands that bootstrap it and create the Secret.
 apiVersion: v1
 kind: Service
 metadata:

@@ -132,7 +132,8 @@ fn join_verifies_its_address_can_be_corrected_and_cancelled_and_inherits_setting
     first.launch(&["run"]);
 
     let mut second = lab.host(2, 12);
-    let refusal = second.exec(&format!("{join} --address 10.77.0.99:9093")).expect_err("no host is there");
+    let refusal =
+        second.exec(&format!("{join} --address 10.77.0.99:9093 --timeout 3s")).expect_err("no host is there");
     assert!(refusal.contains("10.77.0.99:9093"), "{refusal}");
     second.exec(&format!("{join} --address 10.77.0.99:9093 --no-verify")).expect("it is not checked");
     let corrected = second.exec(&format!("{join} --address 10.77.0.12:9094")).expect("it has not started");
