@@ -26,6 +26,7 @@ mod partitioning;
 mod paths;
 mod prepare;
 mod recorder;
+mod restore;
 mod template;
 mod top_level;
 
@@ -53,6 +54,7 @@ pub use self::offline::OfflineError;
 pub use self::partitioning::PartitioningSettings;
 pub use self::prepare::prepare;
 pub use self::recorder::RecorderSettings;
+pub use self::restore::RestoreOptions;
 pub use self::template::{NodeOptions, check_address};
 
 /// The validated settings of a configuration file.
@@ -175,6 +177,7 @@ struct Cluster {
     rack: Option<String>,
     tls: Option<paths::Tls>,
     metrics_address: Option<Spanned<String>>,
+    memory_bytes: Option<Spanned<u64>>,
     #[serde(default, deserialize_with = "section")]
     raft: Raft,
     #[serde(default, deserialize_with = "section")]
@@ -224,15 +227,20 @@ impl Settings {
     pub fn parse(text: &str, folder: &Path) -> Result<Settings, ConfigError> {
         let cluster = read(text)?.cluster;
         let timing = timing(&cluster.raft)?;
-        let limits = limits::of_requests(&cluster.limits, raft_limits(&cluster.raft)?)?;
-        let connections = limits::of_connections(&cluster.limits)?;
+        let memory = limits::of_memory(cluster.memory_bytes.as_ref())?;
+        let limits = limits::of_requests(
+            &cluster.limits,
+            raft_limits(&cluster.raft, memory.limits(Limits::default()))?,
+        )?;
+        let connections = limits::of_connections(&cluster.limits, memory)?;
         let metrics_address = cluster.metrics_address.as_ref();
         let metrics_address =
             metrics_address.map(|given| listening("cluster.metrics_address", given)).transpose()?;
         let partitioning = cluster.partitioning.as_ref();
-        let partitioning =
-            partitioning.map(|given| partitioning::read(given, cluster.rack.as_deref())).transpose()?;
-        let recorder = recorder::read(&cluster.recorder)?;
+        let partitioning = partitioning
+            .map(|given| partitioning::read(given, cluster.rack.as_deref(), memory))
+            .transpose()?;
+        let recorder = recorder::read(&cluster.recorder, memory)?;
         let node_id = NodeId::new(cluster.node_id.value)
             .ok_or_else(|| wrong("cluster.node_id", &cluster.node_id, "0 is not a node id: use 1 or more"))?;
         let name = cluster.name.as_ref().map(|name| parsed("cluster.name", name)).transpose()?;
@@ -396,10 +404,9 @@ fn timing(raft: &Raft) -> Result<Timing, ConfigError> {
     Ok(timing)
 }
 
-fn raft_limits(raft: &Raft) -> Result<Limits, ConfigError> {
+fn raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError> {
     positive("cluster.raft.snapshot_entries", raft.snapshot_entries.as_ref())?;
     positive("cluster.raft.snapshot_bytes", raft.snapshot_bytes.as_ref())?;
-    let default = Limits::default();
     let given = |value: &Option<Spanned<u64>>, default| value.as_ref().map_or(default, |value| value.value);
     Ok(Limits {
         snapshot_entries: given(&raft.snapshot_entries, default.snapshot_entries),

@@ -21,7 +21,7 @@ pub(crate) use self::rehearsal::Rehearsal;
 use crate::directory::Directory;
 use crate::enrollment::Enrollment;
 use crate::id::{ClusterId, LogIndex, NodeId, PeerName};
-use crate::partition::metadata::{Command, Metadata, Refusal, Shared};
+use crate::partition::metadata::{Command, Copies, Metadata, Refusal, Shared};
 use crate::raft::{Change, Entry, Position};
 use crate::session::{
     Applied, Call, ClusterTime, LEASES, Note, Sessions, commands_only, time_of_cluster_entry,
@@ -200,6 +200,11 @@ impl ClusterState {
         };
         self.sessions.end_all(level, end);
         machine.recovered(&context_at(at, level, version, self.time()));
+    }
+
+    /// Assigns all partitions to the node that has copies of them. [`keep_only`](Self::keep_only) must follow.
+    pub(crate) fn adopt(&mut self, copies: &Copies) {
+        self.metadata.adopt(copies);
     }
 
     /// Encodes the cluster state, followed by the state of the state machine.

@@ -176,11 +176,16 @@ fn disk_store_survives_sigkill_a_lost_database_and_the_loss_of_all_nodes() {
     store(1, &["backup", &backup]).expect("a backup");
     start(&mut nodes, 1);
     assert_eq!(store(1, &["get", "cups"]), Ok("5".to_owned()));
-    nodes.kill_all();
-    fs::remove_dir_all(root.join("1/data")).expect("a data directory");
-    store(1, &["restore", &backup]).expect("a restore");
-    start(&mut nodes, 1);
-    assert_eq!(store(1, &["get", "cups"]), Ok("2".to_owned()));
+    let online = root.join("online").display().to_string();
+    stock(&["backup", "--config", &config(1), "--addresses", &nodes.address(3), "--out", &online])
+        .expect("a backup");
+    for (file, cups) in [(backup, "2"), (online, "5")] {
+        nodes.kill_all();
+        fs::remove_dir_all(root.join("1/data")).expect("a data directory");
+        store(1, &["restore", &file]).expect("a restore");
+        start(&mut nodes, 1);
+        assert_eq!(store(1, &["get", "cups"]), Ok(cups.to_owned()));
+    }
 }
 
 /// The ID of a process, and a line that it has printed.

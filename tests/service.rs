@@ -257,9 +257,11 @@ fn flight_recording_is_written_on_request() {
 /// The allocator reads this setting when the process starts.
 #[cfg(target_os = "linux")]
 #[test]
-fn node_retains_freed_memory_for_ten_seconds_by_default() {
-    for (set, kept) in [("", "10000"), ("export MIMALLOC_PURGE_DELAY=5", "5")] {
-        let mut service = Service::new("");
+fn node_retains_freed_memory_only_with_a_large_budget() {
+    let large = "  memory_bytes: 536870912\n";
+    for (more, set, kept) in [("", "", "0"), (large, "", "10000"), ("", "export MIMALLOC_PURGE_DELAY=5", "5")]
+    {
+        let mut service = Service::new(more);
         service.start(set);
         service.until_it_leads();
         let id = service.process.as_ref().expect("it was started").id();

@@ -7,6 +7,8 @@
 //! disk_store DIR put KEY VALUE | add KEY N | get KEY  asks its cluster
 //! disk_store DIR backup FILE | restore FILE | verify  while the node is stopped
 //! ```
+//!
+//! `rivven-cluster backup` backs up the running cluster, including the database.
 
 mod store;
 

@@ -28,7 +28,9 @@ pub fn backup(bytes: &[u8]) -> usize {
 
 /// Returns the file with correct checksums, which no fuzzer could guess.
 fn with_checksums(bytes: &[u8]) -> Vec<u8> {
-    let (mut file, mut at, mut checksum) = (bytes.to_vec(), HEADER, 0);
+    // The checksums begin with the number of the format, minus one.
+    let seed = bytes.get(HEADER - 4).map_or(0, |format| u64::from(format.saturating_sub(1)));
+    let (mut file, mut at, mut checksum) = (bytes.to_vec(), HEADER, seed);
     while let Some((length, _)) = file.get(at..).and_then(<[u8]>::split_first_chunk) {
         let length = usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX);
         let Some(piece) = file.get(at + PIECE_HEADER..).and_then(|rest| rest.get(..length)) else { break };

@@ -4,6 +4,7 @@ use core::fmt::{Display, Write as _};
 use core::time::Duration;
 
 use super::{GossipSettings, PartitioningSettings, Settings, limits};
+use crate::quic::MemoryBudget;
 
 /// Lines of YAML. Text from users is quoted.
 #[derive(Default)]
@@ -68,6 +69,10 @@ impl Settings {
                 });
             }
             self.metrics_address.iter().for_each(|at| lines.quoted("metrics_address", &at.to_string()));
+            // Without partitions, the keys below spell out every share of the budget.
+            let memory =
+                self.partitioning.as_ref().and_then(|given| MemoryBudget::of_replicas(&given.node.replicas));
+            memory.iter().for_each(|memory| lines.line("memory_bytes", &memory.bytes()));
             lines.section("raft", |lines| self.write_raft(lines));
             self.gossip
                 .iter()

@@ -1,4 +1,4 @@
-//! Reads the `limits` section of a file.
+//! Reads the memory budget and the `limits` section of a file.
 
 use core::fmt::Display;
 use core::time::Duration;
@@ -8,7 +8,7 @@ use serde_saphyr::Spanned;
 
 use super::{ConfigError, positive, wrong};
 use crate::node::Limits;
-use crate::quic::ConnectionLimits;
+use crate::quic::{ConnectionLimits, MemoryBudget};
 use crate::wire::FRAME_BYTES_MAX;
 
 /// Declares the keys of the section, and how they are read and listed. Each has the name of its field in the settings.
@@ -50,9 +50,17 @@ keys! {
     requests: command_bytes_max proposals_max reads_max reads_bytes_max snapshot_state_bytes_max
 }
 
+/// Returns the budget from which the other keys take their defaults.
+pub(super) fn of_memory(given: Option<&Spanned<u64>>) -> Result<MemoryBudget, ConfigError> {
+    let Some(given) = given else { return Ok(MemoryBudget::MIN) };
+    let problem = format!("too small for a node: use at least {} bytes (128 MiB)", MemoryBudget::MIN.bytes());
+    MemoryBudget::new(usize::try_from(given.value).unwrap_or(usize::MAX))
+        .ok_or_else(|| wrong("cluster.memory_bytes", given, &problem))
+}
+
 /// Returns the limits on connections.
-pub(super) fn of_connections(given: &Given) -> Result<ConnectionLimits, ConfigError> {
-    let mut limits = read_connections(given, ConnectionLimits::default())?;
+pub(super) fn of_connections(given: &Given, memory: MemoryBudget) -> Result<ConnectionLimits, ConfigError> {
+    let mut limits = read_connections(given, memory.connections(ConnectionLimits::default()))?;
     let (all, clients) = (limits.connections_max, limits.client_connections_max);
     match &given.client_connections_max {
         None => limits.client_connections_max = clients.min(all / 4 * 3).max(1),

@@ -1,9 +1,10 @@
 //! Backup, restore and verification of a stopped node by its own binary, which alone can open its database.
 
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, Read};
 use std::path::Path;
 
-use super::file::{NodeFile, NodeFileError};
+use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile, NodeFileError};
+use super::folder::{FILE, FolderError, NodeFolder};
 use crate::driver::backup::{
     Backup, BackupError, Contents, back_up_with_database, check_restored, place_of, verify_database,
 };
@@ -26,6 +27,9 @@ pub enum OfflineError {
     /// The backup or the database cannot be used.
     #[error(transparent)]
     Backup(#[from] BackupError),
+    /// The node's directory cannot be set up.
+    #[error(transparent)]
+    Folder(#[from] FolderError),
 }
 
 /// These methods block. Pass the state machine with which the node would start.
@@ -52,15 +56,50 @@ impl NodeFile {
     /// [`OfflineError`] if the data directory is not empty, or if the backup is damaged. Nothing was changed then.
     #[expect(clippy::disallowed_types, reason = "this reads the backup")]
     pub fn restore(&self, machine: impl StateMachine, from: &Path) -> Result<Contents, OfflineError> {
-        let owner = self.owner()?;
-        let open = || {
-            Backup::open(BufReader::new(std::fs::File::open(from).map_err(|error| at(from, &error))?), &owner)
-        };
+        let open =
+            || Backup::read(BufReader::new(std::fs::File::open(from).map_err(|error| at(from, &error))?));
         open()?.verify()?;
-        let backup = machine.stored().into_iter().fold(open()?, Backup::with_database);
-        let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
+        self.restore_backup(machine.stored().into_iter().fold(open()?, Backup::with_database))
+    }
+
+    /// Restores an open backup, like [`restore`](Self::restore).
+    ///
+    /// In a directory of `init` that is new or belongs to another node, both methods do what [`NodeFolder::restore`] does.
+    ///
+    /// # Errors
+    ///
+    /// [`OfflineError`] if the data directory is not empty, or if the backup is damaged or of another node.
+    pub fn restore_backup(&self, backup: Backup<impl Read>) -> Result<Contents, OfflineError> {
+        if let Some(folder) = self.folder_for(&backup)? {
+            return folder.restore(backup, &Default::default());
+        }
+        let (owner, salt) = (
+            backup.owner().clone(),
+            system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw(),
+        );
         let folder = SystemFolder::claim(&self.runnable.data_dir)?;
         Ok(backup.restore_to(&folder, |folder| SegmentStorage::open(folder, &owner, salt))?)
+    }
+
+    /// Checks that a backup is of this node, or that the node's directory can be set up for it.
+    ///
+    /// # Errors
+    ///
+    /// [`OfflineError`] if it is of another node, or if the certificate cannot be read.
+    pub fn check_backup(&self, backup: &Backup<impl Read>) -> Result<(), OfflineError> {
+        self.folder_for(backup).map(drop)
+    }
+
+    /// Returns the node's directory if a restore must write more than the data.
+    fn folder_for(&self, backup: &Backup<impl Read>) -> Result<Option<NodeFolder>, OfflineError> {
+        let has = |name| self.path.with_file_name(name).exists();
+        let (found, expected) = (backup.owner().clone(), self.owner());
+        let is_ready = expected.as_ref().is_ok_and(|expected| *expected == found) && !has(FIRST_TOKEN);
+        if !is_ready && self.path.ends_with(FILE) && has(MARK) && has(AUTHORITY) {
+            return Ok(Some(NodeFolder::open(self.path.with_file_name(""))?));
+        }
+        let expected = expected?;
+        if found == expected { Ok(None) } else { Err(BackupError::OtherOwner { found, expected }.into()) }
     }
 
     /// Checks that the database of a state on disk belongs to the data directory, and reads all of its rows. Returns their
@@ -87,7 +126,7 @@ impl NodeFile {
             );
         }
         check_restored(&folder)?;
-        Ok((SegmentStorage::open(folder, &owner, 0)?, owner))
+        Ok((SegmentStorage::resume(folder, &owner, 0, |_| {})?, owner))
     }
 }
 

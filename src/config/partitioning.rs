@@ -11,6 +11,7 @@ use crate::partition::controller::{Settings, SettingsError};
 use crate::partition::metadata::FEATURE_LEVEL;
 use crate::partition::planner::steps::Limits;
 use crate::partition::{replica, replicas};
+use crate::quic::MemoryBudget;
 
 /// The `partitioning` section of a configuration file.
 #[derive(Clone, Debug, PartialEq)]
@@ -48,7 +49,11 @@ const VIRTUAL_NODES: u32 = 128;
 /// Default number of replicas of a partition.
 const REPLICATION_FACTOR: u16 = 3;
 
-pub(super) fn read(given: &Given, rack: Option<&str>) -> Result<PartitioningSettings, ConfigError> {
+pub(super) fn read(
+    given: &Given,
+    rack: Option<&str>,
+    memory: MemoryBudget,
+) -> Result<PartitioningSettings, ConfigError> {
     let replication_factor = number("replication_factor", given.replication_factor.as_ref())?;
     let replication_factor = replication_factor.unwrap_or(REPLICATION_FACTOR);
     let min_in_sync = number("min_in_sync", given.min_in_sync.as_ref())?;
@@ -65,7 +70,7 @@ pub(super) fn read(given: &Given, rack: Option<&str>) -> Result<PartitioningSett
             weight: number("weight", given.weight.as_ref())?.unwrap_or(1),
             rack: rack.map(str::to_owned),
             settings: settings(given)?,
-            replicas: replicas(given)?,
+            replicas: memory.replicas(replicas(given)?),
             features: FEATURE_LEVEL,
         },
         virtual_nodes: number("virtual_nodes", given.virtual_nodes.as_ref())?.unwrap_or(VIRTUAL_NODES),

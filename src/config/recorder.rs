@@ -5,6 +5,7 @@ use serde_saphyr::Spanned;
 
 use super::{ConfigError, wrong};
 use crate::flight::Payloads;
+use crate::quic::MemoryBudget;
 
 /// Minimum size of the ring buffer in bytes. A smaller one holds barely a second of a busy node's inputs.
 const BYTES_LEAST: u64 = 1024 * 1024;
@@ -28,16 +29,15 @@ pub(super) struct Given {
 }
 
 /// Returns the settings, or `None` if the recorder is disabled.
-pub(super) fn read(given: &Given) -> Result<Option<RecorderSettings>, ConfigError> {
+pub(super) fn read(given: &Given, memory: MemoryBudget) -> Result<Option<RecorderSettings>, ConfigError> {
     let bytes = match &given.memory_bytes {
-        None => 32 * 1024 * 1024,
+        None => memory.recorder_bytes(),
         Some(line) if line.value < BYTES_LEAST => {
             let problem = format!("too small: use at least {BYTES_LEAST} bytes, or `enabled: false`");
             return Err(wrong("cluster.recorder.memory_bytes", line, &problem));
         }
-        Some(line) => line.value,
+        Some(line) => usize::try_from(line.value).unwrap_or(usize::MAX),
     };
-    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     let settings = RecorderSettings { bytes, payloads: given.payloads.unwrap_or_default() };
     Ok(given.enabled.unwrap_or(true).then_some(settings))
 }

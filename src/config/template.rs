@@ -19,7 +19,10 @@ const INHERITED: [(&str, &[&str]); 4] = [
 ];
 const TLS: &str = "{ ca: ca.pem, cert: node.pem, key: node.key }";
 /// A file with all sections and no optional key.
-const DEFAULTS: &str = "cluster: { node_id: 1, bind_address: \"127.0.0.1:1\", gossip: {}, partitioning: {} }";
+const DEFAULTS: &str =
+    "cluster:\n  node_id: 1\n  bind_address: \"127.0.0.1:1\"\n  gossip: {}\n  partitioning: {}\n";
+/// The key from which others take their defaults. A joining node inherits it instead of them.
+const BUDGET: &str = "memory_bytes";
 
 /// Optional settings for the configuration file that [`NodeFolder`](super::NodeFolder) writes.
 #[derive(Clone, Debug, Default)]
@@ -44,9 +47,10 @@ pub(super) fn shared(settings: &Settings) -> SharedSettings {
         ];
         always.into_iter().chain(given.min_in_sync.map(|least| key("min_in_sync", &least))).collect()
     });
-    let defaults =
-        Settings::parse(DEFAULTS, Path::new("")).map(|defaults| inherited(&defaults)).unwrap_or_default();
-    let changed = inherited(settings).into_iter().filter(|setting| !defaults.contains(setting)).collect();
+    let own = inherited(settings);
+    let budget: Vec<Setting> = missing(DEFAULTS, own.iter().filter(|it| is_budget(it)));
+    let defaults = change(DEFAULTS, &budget).unwrap_or_default();
+    let changed = [budget, missing(&defaults, own.iter())].concat();
     SharedSettings { raft, gossips: settings.gossip.is_some(), partitioning, changed }
 }
 
@@ -55,7 +59,10 @@ fn inherited(settings: &Settings) -> Vec<Setting> {
     let inherited = text.lines().filter_map(|line| {
         let Some((key, value)) = line.strip_prefix("    ").and_then(|line| line.split_once(": ")) else {
             section = line.trim().trim_end_matches(':');
-            return None;
+            return section
+                .strip_prefix(BUDGET)?
+                .strip_prefix(": ")
+                .map(|bytes| setting(None, BUDGET, bytes));
         };
         INHERITED.iter().find(|(name, own)| *name == section && !own.contains(&key))?;
         Some(setting(Some(section), key, value))
@@ -63,7 +70,17 @@ fn inherited(settings: &Settings) -> Vec<Setting> {
     inherited.collect()
 }
 
-fn setting(section: Option<&str>, key: &str, value: &(impl ToString + ?Sized)) -> Setting {
+fn is_budget(setting: &Setting) -> bool {
+    setting.section.is_none() && setting.key == BUDGET
+}
+
+/// Returns the settings that differ from those of a file.
+fn missing<'a>(text: &str, settings: impl Iterator<Item = &'a Setting>) -> Vec<Setting> {
+    let present = Settings::parse(text, Path::new("")).map(|own| inherited(&own)).unwrap_or_default();
+    settings.filter(|it| !present.contains(it)).cloned().collect()
+}
+
+pub(super) fn setting(section: Option<&str>, key: &str, value: &(impl ToString + ?Sized)) -> Setting {
     Setting { section: section.map(str::to_owned), key: key.to_owned(), value: value.to_string() }
 }
 
@@ -169,15 +186,15 @@ pub(super) fn spelled_out(text: &str) -> Option<String> {
 
 /// Applies the settings of a member, and warns of those that this release or the layout of the file does not allow.
 pub(super) fn inherit(text: &str, settings: &[Setting]) -> String {
+    let budget = settings.iter().filter(|it| is_budget(it) && it.value.parse::<u64>().is_ok());
+    let text = &change(text, &missing(text, budget)).unwrap_or_else(|| text.to_owned());
     let is_inherited = |it: &&Setting| {
         let is_plain =
             format!("{}{}", it.key, it.value).chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
         let mut sections = INHERITED.iter().filter(|(name, _)| it.section.as_deref() == Some(name));
         is_plain && sections.any(|(_, own)| !own.contains(&it.key.as_str()))
     };
-    let present = Settings::parse(text, Path::new("")).map(|own| inherited(&own)).unwrap_or_default();
-    let missing: Vec<Setting> =
-        settings.iter().filter(is_inherited).filter(|it| !present.contains(it)).cloned().collect();
+    let missing = missing(text, settings.iter().filter(is_inherited));
     // Some keys are valid only together.
     change(text, &missing).unwrap_or_else(|| {
         missing.iter().fold(text.to_owned(), |text, it| {

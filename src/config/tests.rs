@@ -128,7 +128,9 @@ fn partitioning_section_is_parsed_and_validated() {
     assert_eq!(parse(without).unwrap().partitioning, None);
     let plain = parse(PUBLISHED).unwrap().partitioning.unwrap();
     assert_eq!((plain.virtual_nodes, plain.replication_factor, plain.min_in_sync), (128, 3, None));
-    assert_eq!(plain.node, crate::node::Partitioning::default());
+    let library = crate::node::Partitioning::default();
+    let replicas = crate::quic::MemoryBudget::MIN.replicas(library.replicas);
+    assert_eq!(plain.node, crate::node::Partitioning { replicas, ..library });
     let more = "    replication_factor: 5\n    min_in_sync: 4\n    weight: 7\n    fence_delay_ms: 4000\n    \
                 silence_max_ms: 20000\n    unfence_hold_ms: 100\n    replace_after_s: 0\n    moves_per_node: 3\n    \
                 moves_total: 9";
@@ -153,9 +155,20 @@ fn partitioning_section_is_parsed_and_validated() {
 }
 
 #[test]
+fn budget_of_one_gib_gives_the_defaults_of_the_library() {
+    let with =
+        |bytes: u64| parse(&PUBLISHED.replace("  raft:", &format!("  memory_bytes: {bytes}\n  raft:")));
+    let large = with(1 << 30).unwrap();
+    assert_eq!((large.connections, large.limits), (ConnectionLimits::default(), Limits::default()));
+    assert_eq!(parse(&large.effective()).unwrap().partitioning, large.partitioning);
+    assert_says(&with(1000).unwrap_err(), "cluster.memory_bytes", 4, &["128 MiB"]);
+}
+
+#[test]
 fn limits_section_is_parsed_and_validated() {
     let plain = parse(PUBLISHED).unwrap();
-    let defaults = (ConnectionLimits::default(), Limits::default());
+    let budget = crate::quic::MemoryBudget::MIN;
+    let defaults = (budget.connections(ConnectionLimits::default()), budget.limits(Limits::default()));
     assert_eq!((plain.connections, plain.limits, plain.metrics_address), (defaults.0, defaults.1, None));
     let with = |lines: &str| PUBLISHED.replace("  raft:", &format!("  limits:\n{lines}  raft:"));
     let all = "    connections_max: 9\n    client_connections_max: 8\n    handshakes_max: 7\n    \
@@ -173,13 +186,8 @@ fn limits_section_is_parsed_and_validated() {
         frame_timeout: Duration::from_secs(5),
     };
     assert_eq!(given.connections, connections);
-    let limits = Limits {
-        command_bytes_max: 4096,
-        proposals_max: 3,
-        reads_max: 2,
-        reads_bytes_max: 1,
-        ..Limits::default()
-    };
+    let limits =
+        Limits { command_bytes_max: 4096, proposals_max: 3, reads_max: 2, reads_bytes_max: 1, ..defaults.1 };
     assert_eq!(given.limits, limits);
     let fewer = parse(&with("    connections_max: 100\n")).unwrap().connections;
     assert_eq!((fewer.connections_max, fewer.client_connections_max), (100, 75), "nodes keep their share");

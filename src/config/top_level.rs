@@ -7,7 +7,7 @@ use serde::de::{Error, IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 /// Keys that belong under `cluster`. At the top level, they are indentation mistakes and must not be ignored.
-const INNER: [&str; 14] = [
+const INNER: [&str; 15] = [
     "node_id",
     "name",
     "bind_address",
@@ -16,6 +16,7 @@ const INNER: [&str; 14] = [
     "rack",
     "tls",
     "metrics_address",
+    "memory_bytes",
     "raft",
     "peers",
     "limits",

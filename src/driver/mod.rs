@@ -61,7 +61,7 @@ pub use self::quarantine::{is_being_set_aside, open_or_set_aside, set_aside};
 pub use self::read_only::{ReadOnly, ReadOnlyFile};
 #[cfg(feature = "driver")]
 pub use self::redb_store::RedbStorage;
-pub use self::segments::{Progress, Salvage, SegmentStorage};
+pub use self::segments::{Progress, Salvage, SegmentStorage, Survey};
 pub use self::starting::StartReport;
 pub use self::storage::{Owner, SnapshotSaver, Storage, StorageError};
 /// The version of the `metrics` crate that this library uses. An application's exporter must use the same one.

@@ -1,8 +1,8 @@
 //! The interface of a durable store for a node: the [`Storage`] trait and its errors.
 
-use crate::id::{ClusterName, NodeId};
+use crate::id::{ClusterName, NodeId, PartitionId};
 use crate::node::{Durable, WriteBatch};
-use crate::partition::log::Read;
+use crate::partition::log::{Logs, Read};
 use crate::partition::replica::io::Batch;
 use crate::raft::Snapshot;
 
@@ -69,6 +69,32 @@ pub trait Storage: Send {
     /// [`StorageError`] if written data is unreadable. The node keeps running, and halts once its cluster can rebuild
     /// it.
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError>;
+
+    /// Passes every batch of the recovered `logs` to `visit`, until that returns `false`. Backups use this.
+    ///
+    /// The batches of one log come in order, but the logs may be interleaved. A batch whose `records` are empty stands for
+    /// records that are damaged. The default implementation [reads](Storage::read) one log after the other.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError`] if the store cannot be read.
+    fn read_all(
+        &mut self,
+        logs: &Logs<()>,
+        visit: &mut dyn FnMut(PartitionId, Batch) -> bool,
+    ) -> Result<(), StorageError> {
+        for (partition, log) in logs.iter() {
+            let mut read = Read { partition, from: log.start(), until: log.end(), bytes: 1024 * 1024 };
+            while read.from < read.until {
+                let batches = self.read(&read)?;
+                read.from = batches.last().map_or(read.until, Batch::end);
+                if !batches.into_iter().all(|batch| visit(partition, batch)) {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
 
     /// Stores a snapshot durably, so that a later batch can refer to it.
     ///

@@ -22,8 +22,10 @@ impl<S: StateMachine> Node<S> {
             Some(NodeRequest::Snapshot | NodeRequest::Enroll(_)) if from == Caller::Client => {
                 self.cx.reject(Rejection::Forbidden)
             }
+            Some(NodeRequest::Export(..)) if from != Caller::Operator => self.cx.reject(Rejection::Forbidden),
             Some(
                 NodeRequest::RoomIsBack
+                | NodeRequest::Exported(..)
                 | NodeRequest::Executed { .. }
                 | NodeRequest::Audited(_)
                 | NodeRequest::NotRun
@@ -35,6 +37,9 @@ impl<S: StateMachine> Node<S> {
                 self.cx.reject(Rejection::NotFormed)
             }
             Some(NodeRequest::Applied(index)) => return self.await_index(id, index),
+            Some(NodeRequest::Export(key, request)) => {
+                return self.state.exports.handle_request(&mut self.cx, id, key, request);
+            }
             Some(NodeRequest::Enroll(order)) => {
                 let active = self.state.tracker.active_members(&self.cx);
                 answer_enrollment(&mut self.cx, &active, from, order)

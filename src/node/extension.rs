@@ -41,6 +41,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::exported::{ExportRequest, ExportResult};
 use super::{CallId, Message, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta};
 use crate::enrollment::Order;
 use crate::id::{LogIndex, NodeId, Term};
@@ -77,6 +78,10 @@ pub(crate) enum NodeRequest {
     Served(NodeId),
     /// The result of a job: the data is the error of the database.
     DatabaseFailed,
+    /// A request about the export with this ID.
+    Export(u64, ExportRequest),
+    /// The result of a job for the export with this ID, and the answer to its client.
+    Exported(u64, ExportResult),
 }
 
 impl NodeRequest {
@@ -138,13 +143,18 @@ const WITH_DATA: u8 = u8::MAX - 2;
 
 /// Returns the result of a job, followed by user data.
 pub(super) fn with_data(result: &NodeRequest, data: &[u8]) -> Request {
+    Request::QueryStale { query: encode_with_data(result, data) }
+}
+
+/// Returns the query of [`with_data`], which also serves as an answer.
+pub(super) fn encode_with_data(result: &NodeRequest, data: &[u8]) -> Bytes {
     let result = codec::encode(result);
     let length = u8::try_from(result.len()).expect("a result has only a few numbers");
-    Request::QueryStale { query: [&MARK[..], &[WITH_DATA, length], &result, data].concat().into() }
+    [&MARK[..], &[WITH_DATA, length], &result, data].concat().into()
 }
 
 /// Returns the result and the data in such a request.
-pub(super) fn data_in(request: &Request) -> Option<(NodeRequest, Bytes)> {
+pub(crate) fn data_in(request: &Request) -> Option<(NodeRequest, Bytes)> {
     let Request::QueryStale { query } = request else { return None };
     let (result, data) = split(query);
     let [WITH_DATA, _, result @ ..] = result.strip_prefix(MARK)? else { return None };

@@ -48,6 +48,7 @@
 //! | `background` | Jobs that the driver runs on another thread |
 //! | `executor` | Running the state machine on another thread |
 //! | `fetch` | Upkeep and transfer of a state on disk |
+//! | `export` | Exporting the state for a backup |
 //! | `features` | Feature levels for rolling upgrades |
 //! | `lease_timer` | Expiring sessions and firing timers in an idle cluster |
 //! | `leaving` | Graceful shutdown |
@@ -71,6 +72,8 @@ mod config;
 mod context;
 mod diagnosis;
 mod executor;
+mod export;
+pub(crate) mod exported;
 pub(crate) mod extension;
 mod features;
 mod fetch;

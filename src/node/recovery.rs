@@ -38,15 +38,16 @@ use super::rules::check_folder;
 use super::snapshots::read_back::verified_snapshot;
 use super::{StartError, StateMachineFailure, WriteBatch};
 use crate::formation;
-use crate::id::{BootId, LogIndex, NodeId, Term, WriteId};
+use crate::id::{BootId, LogIndex, NodeId, PeerName, Term, WriteId};
 use crate::ledger::ClusterState;
 use crate::partition::log::Logs;
-use crate::partition::metadata::{Holding, Metadata};
+use crate::partition::metadata::{Copies, Holding, Metadata};
 use crate::raft::{BIRTH, Content, Entry, HardState, Membership, Position, Recovered, Snapshot};
 use crate::session::NO_RECORD;
 use crate::state_machine::stored::{Replica, Upkeep};
 use crate::state_machine::{DatabaseError, RestoreError, Rules, StateGap, StateMachine, catch_panic};
 use crate::time::WallSeconds;
+use crate::wire::codec;
 
 /// Upper limit on the entries per second that a log grows by, on average over its life.
 const INDEXES_PER_SECOND: u64 = 1 << 20;
@@ -59,6 +60,8 @@ const SECONDS_LEAPT: u64 = 1 << 20;
 /// Prefix of the last entry that a forced recovery writes. The index at which the log continues follows it. Versions
 /// that do not know this mark ignore the entry.
 const MARK: &[u8] = b"goes on at";
+/// Prefix of the entry before the mark, if the node has replicas that the metadata does not name. [`Copies`] follow it.
+const COPIES: &[u8] = b"has copies";
 
 /// The durable state from which a node starts. The default value represents an empty disk.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -113,6 +116,13 @@ impl Durable {
     pub fn metadata(&self) -> Result<Metadata, StartError> {
         let snapshot = self.snapshot.as_ref().ok_or(StartError::SnapshotMissing)?;
         Ok(replay(snapshot, &self.entries)?.metadata().clone())
+    }
+
+    /// Returns the address of a member after all entries, if the state is readable and has one.
+    #[must_use]
+    pub fn address_of(&self, node: NodeId) -> Option<PeerName> {
+        let ledger = replay(self.snapshot.as_ref()?, &self.entries).ok()?;
+        Some(ledger.directory().find(node)?.address.clone())
     }
 
     /// Returns whether the snapshot only refers to a [state on disk](crate::state_machine::Stored), which is not part of this.
@@ -266,6 +276,16 @@ impl Durable {
 }
 
 impl ForcedRecovery {
+    /// Records that the node has copies of all partitions, whichever replicas the metadata names.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn with_copies(mut self, copies: &Copies) -> ForcedRecovery {
+        let Some(mark) = self.batch.entries.pop() else { return self };
+        let note = [&[NO_RECORD], COPIES, &codec::encode(copies)].concat();
+        let at = Position { index: mark.at.index.next(), ..mark.at };
+        self.batch.entries.extend([Entry::of_command(mark.at, note), Entry { at, ..mark }]);
+        self
+    }
+
     /// Returns the partitions that the surviving `node` holds completely, partially or not at all.
     ///
     /// # Errors
@@ -333,6 +353,7 @@ pub(super) fn complete(
         let applied = catch_panic(|| ledger.apply_to(at, command, state_machine));
         applied.map_err(|message| failure(at.index, ledger.version(), false, message))?;
     }
+    adopt_copies(&mut ledger, &entries);
     let recovered = catch_panic(|| ledger.keep_only(index, own, &cx.config.address, state_machine));
     recovered.map_err(|message| failure(index, ledger.version(), false, message))?;
     replica.as_ref().map_or(Ok(()), Replica::sync).map_err(DatabaseError::Failed)?;
@@ -351,7 +372,17 @@ fn replay(snapshot: &Snapshot, entries: &[Entry]) -> Result<ClusterState, Restor
     for (at, command) in commands(entries) {
         ledger.apply(at, command, |_| Bytes::new());
     }
+    adopt_copies(&mut ledger, entries);
     Ok(ledger)
+}
+
+/// Applies the entry of [`ForcedRecovery::with_copies`], if there is one. Only marks can follow it.
+fn adopt_copies(ledger: &mut ClusterState, entries: &[Entry]) {
+    let copies =
+        commands(entries).find_map(|(_, entry)| entry.strip_prefix(&[NO_RECORD])?.strip_prefix(COPIES));
+    if let Some(copies) = copies.and_then(|bytes| codec::decode(bytes).ok()) {
+        ledger.adopt(&copies);
+    }
 }
 
 /// Returns the entries that hold a command. A new leader appends an empty one (Raft §8).

@@ -9,6 +9,7 @@ use super::comparison::Comparison;
 use super::context::Context;
 use super::diagnosis::Diagnosis;
 use super::executor::Executor;
+use super::export::Exports;
 use super::features::Registrations;
 use super::fetch::Fetch;
 use super::gossip::GossipState;
@@ -59,6 +60,7 @@ pub(super) struct State {
     pub(super) executor: Executor,
     pub(super) snapshots: Snapshots,
     pub(super) fetch: Fetch,
+    pub(super) exports: Exports,
     pub(super) replica_host: ReplicaHost,
     pub(super) repair: Repair,
     pub(super) metadata_cache: MetadataCache,
@@ -72,7 +74,7 @@ macro_rules! for_each_part {
     ($part:ident in $state:expr => $body:expr) => {
         for_each_part!($part in $state => $body;
             time_keeper proposals reads forwards transfers join other_clusters tracker gossiping heartbeat
-            control watchers lease_timer registrations programs comparison audits executor snapshots fetch
+            control watchers lease_timer registrations programs comparison audits executor snapshots fetch exports
             replica_host repair metadata_cache readiness diagnosis leaving)
     };
     ($part:ident in $state:expr => $body:expr; $($field:ident)*) => {{

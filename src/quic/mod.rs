@@ -48,6 +48,7 @@ mod server;
 mod signal;
 mod tls;
 
+pub use self::client::backup::OnlineBackupError;
 #[doc(hidden)]
 pub use self::client::consumer::{ConsumeFailure, Consumer, Offsets};
 #[doc(hidden)]
@@ -87,6 +88,7 @@ pub use self::gossip::swim_node::{DATAGRAM_MAX, SwimConfig, SwimNode, SwimNodeEr
 pub use self::join::newcomer::{JoinConfig, JoinError};
 pub use self::join::{SharedSettings, Welcome};
 pub use self::node::launch::{LaunchError, NodeBuilder, Parts, RunningNode, resolve};
+pub use self::node::memory::MemoryBudget;
 pub use self::node::raft_node::{RaftConfig, RaftNode, RaftNodeError};
 pub use self::node::transport::{QuicTransport, TransportError};
 pub use self::server::limits::ConnectionLimits;

@@ -47,6 +47,7 @@
 
 mod announce;
 mod change;
+mod committed;
 mod election;
 mod entries;
 mod flow;
@@ -86,6 +87,7 @@ use crate::rng::Seed;
 use crate::time::Instant;
 
 pub use self::change::Progress;
+pub(crate) use self::committed::CommittedEntries;
 pub use self::election::TICK;
 pub use self::flow::{Flow, FlowError};
 pub use self::guard::Refusal;
@@ -252,6 +254,11 @@ impl Raft {
     #[must_use]
     pub fn committed_entries_within(&self, from: LogIndex, limit: usize, bytes: usize) -> Vec<Entry> {
         self.raw.store().read(from, self.indexes().commit, limit, bytes)
+    }
+
+    /// Returns a cheap copy of the committed entries after `index`, unless the log lacks some of them.
+    pub(crate) fn committed_after(&self, index: LogIndex) -> Option<CommittedEntries> {
+        CommittedEntries::after(self.raw.store(), index, self.indexes().commit)
     }
 
     /// Returns the last command in the log, committed or not. `None` if only other entries were appended for a while.

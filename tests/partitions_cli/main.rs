@@ -14,7 +14,10 @@ use std::time::{Duration, Instant};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use serde_json::Value;
 
+mod backups;
 mod lines;
+#[cfg(target_os = "linux")]
+mod memory;
 mod offline;
 mod positions;
 #[path = "../support/processes.rs"]

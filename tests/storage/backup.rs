@@ -160,11 +160,11 @@ fn backup_with_a_later_format_another_owner_or_a_non_member_is_rejected() {
     let (mut file, _) = backed_up(from.path());
     let other = Backup::open(&file[..], &owner(2)).map(|_| ()).unwrap_err();
     assert!(matches!(other, BackupError::OtherOwner { .. }), "{other}");
-    file[8..12].copy_from_slice(&(BACKUP_FORMAT + 2).to_le_bytes());
+    file[8..12].copy_from_slice(&(BACKUP_FORMAT + 4).to_le_bytes());
     let later = Backup::open(&file[..], &owner(1)).map(|_| ()).unwrap_err();
     assert_eq!(
         later.to_string(),
-        "the backup has format 3, but this build reads only formats 1 and 2: use the build that wrote it"
+        "the backup has format 5, but this build reads only formats 1 to 4: use the build that wrote it"
     );
     let empty = tempfile::tempdir().unwrap();
     let nobody = back_up(&mut open(empty.path()), &owner(1), &mut Vec::new()).unwrap_err();

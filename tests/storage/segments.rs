@@ -87,6 +87,29 @@ fn used(folder: &Path) -> u64 {
     }
 }
 
+/// The oldest batches are moved behind the newest, so the segments are not in the order of the log.
+#[test]
+fn all_batches_are_read_in_order_while_some_are_moved() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let mut store = filled(folder.path(), 60);
+    remove_all_but_the_first(&mut store);
+    compact(&mut store, 61);
+    for _ in 0..3 {
+        assert!(store.tidy().expect("a sound disk"));
+    }
+    drop(store);
+    assert!(!folder.path().join("log-0000000000000001").exists());
+    let (mut store, mut found) = (open(folder.path()), Vec::new());
+    let logs = store.recover().expect("a sound store").logs;
+    let read = store.read_all(&logs, &mut |partition, batch| {
+        found.push((partition, batch));
+        true
+    });
+    assert!(read.is_ok() && found.into_iter().eq((0..60).map(|number| (partition(0), batch(number)))));
+    let bytes = u64::try_from(60 * batch(0).records.len()).expect("it is small");
+    assert_eq!(store.survey().expect("a sound store").sizes, [(partition(0), (60, bytes))].into());
+}
+
 /// Otherwise a batch would have to wait until a whole file is written.
 #[test]
 fn the_file_of_the_next_segment_is_created_before_this_one_is_full() {

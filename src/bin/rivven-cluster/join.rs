@@ -118,7 +118,7 @@ pub struct Unattended {
     learner: bool,
 }
 
-fn reachable(text: &str) -> Result<PeerName, String> {
+pub fn reachable(text: &str) -> Result<PeerName, String> {
     let address = text.parse::<PeerName>().map_err(|error| error.to_string())?;
     config::check_address(&address).map(|()| address)
 }

@@ -19,6 +19,7 @@ macro_rules! eprintln {
 }
 
 mod access;
+mod backup;
 mod bench;
 mod certs;
 mod check;
@@ -42,6 +43,7 @@ mod plan;
 mod record;
 mod records;
 mod recover;
+mod restore;
 mod run;
 mod signals;
 mod snapshot;
@@ -109,8 +111,8 @@ enum Command {
     Snapshot(snapshot::Options),
     Inspect(offline::InspectOptions),
     Verify(offline::VerifyOptions),
-    Backup(offline::BackupOptions),
-    Restore(offline::RestoreOptions),
+    Backup(backup::Options),
+    Restore(restore::Options),
     Salvage(records::SalvageOptions),
     Demo(demo::Options),
     Bench(bench::Options),
@@ -177,8 +179,10 @@ fn main() -> ExitCode {
         arguments.command,
         Command::Run(_) | Command::Lock(_) | Command::Elect(_) | Command::Guard(_)
     ) || matches!(&arguments.command, Command::Consume(options) if options.handles_signals());
-    if matches!(arguments.command, Command::Run(_)) {
-        memory::keep_for_seconds();
+    if let Command::Run(options) = &arguments.command {
+        memory::tune(&options.config);
+    } else if matches!(arguments.command, Command::Backup(_) | Command::Restore(_)) {
+        memory::economize();
     }
     if !handles_signals {
         signals::end_as_first_process();
@@ -244,8 +248,8 @@ async fn carry_out(command: Command) -> Result<ExitCode, Failure> {
         Command::Join(options) => join::join(&options).await,
         Command::Token(options) => token::token(&options).await,
         Command::Verify(options) => offline::verify(&options),
-        Command::Backup(options) => offline::backup(&options),
-        Command::Restore(options) => offline::restore(&options),
+        Command::Backup(options) => backup::backup(&options).await,
+        Command::Restore(options) => restore::restore(&options),
         Command::Demo(options) => demo::demo(&options).await,
         Command::Bench(options) => bench::bench(&options).await,
         Command::Monitoring(options) => monitoring::monitoring(&options),

@@ -1,22 +1,39 @@
 //! Tunes the allocator for a node.
 //!
-//! Each snapshot frees tens of megabytes of log entries, and new entries need that memory again within seconds. By
-//! default, the allocator returns it to the operating system after one second, so that every page costs a page fault.
+//! Each snapshot frees the memory of many log entries, and new entries need it again within seconds. If the allocator returns it
+//! to the operating system in between, every page costs a page fault. If it keeps the memory, and rounds it up to huge pages, the
+//! process takes about twice as much. So the node's memory budget decides.
 
 use std::env;
 use std::os::unix::process::CommandExt as _;
+use std::path::Path;
 use std::process::Command;
+
+use rivven_cluster::config::NodeFile;
 
 /// Environment variable with the time after which free memory is returned, in milliseconds.
 const DELAY: &str = "MIMALLOC_PURGE_DELAY";
-/// Its value, unless the user has set one.
-const DELAY_MS: &str = "10000";
+/// Settings for a large budget and for a small one. The user's own take precedence.
+const FAST: &[(&str, &str)] = &[(DELAY, "10000")];
+const FRUGAL: &[(&str, &str)] = &[(DELAY, "0"), ("MIMALLOC_ALLOW_THP", "0")];
+/// Smallest snapshot threshold of a large budget, in bytes. A budget of 512 MiB gives it.
+const LARGE_BYTES: u64 = 32 * 1024 * 1024;
 
-/// Makes the allocator keep free memory for some seconds.
-///
-/// The allocator reads its settings at process start, so the process re-executes itself with the setting. If that
-/// fails, the node runs without it.
-pub fn keep_for_seconds() {
+/// Sets the allocator up for the node of a configuration file, which may not exist yet.
+pub fn tune(config: &Path) {
+    // A pipe can be read only once.
+    let is_large = config.is_file()
+        && NodeFile::read(config).is_ok_and(|file| file.settings.limits.snapshot_bytes >= LARGE_BYTES);
+    apply(if is_large { FAST } else { FRUGAL });
+}
+
+/// Sets the allocator up for a command that may share the memory limit of a node's container.
+pub fn economize() {
+    apply(FRUGAL);
+}
+
+/// Re-executes the process, because the allocator reads its settings at process start. If that fails, it runs without them.
+fn apply(settings: &[(&str, &str)]) {
     let Ok(program) = env::current_exe() else { return };
     if env::var_os(DELAY).is_some() {
         return;
@@ -26,6 +43,7 @@ pub fn keep_for_seconds() {
     if let Some(name) = arguments.next() {
         again.arg0(name);
     }
-    let error = again.args(arguments).env(DELAY, DELAY_MS).exec();
+    let unset = settings.iter().copied().filter(|(name, _)| env::var_os(name).is_none());
+    let error = again.args(arguments).envs(unset).exec();
     tracing::debug!(%error, "cannot re-execute with {DELAY}");
 }

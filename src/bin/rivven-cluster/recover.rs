@@ -18,7 +18,7 @@ use crate::offline::check_whole;
 #[derive(clap::Args)]
 pub struct Options {
     /// Configuration file of the surviving node.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
     config: PathBuf,
     /// Accept the possible loss of acknowledged writes, and split brain if other members still run.
     #[arg(long, required = true)]

@@ -31,7 +31,7 @@ use crate::supervisor::Supervisor;
 pub struct Options {
     /// Configuration file of the node.
     #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
-    config: PathBuf,
+    pub config: PathBuf,
     /// Print events as JSON, one object per line.
     #[arg(long)]
     json: bool,

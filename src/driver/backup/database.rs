@@ -9,6 +9,9 @@ use crate::node::Durable;
 use crate::state_machine::stored::Replica;
 use crate::state_machine::{DatabaseError, StateMachine};
 
+/// Approximate size of the rows in a part, in bytes.
+const PART_BYTES: usize = 1024 * 1024;
+
 /// Checks that the database in `machine` has the state that `durable` continues from, and reads all of its rows. Returns
 /// their size in bytes.
 ///
@@ -42,11 +45,9 @@ pub(super) fn export(
     replica: &Replica,
     mut put: impl FnMut(Bytes) -> io::Result<()>,
 ) -> Result<u64, BackupError> {
-    let mut written = Ok(());
-    let size = replica.export(&mut |part| {
-        written = put(part);
-        written.is_ok()
-    });
-    written?;
-    Ok(size.map_err(DatabaseError::Failed)?)
+    let mut archive = replica.archive().map_err(DatabaseError::Failed)?;
+    while let Some(part) = archive.next_part(PART_BYTES).map_err(DatabaseError::Failed)? {
+        put(part)?;
+    }
+    Ok(archive.row_bytes())
 }

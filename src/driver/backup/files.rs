@@ -11,10 +11,10 @@
 //! A backup can therefore be restored directly into any directory, including a mount point, a symbolic link, or a new
 //! volume with its `lost+found`.
 
-use std::io::{self, BufWriter, Read, Write as _};
+use std::io::{self, BufWriter, Read, Write};
 use std::path::Path;
 
-use super::{Backup, BackupError, Contents, write_pieces};
+use super::{Backup, BackupError, Contents, OnGap, back_up_with};
 use crate::driver::folder::{Bytes, Folder, SystemFolder, failed};
 use crate::driver::segments::{SegmentStorage, is_of_store};
 use crate::driver::storage::{Owner, Storage, StorageError};
@@ -22,9 +22,9 @@ use crate::state_machine::StateMachine;
 
 /// Name of the marker file in a directory to which a backup is being restored.
 const BEGUN: &str = "restore.begun";
-/// Files that an empty directory may contain: the lock of a node that has not started, and a directory of new file
-/// systems.
-const NOTHING: [&str; 2] = ["lock", "lost+found"];
+/// Files that an empty directory may contain: the lock of a node that has not started, the marker of `init` and `join`, and a
+/// directory of new file systems.
+const NOTHING: [&str; 3] = ["lock", "enrolled", "lost+found"];
 /// Size of the write buffer, in bytes.
 const BUFFER_BYTES: usize = 1024 * 1024;
 
@@ -83,27 +83,73 @@ fn write_in(
     folder: &impl Folder,
     name: &str,
 ) -> Result<Contents, BackupError> {
-    if !folder.open(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-        return Err(BackupError::Exists(format!("{}/{name}", folder.place())));
+    let mut file = BackupFile::create_in(folder.share(), name)?;
+    let report = back_up_with(storage, machine, owner, OnGap::Fail, &mut file)?;
+    file.finish()?;
+    Ok(report.contents)
+}
+
+/// A new file for a backup. It gets its name only when it is durable, and is removed if it is dropped before.
+pub struct BackupFile<F: Folder = SystemFolder> {
+    folder: F,
+    name: String,
+    out: BufWriter<FileWriter<F::File>>,
+}
+
+impl BackupFile {
+    /// Creates the file under a temporary name.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if `path` already exists, or if the file cannot be created.
+    pub fn create(path: &Path) -> Result<BackupFile, BackupError> {
+        let (folder, name) = place_of(path)?;
+        BackupFile::create_in(folder, name)
     }
-    let beside = format!("{name}.unfinished");
-    let write = || {
-        let out = FileWriter { file: folder.create(&beside)?, end: 0 };
-        let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
-        let contents = write_pieces(storage, machine, owner, &mut out)?;
-        out.flush()?;
-        out.get_mut().file.sync()?;
-        folder.rename(&beside, name)?;
-        folder.sync()?;
-        folder.sync_name()?;
-        Ok(contents)
-    };
-    let written = write();
-    if written.is_err() {
-        // If this fails, the leftover has another name, and is never taken for a backup.
-        let _ = folder.remove(&beside);
+}
+
+impl<F: Folder> BackupFile<F> {
+    fn create_in(folder: F, name: &str) -> Result<BackupFile<F>, BackupError> {
+        if !folder.open(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return Err(BackupError::Exists(format!("{}/{name}", folder.place())));
+        }
+        let out = FileWriter { file: folder.create(&unfinished(name))?, end: 0 };
+        Ok(BackupFile { folder, name: name.to_owned(), out: BufWriter::with_capacity(BUFFER_BYTES, out) })
     }
-    written
+
+    /// Makes the file durable, and gives it its name.
+    ///
+    /// # Errors
+    ///
+    /// The error of the file system.
+    pub fn finish(mut self) -> io::Result<()> {
+        self.out.flush()?;
+        self.out.get_mut().file.sync()?;
+        self.folder.rename(&unfinished(&self.name), &self.name)?;
+        self.folder.sync()?;
+        self.folder.sync_name()
+    }
+}
+
+impl<F: Folder> Write for BackupFile<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+impl<F: Folder> Drop for BackupFile<F> {
+    fn drop(&mut self) {
+        // A leftover has another name, and is never taken for a backup.
+        let _ = self.folder.remove(&unfinished(&self.name));
+    }
+}
+
+fn unfinished(name: &str) -> String {
+    format!("{name}.unfinished")
 }
 
 /// Writes to a file, from its beginning on.
@@ -112,7 +158,7 @@ struct FileWriter<B> {
     end: u64,
 }
 
-impl<B: Bytes> io::Write for FileWriter<B> {
+impl<B: Bytes> Write for FileWriter<B> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write(self.end, bytes)?;
         self.end += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
@@ -177,6 +223,12 @@ impl<R: Read> Backup<R> {
         ended.map_err(|error| failed(folder, &error))?;
         Ok(contents)
     }
+}
+
+/// Marks the restored data in a directory as incomplete, so that the next restore replaces it.
+#[cfg(feature = "config")]
+pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<(), StorageError> {
+    begin(folder).map_err(|error| failed(folder, &error))
 }
 
 fn begin<F: Folder>(folder: &F) -> io::Result<()> {

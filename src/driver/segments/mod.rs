@@ -59,6 +59,7 @@ mod room;
 mod salvage;
 mod snapshots;
 mod spares;
+mod sweep;
 mod verification;
 
 use core::ops::Range;
@@ -82,12 +83,13 @@ use super::storage::{Owner, SnapshotSaver, Storage, StorageError};
 use crate::id::{Offset, PartitionId};
 use crate::knobs::Knob;
 use crate::node::{Durable, WriteBatch};
-use crate::partition::log::{Read, Room, What};
+use crate::partition::log::{Logs, Read, Room, What};
 use crate::partition::replica::io::Batch;
 use crate::wire::codec;
 
 pub use self::recovery::Progress;
 pub use self::salvage::Salvage;
+pub use self::sweep::Survey;
 
 /// Length of a segment, in bytes, unless a single batch needs more.
 const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
@@ -440,6 +442,14 @@ impl<F: Folder> Storage for SegmentStorage<F> {
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         let batches = self.read_batches(read).map_err(|error| self.failed(&error))?;
         batches.map_err(|offsets| lost(self.folder.place(), read.partition, offsets))
+    }
+
+    fn read_all(
+        &mut self,
+        _: &Logs<()>,
+        visit: &mut dyn FnMut(PartitionId, Batch) -> bool,
+    ) -> Result<(), StorageError> {
+        self.sweep(visit)
     }
 
     fn regains_room(&mut self) -> bool {

@@ -79,6 +79,9 @@ impl<S: StateMachine> Node<S> {
             NodeRequest::Tended(report) => self.handle_tended(report.as_ref().map(|report| (report, data))),
             NodeRequest::Served(to) => self.state.fetch.handle_served(&mut self.cx, *to, data),
             NodeRequest::DatabaseFailed => self.halt(Halt::DatabaseFailed { reason: text() }),
+            NodeRequest::Exported(key, result) => {
+                self.state.exports.handle_result(&mut self.cx, *key, *result, &data)
+            }
             NodeRequest::NotRun => {
                 self.cx.event(Event::QueryFailed { reason: text() });
                 self.end_frozen_query(id, None);
@@ -86,6 +89,7 @@ impl<S: StateMachine> Node<S> {
             NodeRequest::Machine
             | NodeRequest::Snapshot
             | NodeRequest::Enroll(_)
+            | NodeRequest::Export(..)
             | NodeRequest::RoomIsBack
             | NodeRequest::Executed { .. }
             | NodeRequest::Audited(_)

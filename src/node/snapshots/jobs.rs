@@ -4,7 +4,7 @@
 //! A job returns bytes, which are an input of the node. What it computes beside them only saves time: if it is missing, as in a
 //! replay, the node computes the same itself.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::{Bytes, BytesMut};
@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::effort;
 use crate::ledger::ClusterState;
 use crate::node::background::BackgroundJob;
+use crate::node::exported::Export;
 use crate::state_machine::stored::Replica;
 use crate::state_machine::{Decoded, Decoder, Frozen, RestoreError, Rules, catch_panic};
 
@@ -31,6 +32,8 @@ pub(in crate::node) struct Jobs {
     pub(in crate::node) background: VecDeque<BackgroundJob>,
     /// The database of a state on disk.
     pub(in crate::node) replica: Option<Replica>,
+    /// The data of the [exports](crate::node::export) in progress.
+    pub(in crate::node) exports: BTreeMap<u64, Arc<Mutex<Export>>>,
     /// Checksums of the snapshot in progress, and of the latest one.
     next_checksum: Arc<OnceLock<u64>>,
     checksum: Option<u64>,

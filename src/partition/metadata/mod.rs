@@ -70,6 +70,7 @@ pub use self::nodes::{NodeRecord, NodeState};
 pub use self::partition::{Partition, Reassignment, Why};
 pub use self::plans::{ActivePlan, PLAN_PART};
 pub use self::spec::{Recovery, TopicSpec};
+pub(crate) use self::survivor::Copies;
 pub use self::survivor::Holding;
 pub use self::topics::Topic;
 use crate::effort;

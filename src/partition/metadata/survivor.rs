@@ -9,11 +9,15 @@
 //! A topic keeps its replication factor, so the next plan copies its partitions to new nodes. Until then a partition
 //! may have fewer replicas than `min_in_sync`, and commits records with the replicas that it has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::{FenceReason, Metadata, NodeRecord, NodeState, Partition, Why};
-use crate::id::{BootId, LeaderEpoch, LogIndex, NodeEpoch, NodeId, PartitionEpoch, PeerName, Token};
+use crate::id::{
+    BootId, LeaderEpoch, LogIndex, NodeEpoch, NodeId, PartitionEpoch, PartitionId, PeerName, Token, TopicId,
+};
 
 /// How complete a node's copy of a partition is.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -24,6 +28,24 @@ pub enum Holding {
     Partial,
     /// The node has no replica.
     Nothing,
+}
+
+/// The partitions of a node that was restored from the backup of a whole cluster. All that are not listed are complete.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Copies {
+    pub(crate) node: NodeId,
+    /// Topics that were deleted before their records were copied.
+    pub(crate) deleted: BTreeSet<TopicId>,
+    pub(crate) partial: BTreeSet<PartitionId>,
+    pub(crate) missing: BTreeSet<PartitionId>,
+}
+
+impl Copies {
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn complete(node: NodeId) -> Copies {
+        let (deleted, partial, missing) = Default::default();
+        Copies { node, deleted, partial, missing }
+    }
 }
 
 impl Partition {
@@ -62,6 +84,26 @@ impl Partition {
 }
 
 impl Metadata {
+    /// Makes each [`holding`](Partition::holding) of a node what its copies say. [`keep_only`](Self::keep_only) must follow.
+    pub(crate) fn adopt(&mut self, copies: &Copies) {
+        let mut state = core::mem::take(self).state;
+        state.topics.retain(|topic, _| !copies.deleted.contains(topic));
+        state.names.retain(|_, topic| !copies.deleted.contains(topic));
+        for (topic, record) in &mut state.topics {
+            for (number, partition) in (0..).zip(&mut Arc::make_mut(record).partitions) {
+                let id = PartitionId { topic: *topic, number };
+                let replicas = Vec::from_iter((!copies.missing.contains(&id)).then_some(copies.node));
+                let in_sync = if copies.partial.contains(&id) { Vec::new() } else { replicas.clone() };
+                *partition = Partition {
+                    in_sync,
+                    is_recovering: partition.is_recovering,
+                    ..Partition::new(&replicas)
+                };
+            }
+        }
+        *self = Metadata::index(state);
+    }
+
     /// Removes all nodes but `survivor`, whose address is `address`. The log continues at index `at`.
     pub(crate) fn keep_only(&mut self, at: LogIndex, survivor: NodeId, address: &PeerName) {
         let mut state = core::mem::take(self).state;

@@ -45,7 +45,7 @@ impl Traffic {
 /// The connections of a client, by address.
 pub(super) struct Connections {
     pub(super) endpoint: Endpoint,
-    cluster: ClusterName,
+    pub(super) cluster: ClusterName,
     node_connections: Mutex<BTreeMap<PeerName, Slot>>,
     /// Reason of the last failed dial of each address that was not reached since.
     failures: Arc<Mutex<BTreeMap<PeerName, String>>>,

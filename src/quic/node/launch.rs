@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
+use super::memory::{MemoryBudget, index_bytes};
 use crate::driver::recorder::{self, Recorder};
 use crate::driver::{
     Clock, Disk, Driver, DriverError, Handle, Observer, Owner, SegmentStorage, StartReport, Storage,
@@ -165,6 +166,19 @@ impl NodeBuilder {
         NodeBuilder { config, bind, data_dir, credentials, limits, recorder }
     }
 
+    /// Sizes the caches and queues in `config`, `limits` and `recorder` for a budget. Call it after you have set those fields.
+    #[must_use]
+    pub fn with_memory(mut self, budget: MemoryBudget) -> NodeBuilder {
+        (self.config.limits, self.limits) =
+            (budget.limits(self.config.limits), budget.connections(self.limits));
+        self.config
+            .partitioning
+            .iter_mut()
+            .for_each(|given| given.replicas = budget.replicas(given.replicas));
+        self.recorder.iter_mut().for_each(|recorder| recorder.bytes = budget.recorder_bytes());
+        self
+    }
+
     /// Validates the configuration and the identity in the certificate, without starting anything.
     ///
     /// # Errors
@@ -212,6 +226,7 @@ impl NodeBuilder {
         let seams = listen(*bind)?;
         let salt = seams.entropy.stream("segment salt", 0).draw();
         let (storage, durable) = open_sound(&folder, &owner, salt, config.id)?;
+        let storage = storage.with_index_bytes(index_bytes(config));
         let gossip_bind =
             config.gossip.as_ref().map(|gossip| SocketAddr::new(bind.ip(), gossip.address.port()));
         let gossip = gossip_bind.map(listen).transpose()?;

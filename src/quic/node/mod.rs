@@ -2,5 +2,6 @@
 
 pub(super) mod launch;
 pub(super) mod link;
+pub(super) mod memory;
 pub(super) mod raft_node;
 pub(super) mod transport;

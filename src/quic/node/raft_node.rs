@@ -25,7 +25,7 @@ use crate::quic::join::{SharedSettings, reception};
 use crate::quic::tls::authority::development_authority;
 use crate::quic::{
     CertificateReloader, Client, ClientConfig, Credentials, CredentialsError, EndpointError, Environment,
-    Identity, LaunchError, NodeBuilder, Parts, RunningNode, resolve,
+    Identity, LaunchError, MemoryBudget, NodeBuilder, Parts, RunningNode, resolve,
 };
 use crate::raft::{Timing, TimingError};
 use crate::state_machine::StateMachine;
@@ -308,6 +308,35 @@ impl RaftNode {
     where
         S: StateMachine + Send + 'static,
     {
+        RaftNode::from_config(config, None, state_machine).await
+    }
+
+    /// Starts a node like [`with_state_machine`](Self::with_state_machine), with caches and queues that are sized for a budget.
+    ///
+    /// The other constructors size them as a budget of 1 GiB does.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`new`](Self::new).
+    pub async fn with_memory<S>(
+        config: RaftConfig,
+        state_machine: S,
+        budget: MemoryBudget,
+    ) -> Result<RaftNode, RaftNodeError>
+    where
+        S: StateMachine + Send + 'static,
+    {
+        RaftNode::from_config(config, Some(budget), state_machine).await
+    }
+
+    async fn from_config<S>(
+        config: RaftConfig,
+        budget: Option<MemoryBudget>,
+        state_machine: S,
+    ) -> Result<RaftNode, RaftNodeError>
+    where
+        S: StateMachine + Send + 'static,
+    {
         let (node, credentials) = plan(&config)?;
         let (data_dir, temporary) = data_folder(&config)?;
         // The DNS lookup and the log replay can each block for seconds, so neither runs on a worker thread.
@@ -316,6 +345,7 @@ impl RaftNode {
             spawn_blocking(move || resolve(&address)).await.map_err(|_| RaftNodeError::Cancelled)??;
         let builder =
             NodeBuilder { recorder: config.recorder, ..NodeBuilder::new(node, bind, data_dir, credentials) };
+        let builder = budget.into_iter().fold(builder, NodeBuilder::with_memory);
         RaftNode::launch(builder, temporary, None, state_machine, ()).await
     }
 

@@ -10,8 +10,8 @@ use quinn::{Connection, VarInt};
 use crate::quic::connection::endpoint::{CALLER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 use crate::quic::connection::quota::Reservation;
 
-/// Size of the quota in bytes.
-pub(super) const WIDE_WINDOWS_BYTES: usize = 64 * 1024 * 1024;
+/// Size of the memory for requests and responses, divided by that of the quota.
+pub(super) const WIDE_WINDOWS_DIVISOR: usize = 4;
 /// Bytes of a window for each millisecond of the round trip. They fill a link of 300 Mbit/s.
 const BYTES_PER_MILLISECOND: u128 = 40_000;
 

@@ -37,7 +37,7 @@ pub struct ConnectionLimits {
     /// It must be at least 33 MiB, which fits two responses of the maximum size. At the limit, a large request waits,
     /// and a small one is rejected as busy. A response that does not fit is dropped: the client gets `Busy` for a read,
     /// and `Unknown` for a write. In addition, each connection may have 1 MiB in flight in each direction, and distant
-    /// clients that move records share another 64 MiB.
+    /// clients that move records share another quarter of this limit.
     pub callers_bytes_max: usize,
     /// The timeout for receiving each 64 KiB of a frame, and for a caller to read each 64 KiB of a response. Defaults to 30 s.
     ///

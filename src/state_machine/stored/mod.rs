@@ -29,7 +29,6 @@
 //! | `replica` | The operations that a node runs in jobs |
 //! | `archive` | Export and import for backups |
 
-#[cfg(feature = "driver-core")]
 mod archive;
 mod database;
 mod engine;
@@ -43,6 +42,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
+pub(crate) use self::archive::Archive;
 pub use self::database::{Database, DatabaseResult, JournalChange, View};
 use self::engine::{Engine, attempt};
 pub use self::journal::StateGap;

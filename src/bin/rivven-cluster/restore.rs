@@ -1,0 +1,121 @@
+//! `restore`: makes a node, or only its data directory, from a backup.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use rivven_cluster::config::{NodeFile, NodeFolder, OfflineError, RestoreOptions};
+use rivven_cluster::driver::SystemFolder;
+use rivven_cluster::driver::backup::{Backup, BackupError, check_vacant};
+use rivven_cluster::id::PeerName;
+
+use crate::recover::{NEXT, explain, is_confirmed};
+use crate::{Failure, file, join, values};
+
+/// Restore a backup as a new single-voter cluster.
+///
+/// In an empty directory or one that `init` has just created, this sets up the whole node: its configuration file, its certificates
+/// and its data. With the file of a manually configured node, it restores only the data.
+///
+/// The node becomes the only voter. The other members in the backup must never run again. The command shows what may be lost, and
+/// asks for confirmation.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Configuration file of the node. Its data directory must be empty or absent; a mount point or symlink works.
+    #[arg(long, value_name = "FILE", default_value = file::DEFAULT)]
+    config: PathBuf,
+    /// Directory for the node's configuration file, certificates and data [default: that of --config].
+    #[arg(long, value_name = "DIR", conflicts_with = "config", value_parser = values::created())]
+    folder: Option<PathBuf>,
+    /// File written by `backup`. `-` is standard input, and needs --yes.
+    #[arg(long, value_name = "FILE", requires_if("-", "yes"))]
+    from: PathBuf,
+    /// Directory with the cluster's ca.pem and ca.key [default: `authority` next to the configuration file].
+    #[arg(long, value_name = "DIR")]
+    authority: Option<PathBuf>,
+    /// Address at which other hosts reach this node [default: that of the configuration file, or else of the backup].
+    #[arg(long, value_parser = join::reachable)]
+    address: Option<PeerName>,
+    /// Serve metrics, /health and /ready at this IP address and port.
+    #[arg(long, value_name = "ADDRESS")]
+    metrics: Option<SocketAddr>,
+    /// Accept the loss of writes made after the backup, and split brain if other members still run.
+    #[arg(long, required = true)]
+    r#unsafe: bool,
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Condition for restoring a backup of a cluster that had other members.
+const ONLY_IF_ALL_ARE_LOST: &str =
+    "Restore a backup only if all nodes are lost. If one survives, run `recover` on it instead.";
+
+pub fn restore(options: &Options) -> Result<(), Failure> {
+    let config =
+        options.folder.as_ref().map_or_else(|| options.config.clone(), |folder| folder.join("node.yaml"));
+    let at = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", options.from.display()));
+    let backup = Backup::read(BufReader::new(options.input().map_err(|error| at(&error))?))
+        .map_err(|error| at(&error))?;
+    backup.check_database()?;
+    let owner = backup.owner().clone();
+    let existing = config.exists().then(|| NodeFile::read(&config)).transpose()?;
+    let configured = existing.as_ref().filter(|_| !options.sets_node_up());
+    match configured {
+        Some(file) => file.check_backup(&backup).map_err(|error| at(&error))?,
+        None if config.ends_with("node.yaml") => {}
+        None => {
+            let advice = "to set up a whole node, name its directory with --folder; to restore only the data, name the node's \
+                          existing file with --config, and omit --authority, --address and --metrics";
+            return Err(Failure(format!("{}: {advice}", config.display())));
+        }
+    }
+    if let Some(data_dir) = existing.as_ref().map(|file| &file.runnable.data_dir).filter(|path| path.exists())
+    {
+        check_vacant(&SystemFolder::look(data_dir)?)?;
+    }
+    explain(&owner, &backup.survivor()?, ONLY_IF_ALL_ARE_LOST)?;
+    if !options.yes && !is_confirmed("cluster", owner.cluster.as_str())? {
+        return Err(Failure("nothing was changed".to_owned()));
+    }
+    let restored = match configured {
+        Some(file) => file.restore_backup(backup),
+        None => NodeFolder::open(config.parent().unwrap_or(&config))?.restore(backup, &options.of_folder()),
+    };
+    let contents = restored.map_err(|error| {
+        let is_of_file = matches!(error, OfflineError::Backup(BackupError::Damaged(_) | BackupError::Io(_)));
+        if is_of_file { at(&error) } else { error.into() }
+    })?;
+    println!("node {} is restored up to index {}, as the only voter. {NEXT}", owner.node, contents.last);
+    if configured.is_none() {
+        let address = NodeFile::read(&config)?.runnable.advertise_address;
+        println!(
+            "Its file is {}, and its address {address}. `token create` lets other hosts join it.",
+            config.display()
+        );
+    }
+    Ok(())
+}
+
+impl Options {
+    fn input(&self) -> io::Result<Box<dyn Read>> {
+        Ok(if self.from == Path::new("-") {
+            Box::new(io::stdin())
+        } else {
+            Box::new(File::open(&self.from)?)
+        })
+    }
+
+    /// Returns whether an option asks for more than an existing configuration file provides.
+    fn sets_node_up(&self) -> bool {
+        self.authority.is_some() || self.address.is_some() || self.metrics.is_some()
+    }
+
+    fn of_folder(&self) -> RestoreOptions {
+        let mut options = RestoreOptions::default();
+        (options.authority, options.address) = (self.authority.clone(), self.address.clone());
+        options.node.metrics_address = self.metrics;
+        options
+    }
+}

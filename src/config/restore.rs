@@ -1,0 +1,194 @@
+//! Restores a backup into the directory of a node, together with its configuration file and certificates.
+//!
+//! In an empty directory, the configuration file appears last, so a process that waits for it starts on complete data. Until then
+//! it has another name, which tells a repeated restore that no node has used the data.
+#![expect(clippy::disallowed_methods, reason = "this writes the files of a node")]
+
+use std::fs;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile};
+use super::folder::{FILE, FolderError, NodeFolder, sync};
+use super::offline::OfflineError;
+use super::template::{self, NodeOptions};
+use super::{Settings, TlsPaths, decode};
+use crate::driver::backup::{Backup, BackupError, Contents, abandon_restore, check_vacant};
+use crate::driver::{Owner, SegmentStorage, SystemFolder};
+use crate::id::PeerName;
+use crate::node::Caller;
+use crate::quic::{Authority, CredentialFiles, Identity, SharedSettings, system_entropy};
+
+/// Name of the configuration file while the data is being restored.
+const STAGED: &str = "node.yaml.restoring";
+
+/// Options for [`NodeFolder::restore`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// Directory with the `ca.pem` and `ca.key` of the cluster. The default is `authority` in the node's directory.
+    pub authority: Option<PathBuf>,
+    /// Address at which other hosts reach the node. The default is that of an existing configuration file, or else of the backup.
+    pub address: Option<PeerName>,
+    /// Settings for a new configuration file.
+    pub node: NodeOptions,
+}
+
+impl NodeFolder {
+    /// Sets up the node of a backup in this directory, as the only voter of its cluster. The other members must never run again.
+    ///
+    /// The directory may be empty, fresh from [`found`](Self::found), or without its data. It receives a copy of the CA, and
+    /// certificates for the node, an operator and a client. An existing configuration file keeps its other settings, and files that
+    /// are replaced are kept in a directory `earlier-N`. For a state on disk, call [`Backup::with_database`]
+    /// first.
+    ///
+    /// # Errors
+    ///
+    /// [`OfflineError`] if the directory has data, if the CA is missing or of another cluster, or if the backup is damaged. The
+    /// call can then be repeated.
+    pub fn restore(
+        &self,
+        backup: Backup<impl Read>,
+        options: &RestoreOptions,
+    ) -> Result<Contents, OfflineError> {
+        let _lock = self.lock()?;
+        backup.check_database()?;
+        let owner = backup.owner().clone();
+        let authority = self.authority_for(&owner, options)?;
+        let earlier = self.file().exists().then(|| NodeFile::read(&self.file())).transpose()?;
+        let text = self.restored_text(&backup, earlier.as_ref(), options)?;
+        let data_dir = Settings::parse(&text, self.path()).ok().and_then(|settings| settings.data_dir);
+        let data = SystemFolder::claim(&data_dir.unwrap_or_else(|| self.path().join("data")))?;
+        if earlier.is_none() && self.path().join(STAGED).exists() {
+            abandon_restore(&data)?;
+        }
+        check_vacant(&data)?;
+        self.write_credentials(&owner, &authority, &text)?;
+        let prepare = || {
+            remove_if_present(&self.path().join(FIRST_TOKEN))?;
+            self.write(if earlier.is_some() { FILE } else { STAGED }, &text)
+        };
+        prepare().map_err(|error| self.failed(error))?;
+        let salt = system_entropy().map_err(BackupError::from)?.stream("segment salt", 0).draw();
+        let contents = backup.restore_to(&data, |data| SegmentStorage::open(data, &owner, salt))?;
+        drop(data);
+        let finish = || {
+            if self.path().join("data").is_dir() {
+                self.write(&format!("data/{MARK}"), "")?;
+            }
+            self.write(FILE, &text)?;
+            remove_if_present(&self.path().join(STAGED))
+        };
+        finish().map_err(|error| self.failed(error))?;
+        Ok(contents)
+    }
+
+    /// Returns the directory of the CA, after checking that it can belong to the backup.
+    fn authority_for(&self, owner: &Owner, options: &RestoreOptions) -> Result<PathBuf, FolderError> {
+        let path = options.authority.clone().unwrap_or_else(|| self.path().join(AUTHORITY));
+        if !Authority::exists(&path) {
+            let advice = "has no ca.pem and ca.key: pass the directory of the cluster's CA (`--authority`), or run `init` \
+                          first to create a new CA";
+            return Err(FolderError::Occupied(path, advice.to_owned()));
+        }
+        match Authority::read(&path)?.name().filter(|name| name != owner.cluster.as_str()) {
+            Some(name) => {
+                let reason =
+                    format!("is the CA of cluster {name}, but the backup is of cluster {}", owner.cluster);
+                Err(FolderError::Occupied(path, reason))
+            }
+            None => Ok(path),
+        }
+    }
+
+    /// Returns the configuration file of the restored node.
+    fn restored_text(
+        &self,
+        backup: &Backup<impl Read>,
+        earlier: Option<&NodeFile>,
+        options: &RestoreOptions,
+    ) -> Result<String, FolderError> {
+        let configured = earlier.map(|file| file.runnable.advertise_address.clone());
+        let address = options.address.clone().or(configured).or_else(|| backup.address());
+        let address =
+            address.ok_or_else(|| self.occupied("needs an address for the node (`--address`)".to_owned()))?;
+        template::check_address(&address).map_err(FolderError::Invalid)?;
+        let node = backup.owner().node;
+        let mut changes = template::placement(self.rack.as_deref(), false);
+        let text = if let Some(NodeFile { settings, .. }) = earlier {
+            let [ca, cert, key] = ["ca.pem", "node.pem", "node.key"].map(|name| self.path().join(name));
+            changes.extend(template::identity(
+                settings,
+                &TlsPaths { ca, cert, key },
+                (node, &address),
+                &[],
+                &options.node,
+            ));
+            changes.extend((!settings.votes).then(|| template::setting(Some("raft"), "learner", &false)));
+            decode(&fs::read(self.file()).map_err(|error| self.failed(error))?).unwrap_or_default()
+        } else {
+            let shared =
+                SharedSettings { gossips: true, partitioning: Some(Vec::new()), ..SharedSettings::default() };
+            template::write(node, &address, &[], &shared, &options.node)
+        };
+        let changed = template::change(&text, &changes);
+        changed.or_else(|| template::change(&template::spelled_out(&text)?, &changes)).ok_or_else(|| {
+            FolderError::Invalid(
+                "these options give no valid configuration: check the ports and the rack".to_owned(),
+            )
+        })
+    }
+
+    /// Copies the CA and issues the certificates, unless the directory has them already. Keeps each file that is replaced,
+    /// including a configuration file that differs from `text`.
+    fn write_credentials(&self, owner: &Owner, from: &Path, text: &str) -> Result<(), FolderError> {
+        let (authority, failed) = (Authority::read(from)?, |error| self.failed(error));
+        let [certificate, key] = ["ca.pem", "ca.key"].map(|name| fs::read(from.join(name)));
+        let (certificate, key) = (certificate.map_err(failed)?, key.map_err(failed)?);
+        let earlier = (1..u32::MAX)
+            .map(|number| self.path().join(format!("earlier-{number}")))
+            .find(|path| !path.exists());
+        let earlier = earlier.unwrap_or_default();
+        let keep = |name: &str| {
+            let (from, to) = (self.path().join(name), earlier.join(name));
+            if from.exists() {
+                fs::create_dir_all(to.parent().unwrap_or(&earlier))?;
+                fs::copy(from, &to)?;
+                sync(&to)?;
+            }
+            Ok(())
+        };
+        if fs::read(self.file()).is_ok_and(|found| found != text.as_bytes()) {
+            keep(FILE).map_err(failed)?;
+        }
+        fs::create_dir_all(self.path().join(AUTHORITY)).map_err(failed)?;
+        let files =
+            [("authority/ca.key", &key), ("authority/ca.pem", &certificate), ("ca.pem", &certificate)];
+        for (name, content) in files {
+            if fs::read(self.path().join(name)).ok().as_ref() != Some(content) {
+                keep(name).and_then(|()| self.write(name, content)).map_err(failed)?;
+            }
+        }
+        for (name, caller) in
+            [("node", Caller::Node(owner.node)), ("operator", Caller::Operator), ("client", Caller::Client)]
+        {
+            let (identity, names) = (
+                Identity { caller, cluster: owner.cluster.clone() },
+                [".pem", ".key"].map(|end| name.to_owned() + end),
+            );
+            let [certificate, key] = names.clone().map(|name| self.path().join(name));
+            let found = CredentialFiles { authority: self.path().join("ca.pem"), certificate, key }.read();
+            if !found.is_ok_and(|found| *found.identity() == identity && found.verify().is_ok()) {
+                names.iter().try_for_each(|name| keep(name)).map_err(failed)?;
+                let written = <[PathBuf; 2]>::from(authority.issue_files(&identity, self.path(), name)?);
+                written.iter().try_for_each(|path| sync(path)).map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    fs::remove_file(path)
+        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}

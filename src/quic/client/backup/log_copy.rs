@@ -1,0 +1,204 @@
+//! Copies the log of one partition, up to the end that its leader has when the copy begins.
+//!
+//! That end covers records that only the leader has acknowledged, so the copy waits until they are committed. Each request names
+//! the leader epoch. In a new epoch, the copy continues only if its last batch is still in the log, which an unclean election can
+//! change. It also starts over if retention overtakes it, because a log cannot have a gap.
+
+use core::ops::Range;
+use core::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use crate::id::{LeaderEpoch, Offset, PartitionId, PeerName};
+use crate::node::{Reply, Request};
+use crate::partition::log::What;
+use crate::partition::records::{self, RecordsError};
+use crate::partition::replica::io::Batch;
+use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
+use crate::quic::Client;
+use crate::time::WallSeconds;
+
+/// Time for which a read waits for records to be committed.
+const COMMIT_WAIT: Duration = Duration::from_millis(200);
+/// Maximum distance between two probes for the end of damaged records.
+const PROBE_DISTANCE_MAX: u64 = 256;
+
+/// The replicas of a partition in one leader epoch.
+pub(super) struct Replicas {
+    pub(super) client: Client,
+    pub(super) partition: PartitionId,
+    pub(super) epoch: LeaderEpoch,
+    pub(super) leader: PeerName,
+    pub(super) followers: Vec<PeerName>,
+    /// Size of a read in bytes.
+    pub(super) bytes: u32,
+}
+
+/// The result of a read.
+enum Found {
+    /// At least one batch.
+    Batches(Vec<Batch>),
+    OutOfRange,
+    /// No replica that has answered can read the batch.
+    Damaged,
+}
+
+/// The progress of a copy.
+pub(super) struct LogCopy {
+    pub(super) partition: PartitionId,
+    /// Offsets that are still to be copied, once the leader was asked.
+    left: Option<Range<Offset>>,
+    /// The leader epoch in which the copy is known to match the log.
+    matches_in: Option<LeaderEpoch>,
+    /// Leader epoch of the last batch.
+    last: Option<LeaderEpoch>,
+    /// Time of the last batch.
+    pub(super) time: WallSeconds,
+    pub(super) steps: u64,
+    /// Offsets of damaged records. Batches without records stand for them.
+    pub(super) lost: Vec<Range<Offset>>,
+    pub(super) failing_since: Option<Instant>,
+}
+
+impl LogCopy {
+    pub(super) fn new(partition: PartitionId) -> LogCopy {
+        let (left, matches_in, last, time, steps, lost, failing_since) = Default::default();
+        LogCopy { partition, left, matches_in, last, time, steps, lost, failing_since }
+    }
+
+    /// Returns the first offset that is not copied, unless the copy has not begun.
+    pub(super) fn next(&self) -> Option<Offset> {
+        self.left.as_ref().map(|left| left.start)
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.left.as_ref().is_some_and(Range::is_empty)
+    }
+
+    /// Makes progress, and returns the changes of the copy. After an error, the copy is unchanged.
+    pub(super) async fn step(&mut self, replicas: &Replicas) -> Result<Vec<What>, String> {
+        self.steps += 1;
+        let Some(left) = self.left.clone().filter(|_| self.matches_in == Some(replicas.epoch)) else {
+            return self.align(replicas).await;
+        };
+        let mut batches = match replicas.read(left.start, replicas.bytes).await? {
+            Found::Batches(batches) => batches,
+            Found::Damaged => vec![self.skip_damage(replicas, left.clone()).await?],
+            Found::OutOfRange => {
+                self.matches_in = None;
+                return Err("the leader does not have the records".to_owned());
+            }
+        };
+        batches.retain(|batch| batch.first < left.end);
+        let (Some(first), Some(last)) = (batches.first().map(|batch| batch.first), batches.last()) else {
+            return Err("the leader has sent other records".to_owned());
+        };
+        let end = last.end();
+        (self.left, self.last, self.time) = (Some(end..left.end), Some(last.epoch), self.time.max(last.time));
+        // The first batch of a log may be partly trimmed.
+        let is_trimmed = first < left.start;
+        let appends = batches.into_iter().map(What::Append);
+        let extent = is_trimmed.then_some(What::Trim(left.start)).into_iter().chain([What::Committed(end)]);
+        Ok(is_trimmed.then_some(What::Restart(first)).into_iter().chain(appends).chain(extent).collect())
+    }
+
+    /// Finds the end of the copy, and starts it over unless the leader's log continues it.
+    async fn align(&mut self, replicas: &Replicas) -> Result<Vec<What>, String> {
+        let log = replicas.offsets().await?;
+        let until = self.left.as_ref().map_or(log.end, |left| left.end.min(log.end));
+        let mut next =
+            self.next().filter(|next| log.start < *next && *next <= log.end && self.last.is_some());
+        if let Some(end) = next {
+            let is_last = |batch: &Batch| (batch.end(), Some(batch.epoch)) == (end, self.last);
+            let found = replicas.read(Offset::new(end.value() - 1), 1).await?;
+            next = next
+                .filter(|_| matches!(found, Found::Batches(batches) if batches.first().is_some_and(is_last)));
+        }
+        (self.left, self.matches_in) = (Some(next.unwrap_or(log.start)..until), Some(replicas.epoch));
+        if next.is_some() {
+            return Ok(Vec::new());
+        }
+        (self.last, self.lost) = (None, Vec::new());
+        Ok(vec![What::Restart(log.start)])
+    }
+
+    /// Searches for the end of the damaged records at the start of `left`. Returns the batch that stands for them.
+    async fn skip_damage(&mut self, replicas: &Replicas, left: Range<Offset>) -> Result<Batch, String> {
+        let (mut damaged, mut end, mut distance) =
+            (left.start, left.end.min(left.start.plus(u32::MAX.into())), 1);
+        let mut epoch = replicas.epoch;
+        while damaged.next() < end {
+            let probe = damaged.plus(distance.min((end.value() - damaged.value()) / 2));
+            match replicas.read(probe, 1).await? {
+                Found::Damaged => (damaged, distance) = (probe, PROBE_DISTANCE_MAX.min(2 * distance)),
+                Found::Batches(batches) => {
+                    (end, epoch) = (probe, batches.first().map_or(epoch, |batch| batch.epoch))
+                }
+                Found::OutOfRange => return Err("the leader does not have the records".to_owned()),
+            }
+        }
+        self.lost.push(left.start..end);
+        let count = u32::try_from(end.value() - left.start.value()).unwrap_or(u32::MAX);
+        let (epoch, time) = (self.last.unwrap_or(epoch), WallSeconds::UNKNOWN);
+        Ok(Batch { first: left.start, epoch, count, stamp: None, time, records: Bytes::new() })
+    }
+}
+
+impl Replicas {
+    /// Returns the offsets of the leader's log, including records that are not committed yet.
+    async fn offsets(&self) -> Result<Range<Offset>, String> {
+        match self.ask(&self.leader, PartitionRequest::Offsets).await? {
+            Ok(Answer::Offsets { start, end, .. }) => Ok(start..end),
+            Ok(Answer::Produced { .. } | Answer::Consumed { .. }) => Err(self.unexpected()),
+            Err(error) => Err(format!("{}: {error}", self.leader)),
+        }
+    }
+
+    /// Reads from the leader, or from a follower if the leader's copy is damaged.
+    async fn read(&self, from: Offset, bytes: u32) -> Result<Found, String> {
+        let found = self.read_at(&self.leader, from, bytes).await?;
+        for follower in self.followers.iter().filter(|_| matches!(found, Found::Damaged)) {
+            if let sound @ Found::Batches(_) = self.read_at(follower, from, bytes).await? {
+                return Ok(sound);
+            }
+        }
+        Ok(found)
+    }
+
+    async fn read_at(&self, address: &PeerName, from: Offset, bytes: u32) -> Result<Found, String> {
+        let consume = Consume { from, bytes, wait: COMMIT_WAIT, from_anybody: *address != self.leader };
+        match self.ask(address, PartitionRequest::Consume(consume)).await? {
+            Ok(Answer::Consumed { batches, .. }) if batches.is_empty() => {
+                Err("they are not committed, because too few replicas are in sync".to_owned())
+            }
+            Ok(Answer::Consumed { mut batches, .. }) => {
+                batches
+                    .truncate(batches.iter().take_while(|batch| records::is_sound(&batch.records)).count());
+                Ok(if batches.is_empty() { Found::Damaged } else { Found::Batches(batches) })
+            }
+            Ok(Answer::Produced { .. } | Answer::Offsets { .. }) => Err(self.unexpected()),
+            Err(PartitionRequestError::Malformed(RecordsError::Checksum)) => Ok(Found::Damaged),
+            Err(PartitionRequestError::OutOfRange { .. }) => Ok(Found::OutOfRange),
+            Err(error) => Err(format!("{address}: {error}")),
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
+    async fn ask(
+        &self,
+        address: &PeerName,
+        ask: PartitionRequest,
+    ) -> Result<Result<Answer, PartitionRequestError>, String> {
+        let request = Request::Ask { partition: self.partition, epoch: Some(self.epoch), ask };
+        match self.client.request(address, request).await.map_err(|error| error.to_string())? {
+            Reply::Told(answer) => Ok(answer),
+            Reply::Rejected(rejection) => Err(format!("{address}: {rejection}")),
+            _ => Err(self.unexpected()),
+        }
+    }
+
+    fn unexpected(&self) -> String {
+        format!("{} has sent an unexpected answer", self.leader)
+    }
+}

@@ -1,0 +1,167 @@
+//! Copies the records of all partitions, a few reads at a time.
+//!
+//! A node stores the batches of all its partitions in the order in which they were written. So the partition whose copy is
+//! furthest behind in time is read next, and each node passes through its segments once.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use super::log_copy::{LogCopy, Replicas};
+use super::{OnlineBackupError, Output};
+use crate::driver::backup::{BackupError, Gap, OnGap};
+use crate::id::{LogIndex, PartitionId, TopicId};
+use crate::partition::log::{Change, What};
+use crate::partition::metadata::Metadata;
+use crate::quic::Client;
+use crate::time::WallSeconds;
+
+/// Maximum number of reads in flight.
+const READS_MAX: usize = 8;
+/// Bytes that one read of every partition may span. A node must cache the positions of their batches.
+const ROUND_BYTES: u32 = 8 * 1024 * 1024;
+/// Minimum and maximum size of a read, in bytes.
+const READ_BYTES: (u32, u32) = (32 * 1024, 1024 * 1024);
+/// Minimum time between two fetches of the metadata.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What a backup has of the partitions.
+pub(super) struct Copied {
+    /// Topics that were not deleted before their records were copied.
+    pub(super) topics: BTreeSet<TopicId>,
+    pub(super) partitions: usize,
+    pub(super) gaps: Vec<Gap>,
+}
+
+struct Copying<'a> {
+    client: &'a Client,
+    on_gap: OnGap,
+    metadata: Metadata,
+    read_bytes: u32,
+    /// Copies that can continue, by the time of their last batch and their number of reads.
+    ready: BTreeMap<(WallSeconds, u64, PartitionId), LogCopy>,
+    running: JoinSet<(LogCopy, Result<Vec<What>, String>)>,
+    /// Copies that wait for newer metadata.
+    stalled: Vec<LogCopy>,
+    deleted: BTreeSet<TopicId>,
+    gaps: Vec<Gap>,
+}
+
+/// Copies the topics that a log with this last index can have created.
+pub(super) async fn copy(
+    client: &Client,
+    last: LogIndex,
+    on_gap: OnGap,
+    output: &mut Output,
+) -> Result<Copied, OnlineBackupError> {
+    let (_, metadata) = client.metadata().await?;
+    let is_in_state = |topic: &TopicId| topic.value() <= last.value();
+    let mut topics: BTreeSet<TopicId> = metadata.topics().map(|(id, _)| id).filter(is_in_state).collect();
+    let all: Vec<PartitionId> =
+        metadata.all_partitions().map(|(id, _)| id).filter(|id| is_in_state(&id.topic)).collect();
+    let read_bytes =
+        (ROUND_BYTES / u32::try_from(all.len().max(1)).unwrap_or(u32::MAX)).clamp(READ_BYTES.0, READ_BYTES.1);
+    let (ready, running, stalled, deleted, gaps) = Default::default();
+    let mut copying =
+        Copying { client, on_gap, metadata, read_bytes, ready, running, stalled, deleted, gaps };
+    all.iter().for_each(|partition| copying.queue(LogCopy::new(*partition)));
+    copying.run(output).await?;
+    let Copying { deleted, mut gaps, .. } = copying;
+    topics.retain(|topic| !deleted.contains(topic));
+    gaps.retain(|gap| topics.contains(&gap.partition.topic));
+    let (kept, removed): (Vec<PartitionId>, Vec<PartitionId>) =
+        all.into_iter().partition(|id| topics.contains(&id.topic));
+    removed
+        .into_iter()
+        .try_for_each(|partition| output.writer.change(Change { partition, what: What::Remove }))?;
+    let partitions = kept.len() - gaps.iter().filter(|gap| gap.first.is_none()).count();
+    Ok(Copied { topics, partitions, gaps })
+}
+
+impl Copying<'_> {
+    async fn run(&mut self, output: &mut Output) -> Result<(), OnlineBackupError> {
+        let mut refreshes_at = Instant::now();
+        loop {
+            while self.running.len() < READS_MAX
+                && let Some((_, copy)) = self.ready.pop_first()
+            {
+                self.begin_step(copy)?;
+            }
+            if !self.stalled.is_empty() && (self.running.is_empty() || refreshes_at <= Instant::now()) {
+                sleep_until(refreshes_at).await;
+                self.metadata = self.client.metadata().await?.1;
+                refreshes_at = Instant::now() + REFRESH_INTERVAL;
+                core::mem::take(&mut self.stalled).into_iter().for_each(|copy| self.queue(copy));
+                continue;
+            }
+            let Some(ended) = self.running.join_next().await else { return Ok(()) };
+            match ended.map_err(std::io::Error::other)? {
+                (copy, Ok(changes)) => {
+                    let partition = copy.partition;
+                    self.continue_with(copy)?;
+                    changes
+                        .into_iter()
+                        .try_for_each(|what| output.writer.change(Change { partition, what }))?;
+                    output.flush().await?;
+                }
+                (copy, Err(reason)) => self.stall(copy, reason)?,
+            }
+        }
+    }
+
+    fn queue(&mut self, copy: LogCopy) {
+        self.ready.insert((copy.time, copy.steps, copy.partition), copy);
+    }
+
+    fn begin_step(&mut self, mut copy: LogCopy) -> Result<(), BackupError> {
+        let Some(partition) = self.metadata.partition(copy.partition) else {
+            self.deleted.insert(copy.partition.topic);
+            return Ok(());
+        };
+        let address = |node: &_| Some(self.metadata.node(*node)?.address.clone());
+        let Some(leader) = partition.leader.as_ref().and_then(address) else {
+            return self.stall(copy, "the partition has no leader".to_owned());
+        };
+        let followers = partition
+            .in_sync
+            .iter()
+            .filter(|node| Some(**node) != partition.leader)
+            .filter_map(address)
+            .collect();
+        let (client, epoch, bytes) = (self.client.clone(), partition.leader_epoch, self.read_bytes);
+        let replicas = Replicas { client, partition: copy.partition, epoch, leader, followers, bytes };
+        self.running.spawn(async move {
+            let changes = copy.step(&replicas).await;
+            (copy, changes)
+        });
+        Ok(())
+    }
+
+    fn continue_with(&mut self, mut copy: LogCopy) -> Result<(), BackupError> {
+        copy.failing_since = None;
+        if copy.is_complete() || (self.on_gap == OnGap::Fail && !copy.lost.is_empty()) {
+            return self.note_damage(copy);
+        }
+        self.queue(copy);
+        Ok(())
+    }
+
+    /// Retries a copy with newer metadata, or gives it up after the client's timeout.
+    fn stall(&mut self, mut copy: LogCopy, reason: String) -> Result<(), BackupError> {
+        if copy.failing_since.get_or_insert_with(Instant::now).elapsed() < self.client.patience() {
+            self.stalled.push(copy);
+            return Ok(());
+        }
+        let gap = Gap::to_end(&self.metadata, copy.partition, copy.next(), reason);
+        self.note_damage(copy)?;
+        self.on_gap.note(&mut self.gaps, gap)
+    }
+
+    fn note_damage(&mut self, copy: LogCopy) -> Result<(), BackupError> {
+        let mut damaged =
+            copy.lost.into_iter().map(|offsets| Gap::damaged(&self.metadata, copy.partition, offsets));
+        damaged.try_for_each(|gap| self.on_gap.note(&mut self.gaps, gap))
+    }
+}

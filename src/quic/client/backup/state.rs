@@ -1,0 +1,180 @@
+//! Reads the replicated state from the [export](crate::node::exported) of one node.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use super::{OnlineBackupError, Output};
+use crate::client::{Call, ClientError, Failure, Next};
+use crate::driver::Owner;
+use crate::driver::backup::format::{Head, Piece};
+use crate::id::{LogIndex, PeerName};
+use crate::node::exported::{ExportRequest, ExportResult, Source, StatePart};
+use crate::node::extension::{self, NodeRequest};
+use crate::node::{Health, Rejection, Reply, Request};
+use crate::quic::Client;
+use crate::raft::{HardState, Snapshot};
+use crate::wire::codec;
+
+/// Timeout of a short request, after which another node is tried.
+const ATTEMPT: Duration = Duration::from_secs(5);
+/// Time for which a read is retried. A node that restarts has lost the export anyway.
+const RETRIES_FOR: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// An export that a node has begun.
+pub(super) struct Export<'a> {
+    client: &'a Client,
+    address: PeerName,
+    key: u64,
+    pub(super) source: Source,
+}
+
+impl Export<'_> {
+    /// Begins an export on any node that supports it and has the entry at `includes`.
+    pub(super) async fn begin(client: &Client, includes: LogIndex) -> Result<Export<'_>, OnlineBackupError> {
+        let key = client.stream("export").draw();
+        let request = Request::from(NodeRequest::Export(key, ExportRequest::Begin { includes }));
+        let (mut call, mut outdated) = (Call::new(&request, client.now() + client.patience()), None);
+        let error = loop {
+            let begun = call.begin(client.now(), &mut client.shared.nodes());
+            let address = match begun {
+                Ok(address) => address,
+                Err(error) => break error,
+            };
+            let outcome = ask_if_supported(client, &address, request.clone()).await.unwrap_or_else(|| {
+                outdated = Some(address.clone());
+                Err(Failure::Refused("it does not support backups".to_owned()))
+            });
+            let next = call.answered(client.now(), &address, outcome, &mut client.shared.nodes());
+            match next {
+                Next::Done(Ok(reply)) => {
+                    let source = match result_in(&reply) {
+                        Some((ExportResult::Opened, data)) => {
+                            codec::decode(&data).map_err(|error| error.to_string())
+                        }
+                        other => Err(reason_of(other)),
+                    };
+                    return match source {
+                        Ok(source) => Ok(Export { client, address, key, source }),
+                        Err(reason) => Err(OnlineBackupError::Interrupted { address, reason }),
+                    };
+                }
+                Next::Done(Err(error)) => break error,
+                Next::AtOnce | Next::Pause => sleep(PAUSE).await,
+            }
+        };
+        let advice = "does not support backups over the network; upgrade it, or stop it and back up its data directory";
+        let outdated = outdated.filter(|_| matches!(error, ClientError::Unavailable(_)));
+        Err(outdated.map_or(error, |address| ClientError::NotUpgraded(format!("{address} {advice}"))).into())
+    }
+
+    /// Copies the snapshot, the entries and the database.
+    pub(super) async fn copy(&self, owner: &Owner, output: &mut Output) -> Result<(), OnlineBackupError> {
+        let Source { standing, snapshot: at, membership, term, last, .. } = self.source.clone();
+        let (snapshot, hard_state) =
+            (Snapshot { at, membership, state: Bytes::new() }, HardState { term, vote: None, commit: last });
+        let head = Head { owner: owner.clone(), snapshot, entries: Vec::new(), hard_state, standing };
+        let (mut head, mut number) = (Some(Piece::Head(Box::new(head))), 0);
+        output.writer.put(&Piece::OfCluster)?;
+        let interrupted = |reason| OnlineBackupError::Interrupted { address: self.address.clone(), reason };
+        while let Some(part) = self.read_part(&mut number).await.map_err(interrupted)? {
+            let piece = match part {
+                StatePart::Snapshot(bytes) => Piece::Snapshot(bytes),
+                StatePart::Entries(entries) => Piece::Entries(entries),
+                StatePart::Database(bytes) => {
+                    head.take().iter().try_for_each(|head| output.writer.put(head))?;
+                    Piece::Database(bytes)
+                }
+            };
+            output.writer.put(&piece)?;
+            output.flush().await?;
+        }
+        Ok(head.iter().try_for_each(|head| output.writer.put(head))?)
+    }
+
+    /// Lets the node release the export. If this request is lost, the node does so after a timeout.
+    pub(super) async fn end(self) {
+        let request = NodeRequest::Export(self.key, ExportRequest::End).into();
+        let _ = self
+            .client
+            .attempt(&self.address, request, Instant::now() + ATTEMPT.min(self.client.patience()))
+            .await;
+    }
+
+    /// Reads the next part, from the fragment with this number on. Returns `None` at the end.
+    async fn read_part(&self, number: &mut u64) -> Result<Option<StatePart>, String> {
+        let mut part = Vec::new();
+        loop {
+            let reply = self.read_fragment(*number).await?;
+            *number += 1;
+            match result_in(&reply) {
+                Some((ExportResult::Fragment { ends_part }, data)) => {
+                    part.extend_from_slice(&data);
+                    if ends_part {
+                        return codec::decode_state(&part).map(Some).map_err(|error| error.to_string());
+                    }
+                }
+                Some((ExportResult::Complete, _)) => return Ok(None),
+                other => return Err(reason_of(other)),
+            }
+        }
+    }
+
+    async fn read_fragment(&self, number: u64) -> Result<Reply, String> {
+        let mut gives_up_at = None;
+        loop {
+            let request = NodeRequest::Export(self.key, ExportRequest::Read(number)).into();
+            let (reason, patience) = match self.client.request(&self.address, request).await {
+                // The node may still be reading for an earlier attempt.
+                Ok(Reply::Rejected(Rejection::Busy)) => (Rejection::Busy.to_string(), self.client.patience()),
+                Ok(Reply::Rejected(rejection)) => return Err(rejection.to_string()),
+                Ok(reply) => return Ok(reply),
+                Err(error) => (error.to_string(), RETRIES_FOR),
+            };
+            if Instant::now() >= *gives_up_at.get_or_insert(Instant::now() + patience) {
+                return Err(reason);
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Sends a request about an export. Returns `None` if the node runs an earlier version.
+async fn ask_if_supported(
+    client: &Client,
+    address: &PeerName,
+    request: Request,
+) -> Option<Result<Reply, Failure>> {
+    let deadline = Instant::now() + ATTEMPT.min(client.patience());
+    // A node that reports no health would pass an unknown request to its state machine.
+    match client.attempt(address, NodeRequest::Machine.into(), deadline).await {
+        Ok(reply @ Reply::Answer { .. }) => drop(Health::of_reply(&reply)?),
+        failed => return Some(failed),
+    }
+    match client.attempt(address, request, deadline).await {
+        Ok(reply @ Reply::Answer { .. }) => result_in(&reply).map(|_| Ok(reply)),
+        failed => Some(failed),
+    }
+}
+
+fn result_in(reply: &Reply) -> Option<(ExportResult, Bytes)> {
+    let Reply::Answer { answer, .. } = reply else { return None };
+    let (NodeRequest::Exported(_, result), data) =
+        extension::data_in(&Request::QueryStale { query: answer.clone() })?
+    else {
+        return None;
+    };
+    Some((result, data))
+}
+
+/// Describes an answer with which an export cannot continue.
+fn reason_of(answer: Option<(ExportResult, Bytes)>) -> String {
+    match answer {
+        Some((ExportResult::Failed, reason)) => {
+            format!("its database has failed: {}", String::from_utf8_lossy(&reason))
+        }
+        Some(_) | None => "it has restarted, or the output was blocked for minutes".to_owned(),
+    }
+}
