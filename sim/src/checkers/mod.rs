@@ -112,7 +112,7 @@ pub use self::monotone::Monotone;
 pub use self::mutual_exclusion::{MutualExclusion, Tenure};
 pub use self::one_cluster::OneCluster;
 pub use self::oracle::Oracle;
-pub use self::records::{Records, ReplicaState, Told};
+pub use self::records::{Records, ReplicaState, Restored, Told};
 pub use self::resources::Resources;
 pub use self::rule::{Rule, Verdict, Violation};
 pub use self::session_ids::SessionIds;
@@ -900,6 +900,16 @@ impl Checkers {
     /// Checks what a producer or consumer received over the network.
     pub fn heard(&mut self, told: Told) {
         self.records.heard(told);
+    }
+
+    /// Records that a backup of the running cluster begins.
+    pub fn backup_begins(&mut self) {
+        self.records.backup_begins(self.commit_index());
+    }
+
+    /// Checks a node that was restored from that backup.
+    pub fn backup_restored(&mut self, restored: &Restored) {
+        self.note(self.records.restored(restored, self.metadata.newest()));
     }
 
     /// Checks the replicas of `node`, if it has any.

@@ -26,6 +26,7 @@ use rivven_cluster::partition::replicas::io::{PartitionRequest, Produce};
 use rivven_cluster::time::WallSeconds;
 
 pub use self::answers::Told;
+pub use self::backup::Restored;
 use super::retained::Retained;
 use super::{Rule, Verdict, broken};
 use crate::observe::questions::questions;
@@ -34,6 +35,7 @@ use crate::scenario::shape::RETRIES_WITHIN;
 use crate::workload::records::records_in;
 
 mod answers;
+mod backup;
 mod loss;
 mod moves;
 
@@ -95,6 +97,8 @@ pub struct Records {
     deletable: BTreeMap<PartitionId, Offset>,
     /// Target of each reassignment, as each node with a replica last knew it.
     placed: BTreeMap<(u64, PartitionId), Vec<NodeId>>,
+    /// What the backup in progress must contain.
+    owed: backup::Owed,
     /// Number of acknowledged batches.
     acknowledged: u64,
 }

@@ -67,7 +67,8 @@ rules! {
     FencingTokens "fencing-tokens",
     /// Starting, replacing or canceling a reassignment never drops a complete copy that is needed.
     CompleteCopies "complete-copies",
-    /// The only survivor of a forced recovery or a restore leads all partitions of which it has a replica.
+    /// The only survivor of a forced recovery or a restore leads all partitions of which it has a replica. A backup
+    /// of the running cluster has everything that was committed before it began.
     Survivor "survivor",
     /// A lock has at most one holder at a time, and later holders have higher fencing tokens.
     MutualExclusion "mutual-exclusion",

@@ -135,6 +135,7 @@ marks! {
     TokenRefused "a token was refused",
     RemovedNodeRefused "a removed node was refused",
     FlightReplayed "a flight recording was replayed",
+    BackedUpOnline "a running cluster was backed up, and the backup was restored elsewhere",
 }
 
 impl fmt::Display for Mark {
@@ -153,6 +154,7 @@ impl Mark {
             || !matches!(
                 self,
                 Mark::ForgeryRefused
+                    | Mark::BackedUpOnline
                     | Mark::RolledBack
                     | Mark::BatchKept
                     | Mark::BatchLost

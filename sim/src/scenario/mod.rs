@@ -116,6 +116,7 @@ impl Scenario {
         shape.gossips_at_wildcard = world == WorldKind::Pure && root.stream("wildcard", 0).chance(1, 8);
         let has_newcomer = matches!(kind, Kind::Short | Kind::Long) && shape.newcomers > 0;
         shape.adds_by_hand = has_newcomer && root.stream("by hand", 0).chance(1, 6);
+        shape.backs_up = world == WorldKind::Pure && root.stream("backups", 0).chance(1, 6);
         faults::add_machine(kind, &mut root.stream("state machine", 0), world, &mut shape, &mut faults);
         faults::add_database(kind, &mut root.stream("database", 0), world, &mut shape, &mut faults);
         if shape.lease_reads {

@@ -141,6 +141,9 @@ pub struct Shape {
     /// Whether an operator adds the last newcomer, at about the time when it asks to join.
     #[serde(default, skip_serializing_if = "is_default")]
     pub adds_by_hand: bool,
+    /// Whether an operator backs up the running cluster, in the pure world and unless a fault can lose acknowledged data.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub backs_up: bool,
     /// Whether nodes gossip at `0.0.0.0` and must find their own addresses, in the pure world.
     #[serde(default, skip_serializing_if = "is_default")]
     pub gossips_at_wildcard: bool,
@@ -503,6 +506,7 @@ impl Shape {
             tidies: false,
             blunders: false,
             adds_by_hand: false,
+            backs_up: false,
             gossips_at_wildcard: false,
             records_flights: false,
             retained_bytes: 0,

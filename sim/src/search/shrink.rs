@@ -186,6 +186,7 @@ impl Shrink for Scenario {
                 (shape.blunders, shape.adds_by_hand, shape.gossips_at_wildcard) = Default::default();
             })
         },
+        |scenario| changed(scenario, |shape| shape.backs_up = false),
         |scenario| changed(scenario, |shape| (shape.knobs, shape.record_limits) = Default::default()),
     ];
 

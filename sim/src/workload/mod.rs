@@ -9,12 +9,14 @@
 //! | [`records`] | producers and consumers |
 //! | [`group`] | the members of a consumer group |
 //! | [`admin`] | an administrator who constantly changes topics and placement |
+//! | `backups` | an operator who backs up the running cluster |
 //! | `blunders` | a client and an operator whose requests must all fail |
 //! | `operator`, `procedures` | membership changes, and the procedures of the operations manual |
 
 pub mod admin;
 mod alarms;
 pub mod app;
+mod backups;
 mod blunders;
 pub mod coordination;
 pub mod default_app;

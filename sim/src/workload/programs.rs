@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 
 use super::app::Application;
 use super::stage::{Site, Stage};
-use super::{admin, blunders, coordination, group, operator, procedures, records};
+use super::{admin, backups, blunders, coordination, group, operator, procedures, records};
 use crate::faults::{Fault, Window};
 use crate::scenario::{Scenario, WorldKind};
 
@@ -67,6 +67,10 @@ impl Programs {
         }
         if shape.adds_by_hand {
             all.push(Box::pin(operator::add_newcomer(actor())));
+        }
+        // A run without other programs stays one that can be copied.
+        if !all.is_empty() && backups::is_planned(scenario) {
+            all.push(Box::pin(backups::take(actor())));
         }
         Programs(all)
     }

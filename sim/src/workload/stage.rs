@@ -9,6 +9,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use rivven_cluster::driver::backup::Report;
 use rivven_cluster::id::{LogIndex, NodeId, PeerName};
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::{BoxFuture, Client, JoinConfig, JoinError, Welcome};
@@ -76,6 +77,9 @@ pub(crate) enum Act {
     Reached(Mark),
     /// An operator wants these nodes to be removed.
     Removes(Vec<u64>),
+    BackupBegins,
+    /// The file of a backup. Only the pure world takes backups, and restores them itself.
+    BackedUp(Vec<u8>, Report),
     /// An operator does something to a host.
     Order(u64, Order),
 }
@@ -110,6 +114,8 @@ impl Act {
             Act::Effect(id, kind) => effects.count(id, kind),
             Act::Reached(mark) => marks.note(mark),
             Act::Removes(nodes) => checkers.wants_removed(&nodes),
+            Act::BackupBegins => checkers.backup_begins(),
+            Act::BackedUp(..) => {}
             Act::Order(host, order) => return Some((host, order)),
         }
         None

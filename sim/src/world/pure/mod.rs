@@ -23,6 +23,7 @@
 //! [`Node`]: rivven_cluster::node::Node
 
 mod addresses;
+mod backups;
 mod clients;
 mod databases;
 mod decay;

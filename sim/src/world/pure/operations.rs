@@ -150,7 +150,7 @@ impl<A: Application> World<A> {
         self.roster.release(node, self.now / MILLISECOND)
     }
 
-    fn wall(&self) -> WallSeconds {
+    pub(super) fn wall(&self) -> WallSeconds {
         let seconds = WALL + self.now / (1000 * MILLISECOND);
         WallSeconds(u32::try_from(seconds).unwrap_or(u32::MAX))
     }

@@ -31,7 +31,7 @@ use crate::checkers::Rule;
 use crate::runtime::lock::lock;
 use crate::workload::app::Application;
 use crate::workload::programs::Programs;
-use crate::workload::stage::Site;
+use crate::workload::stage::{Act, Site};
 use crate::world::identities::{credentials, node_id};
 use crate::world::names::{Address, Names};
 
@@ -195,6 +195,9 @@ impl<A: Application> World<A> {
         self.stage.show(self.now, &self.checkers, self.phases.at(&self.scenario.shape, now));
         let have_ended = programs.take_turn(now);
         for act in self.stage.take_acts() {
+            if let Act::BackedUp(file, report) = &act {
+                self.check_backup(file, report);
+            }
             if let Some((host, order)) = act.record(&mut self.checkers, &mut self.effects, &mut self.marks) {
                 self.carry_out(host, order);
                 (1..)
