@@ -24,6 +24,7 @@
 
 mod addresses;
 mod ailments;
+mod backups;
 mod clients;
 mod databases;
 mod decay;
