@@ -60,10 +60,11 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
+          # The node's memory budget is 128 MiB. The rest is for its state, and for commands under `kubectl exec`.
           # There is no CPU limit, because throttling delays heartbeats.
           resources:
-            requests: { cpu: 500m, memory: 512Mi }
-            limits: { memory: 512Mi }
+            requests: { cpu: 500m, memory: 256Mi }
+            limits: { memory: 256Mi }
           # On an empty volume, the node joins automatically and replaces the member that had its address.
           # Clients are redirected to that address, so it must also resolve in their namespaces.
           command:

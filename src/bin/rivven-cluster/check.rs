@@ -125,7 +125,9 @@ fn check_data(file: &NodeFile, data: &DataState) -> Result<String, String> {
         DataState::Empty => "it will be created".to_owned(),
         // The node deals with damage when it starts.
         DataState::Damaged(reason) => reason.clone(),
-        _ => format!("it contains the data of node {node}"),
+        DataState::NotJoined => format!("node {node} has run in it, and has not joined a cluster yet"),
+        DataState::Member => format!("it contains the data of node {node}"),
+        _ => "it is readable".to_owned(),
     };
     check_writable(path).map(|()| found)
 }

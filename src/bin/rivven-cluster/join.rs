@@ -189,7 +189,8 @@ fn describe(joined: &Joined) -> Vec<String> {
         Joined::Unconfirmed(_, reason) => {
             vec![format!("Nothing was changed, and the cluster has not confirmed this node: {reason}.")]
         }
-        _ => vec!["It is a member already, so nothing was changed.".to_owned()],
+        Joined::Member(_) => vec!["It is a member already, so nothing was changed.".to_owned()],
+        _ => Vec::new(),
     }
 }
 
