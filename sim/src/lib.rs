@@ -40,7 +40,6 @@ pub mod faults;
 pub mod flight;
 pub mod groups;
 pub mod guide;
-pub mod known;
 pub mod links;
 pub mod load;
 pub mod observe;

@@ -53,6 +53,8 @@ pub struct NodeFile {
     ///
     /// While these files exist, the node signs the certificates of joining nodes.
     pub authority: PathBuf,
+    /// Limit of the [scrub](crate::guide::damage#scrub) in bytes per second, if it is not the default.
+    pub scrub_rate: Option<u64>,
 }
 
 /// Reason why a node did not start from its configuration file. No stored data is lost.
@@ -137,6 +139,7 @@ impl NodeFile {
             runnable,
             founds: false,
             authority: path.with_file_name(AUTHORITY),
+            scrub_rate: super::partitioning::scrub_rate(&text),
         })
     }
 
@@ -165,7 +168,7 @@ impl NodeFile {
     {
         let file = self.clone();
         let (credentials, first_token) = blocking(move || file.read_others()).await?;
-        let NodeFile { path, settings, runnable, founds, authority } = self;
+        let NodeFile { path, settings, runnable, founds, authority, scrub_rate } = self;
         let open = |address| {
             Ok::<_, NodeFileError>((
                 address,
@@ -179,6 +182,9 @@ impl NodeFile {
         );
         let builder = prepare(settings, runnable, credentials.clone(), founds || first_token.is_some());
         let mut node = RaftNode::launch(builder, None, Some(shared), state_machine, observer).await?;
+        if let Some(rate) = scrub_rate {
+            node.handle().request(Caller::Operator, Request::scrub_rate(rate)).await;
+        }
         if let Some((address, port)) = port {
             let mut served =
                 port.serve(node.handle().clone()).map_err(|error| NodeFileError::Metrics(address, error))?;

@@ -24,6 +24,7 @@ use crate::id::{ReadId, WriteId};
 use crate::node::{BackgroundJob, Input, WriteBatch};
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
+use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::Snapshot;
 use crate::state_machine::Frozen;
 
@@ -45,6 +46,9 @@ pub enum Completion {
 
 /// A running background job. It resolves to the input that the driver passes to the node.
 pub type PendingInput = Pin<Box<dyn Future<Output = Input> + Send>>;
+
+/// A running task of [`Disk::upkeep`].
+pub type PendingUpkeep = Pin<Box<dyn Future<Output = UpkeepResult> + Send>>;
 
 /// The asynchronous interface through which a driver reaches its [`Storage`] and runs slow jobs.
 ///
@@ -86,6 +90,13 @@ pub trait Disk {
         Box::pin(core::future::ready(job.run()))
     }
 
+    /// Starts a task of the scrub or the repair, in order with the writes. See [`Storage::upkeep`].
+    ///
+    /// If the store fails, decline the task, and fail the next write. The default implementation declines every task.
+    fn upkeep(&mut self, _task: Upkeep) -> PendingUpkeep {
+        Box::pin(core::future::ready(UpkeepResult::Declined))
+    }
+
     /// Returns whether the previous check found free space on a full disk, and starts the next check.
     ///
     /// See [`Storage::regains_room`]. The default implementation returns `false`.
@@ -113,6 +124,7 @@ enum Order {
     Read(ReadId, Read),
     Save(Snapshot),
     CheckRoom(oneshot::Sender<bool>),
+    Upkeep(Upkeep, oneshot::Sender<UpkeepResult>),
     VerifyAtNextStart,
 }
 
@@ -133,7 +145,11 @@ impl Queue {
     fn push(&mut self, order: Order) {
         match order {
             Order::Read(id, read) => self.reads.push_back((self.begun, id, read)),
-            write @ (Order::Write(_) | Order::Save(_) | Order::CheckRoom(_) | Order::VerifyAtNextStart) => {
+            write @ (Order::Write(_)
+            | Order::Save(_)
+            | Order::CheckRoom(_)
+            | Order::Upkeep(..)
+            | Order::VerifyAtNextStart) => {
                 self.begun += 1;
                 self.writes.push_back(write);
             }
@@ -258,6 +274,13 @@ fn carry_out(
                 let _ = result.send(tidiness.is_ok() && storage.regains_room());
                 continue;
             }
+            Ok(Order::Upkeep(task, result)) => {
+                tidiness = tidiness
+                    .and_then(|_| storage.upkeep(&task))
+                    .map(|done| _ = result.send(done))
+                    .map(|()| true);
+                continue;
+            }
             Ok(Order::VerifyAtNextStart) => {
                 storage.verify_at_next_start();
                 continue;
@@ -347,6 +370,12 @@ impl Disk for ThreadDisk {
         }
         // The sender is dropped if the thread could not start or the job panicked.
         Box::pin(async move { result.await.unwrap_or(failed) })
+    }
+
+    fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
+        let (outbox, result) = oneshot::channel();
+        self.order(Order::Upkeep(task, outbox));
+        Box::pin(async move { result.await.unwrap_or(UpkeepResult::Declined) })
     }
 
     fn regains_room(&mut self) -> bool {

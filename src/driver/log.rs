@@ -21,6 +21,12 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
         Event::FormationRefused(refusal) => tracing::warn!("{refusal}"),
         Event::AddressConflict(conflict) => tracing::warn!("{conflict}"),
         Event::RecordsUnreadable { reason } => tracing::error!("{reason}"),
+        Event::RecordsRepaired { partition, offsets, from } => tracing::warn!(
+            "the damaged records {offsets:?} of partition {} of topic {} were repaired from node {from}",
+            partition.number,
+            partition.topic,
+            offsets = offsets.start.value()..offsets.end.value(),
+        ),
         Event::ManySeemGone => {
             tracing::warn!("many nodes seem to have failed at once: they are fenced one at a time");
         }

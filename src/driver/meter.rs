@@ -125,6 +125,11 @@ fn export<S: StateMachine>(node: &Node<S>) {
     gauge!("rivven_state_fetched_bytes").set(large(health.state_bytes_fetched.unwrap_or_default()));
     counter!("rivven_state_sent_bytes_total").absolute(health.state_bytes_sent);
     gauge!("rivven_state_near_limit").set(flag(health.is_state_near_limit));
+    counter!("rivven_scrubbed_bytes_total").absolute(health.integrity.scrubbed_bytes);
+    counter!("rivven_scrub_passes_total").absolute(health.integrity.passes);
+    gauge!("rivven_scrub_remaining_bytes").set(large(health.integrity.remaining_bytes));
+    gauge!("rivven_damaged_batches").set(large(health.integrity.damaged_batches));
+    counter!("rivven_repaired_batches_total").absolute(health.integrity.repaired_batches);
     gauge!("rivven_disk_full").set(flag(node.accepts_only_deletions()));
     gauge!("rivven_sessions").set(float(node.sessions()));
     gauge!("rivven_topics").set(float(node.metadata().topics().count()));

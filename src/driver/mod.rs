@@ -50,7 +50,7 @@ use crate::swim;
 use crate::time::Instant;
 
 pub use self::clock::{Clock, TokioClock};
-pub use self::disk::{Completion, Disk, PendingInput, ThreadDisk};
+pub use self::disk::{Completion, Disk, PendingInput, PendingUpkeep, ThreadDisk};
 pub use self::folder::{Bytes as FileBytes, Folder, SystemFolder};
 pub use self::held_queries::{HeldQueries, ReplyTo};
 pub use self::meter::Meter;
@@ -429,9 +429,6 @@ where
                 tracing::error!("an observer of the node also panicked: {again}");
             }
         }
-        if let Err(DriverError::Halted(Halt::ReadFailed { .. })) = &result {
-            self.disk.verify_at_next_start();
-        }
         self.inbox.close();
         while let Ok(inbound) = self.inbox.try_recv() {
             reject(inbound);
@@ -540,6 +537,10 @@ where
                 Job::Snapshot(job) => self.disk.build(job),
                 Job::Background(job) => self.jobs.push(self.disk.run(job)),
             }
+        }
+        if let Some(task) = catch_panic(|| node.poll_upkeep())? {
+            let (own, result) = (node.status().node, self.disk.upkeep(task));
+            self.jobs.push(Box::pin(async move { Input::upkeep_done(own, result.await) }));
         }
         let (now, observer) = (self.clock.now(), &mut self.observer);
         catch_panic(|| observer.settled(now, node))?;

@@ -36,6 +36,7 @@ use crate::id::LogIndex;
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
+use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::{Entry, Membership, Position, Snapshot};
 use crate::wire::codec;
 
@@ -466,6 +467,13 @@ impl Storage for RedbStorage {
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
         self.catch_panic(|| self.read_batches(read))
+    }
+
+    fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
+        match task {
+            Upkeep::Scrub => Ok(UpkeepResult::Declined),
+            Upkeep::Repair { partition, batches } => self.catch_panic(|| self.repair(*partition, batches)),
+        }
     }
 
     fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {

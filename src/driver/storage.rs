@@ -4,6 +4,7 @@ use crate::id::{ClusterName, NodeId};
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::Read;
 use crate::partition::replica::io::Batch;
+use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::Snapshot;
 
 /// The node that owns a store. It is recorded when the store is created, and checked whenever the store is opened.
@@ -66,9 +67,20 @@ pub trait Storage: Send {
     ///
     /// # Errors
     ///
-    /// [`StorageError`] if written data is unreadable. The node keeps running, and halts once its cluster can rebuild
-    /// it.
+    /// [`StorageError`] if written data is unreadable. The node keeps running, fetches the records from another
+    /// replica, and passes them to [`upkeep`](Storage::upkeep).
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError>;
+
+    /// Verifies a part of the store, or replaces damaged records.
+    ///
+    /// The default implementation declines, so damage is found only by reads, and is never repaired.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`Storage::write`], and only if a write has failed.
+    fn upkeep(&mut self, _task: &Upkeep) -> Result<UpkeepResult, StorageError> {
+        Ok(UpkeepResult::Declined)
+    }
 
     /// Stores a snapshot durably, so that a later batch can refer to it.
     ///
@@ -100,7 +112,7 @@ pub trait Storage: Send {
         false
     }
 
-    /// Requests a full verification at the next start. Called when the node halts after a failed read.
+    /// Requests a full verification at the next start, which then treats damaged records as an error. No node calls this.
     ///
     /// The default implementation does nothing, which is correct for a store that verifies everything at every start.
     fn verify_at_next_start(&mut self) {}

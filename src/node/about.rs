@@ -12,6 +12,14 @@ impl Request {
     pub fn snapshot() -> Request {
         NodeRequest::Snapshot.into()
     }
+
+    /// Creates a request that limits the [scrub](crate::guide::damage#scrub) of a node until it restarts.
+    ///
+    /// The default is 8 MiB per second, and 0 disables the scrub. Only operators and nodes may send the request.
+    #[must_use]
+    pub fn scrub_rate(bytes_per_second: u64) -> Request {
+        NodeRequest::ScrubRate(bytes_per_second).into()
+    }
 }
 
 impl<S: StateMachine> Node<S> {
@@ -19,7 +27,9 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn handle_node_request(&mut self, id: RequestId, from: Caller, request: Option<NodeRequest>) {
         let reply = match request {
             None => self.answer_with(&()),
-            Some(NodeRequest::Snapshot | NodeRequest::Enroll(_)) if from == Caller::Client => {
+            Some(NodeRequest::Snapshot | NodeRequest::Enroll(_) | NodeRequest::ScrubRate(_))
+                if from == Caller::Client =>
+            {
                 self.cx.reject(Rejection::Forbidden)
             }
             Some(
@@ -29,8 +39,13 @@ impl<S: StateMachine> Node<S> {
                 | NodeRequest::NotRun
                 | NodeRequest::Tended(_)
                 | NodeRequest::Served(_)
-                | NodeRequest::DatabaseFailed,
+                | NodeRequest::DatabaseFailed
+                | NodeRequest::UpkeepDone(_),
             ) => self.cx.reject(Rejection::Forbidden),
+            Some(NodeRequest::ScrubRate(rate)) => {
+                self.state.repair.set_scrub_rate(self.cx.now, rate);
+                self.answer_with(&())
+            }
             Some(_) if self.cx.raft.is_none() => self.cx.reject(Rejection::NotFormed),
             Some(NodeRequest::Applied(index)) => return self.await_index(id, index),
             Some(NodeRequest::Enroll(order)) => {
@@ -56,7 +71,7 @@ impl<S: StateMachine> Node<S> {
     pub fn health(&self) -> Health {
         let ready = match &self.halted {
             Some(halt) => Err(NotReady::Halted(halt.clone())),
-            None => self.state.readiness.check(&self.cx, &self.state.repair, self.accepts_only_deletions()),
+            None => self.state.readiness.check(&self.cx, self.accepts_only_deletions()),
         };
         let fetching = self.state.fetch.progress().filter(|_| self.cx.raft.is_some());
         let lacks = fetching.map(|(gap, bytes)| NotReady::FetchingState { gap, bytes });
@@ -69,6 +84,7 @@ impl<S: StateMachine> Node<S> {
             is_state_near_limit: self.state.audits.is_near_limit(&self.cx),
             state_bytes_fetched: fetching.map(|(_, bytes)| bytes),
             state_bytes_sent: self.cx.state_bytes_sent,
+            integrity: self.state.repair.integrity(),
         }
     }
 
@@ -111,6 +127,7 @@ impl Health {
                 is_state_near_limit,
                 state_bytes_fetched,
                 state_bytes_sent,
+                integrity: super::Integrity::default(),
             });
         }
         let Reply::Answer { answer, .. } = reply else { return None };

@@ -44,6 +44,7 @@ use serde::{Deserialize, Serialize};
 use super::{CallId, Message, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta};
 use crate::enrollment::Order;
 use crate::id::{LogIndex, NodeId, Term};
+use crate::partition::upkeep::UpkeepResult;
 use crate::raft::{Content, Entry, Membership, Position};
 use crate::session::{ClusterTime, Note};
 use crate::state_machine::stored::Report;
@@ -77,6 +78,10 @@ pub(crate) enum NodeRequest {
     Served(NodeId),
     /// The result of a job: the data is the error of the database.
     DatabaseFailed,
+    /// An input of the driver: the result of the store's task.
+    UpkeepDone(UpkeepResult),
+    /// Limit the scrub to this many bytes per second.
+    ScrubRate(u64),
 }
 
 impl NodeRequest {

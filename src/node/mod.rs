@@ -44,7 +44,7 @@
 //! | `snapshots` | Building and saving snapshots, and transferring them to followers in chunks |
 //! | `membership` | Joining a cluster, promoting learners, and choosing the peers to connect to |
 //! | `gossip` | Running SWIM, once the first write is durable |
-//! | `partitions` | Controller heartbeats, the controller, the local replicas, and rebuilding a damaged node |
+//! | `partitions` | Controller heartbeats, the controller, the local replicas, and the scrub and repair of their records |
 //! | `background` | Jobs that the driver runs on another thread |
 //! | `executor` | Running the state machine on another thread |
 //! | `fetch` | Upkeep and transfer of a state on disk |
@@ -96,6 +96,7 @@ use core::fmt;
 
 use self::context::Context;
 use self::executor::host::Host;
+use self::partitions::repair::is_repair_read;
 use self::state::State;
 use crate::formation::{self, Formation};
 use crate::id::BootId;
@@ -106,7 +107,7 @@ use crate::state_machine::StateMachine;
 use crate::time::Instant;
 
 pub use self::api::{
-    CallId, Caller, Event, GossipMember, GossipStatus, Halt, Health, Input, Lane, Life, LinkState,
+    CallId, Caller, Event, GossipMember, GossipStatus, Halt, Health, Input, Integrity, Lane, Life, LinkState,
     MemberStatus, Members, Message, NotReady, Notice, Outdated, Output, Part, Peer, PeerStatus, RaftStatus,
     Rejection, Reply, Request, SnapshotMessage, SnapshotMeta, StateMachineFailure, Status, WriteBatch,
 };
@@ -148,7 +149,7 @@ pub type Survivor = ForcedRecovery;
 ///    first, so that a process that was paused sees its queued heartbeats before it suspects the leader.
 /// 3. Call [`poll`](Machine::poll) until it returns `None`, and perform each [`Output`].
 /// 4. Call [`poll_job`](Node::poll_job) until it returns `None`. Run each job on another thread, and pass its result
-///    back as an input.
+///    back as an input. Pass the task of [`poll_upkeep`](Node::poll_upkeep), if there is one, to the store.
 /// 5. Read the deadline again, and wait for it or for the next input.
 ///
 /// The node calls its state machine inside these methods, unless you [`offload`](Node::offload) it.
@@ -369,9 +370,17 @@ impl<S: StateMachine> Machine for Node<S> {
             Input::Gossip(input) => state.gossiping.handle(cx, input),
             Input::Leave => state.each(|part| part.handle_leave(cx)),
             Input::Written(id) => self.handle_written(id),
+            Input::Read { id, batches } if is_repair_read(id) => {
+                state.repair.handle_read(cx, id, Ok(batches))
+            }
+            Input::ReadFailed { id, reason } if is_repair_read(id) => {
+                state.repair.handle_read(cx, id, Err(reason))
+            }
             Input::Read { id, batches } => state.replica_host.handle_read(id, batches),
             Input::ReadFailed { id, reason } => {
-                state.repair.handle_damage(cx, reason, state.replica_host.handle_unreadable(id));
+                if let Some(position) = state.replica_host.handle_unreadable(id) {
+                    state.repair.handle_damage(cx, position, reason);
+                }
             }
             Input::SnapshotBuilt(state) => self.snapshot_built(state),
             Input::SnapshotSaved => self.snapshot_saved(),
@@ -402,9 +411,7 @@ impl<S: StateMachine> Machine for Node<S> {
         self.abandon_inquiries(false);
         self.hand_over_if_stuck();
         self.consider_snapshot();
-        if let Err(halt) = self.state.repair.review(&mut self.cx, &self.state.tracker) {
-            return self.halt(halt);
-        }
+        self.state.repair.advance(&mut self.cx, self.state.replica_host.replicas.as_ref());
         self.state.leaving.advance(&mut self.cx, &self.state.proposals, &self.state.tracker);
     }
 

@@ -27,7 +27,6 @@ use serde::{Deserialize, Serialize};
 use super::context::Context;
 use super::membership::changes::enrolling::has_replicas_for;
 use super::part::Part;
-use super::partitions::repair::Repair;
 use super::{CallId, Message, NotReady};
 use crate::id::{LogIndex, NodeId};
 use crate::partition::metadata::{FenceReason, NodeState};
@@ -92,7 +91,7 @@ impl Readiness {
     }
 
     /// Checks that a node which has not halted is ready.
-    pub(super) fn check(&self, cx: &Context, repair: &Repair, lacks_room: bool) -> Result<(), NotReady> {
+    pub(super) fn check(&self, cx: &Context, lacks_room: bool) -> Result<(), NotReady> {
         let membership = cx.membership().ok_or(NotReady::NoCluster)?;
         self.check_caught_up(cx)?;
         let own = cx.config.id;
@@ -110,9 +109,6 @@ impl Readiness {
             return Ok(());
         }
         check_replicas(cx, lacks_room)?;
-        if repair.is_rebuild_due(cx) {
-            return Err(NotReady::AwaitsRebuild);
-        }
         match predecessors().chain(inherited(cx)).find(|former| has_replicas_for(cx, *former, own)) {
             Some(former) => Err(stuck(cx, lacks_room).unwrap_or(NotReady::TakingOver(former))),
             None => Ok(()),

@@ -271,17 +271,16 @@ impl<S: StateMachine> Node<S> {
             Message::Beat(beat) => state.control.handle_heartbeat(cx, &state.registrations, from, *beat),
             Message::Alterations(alterations) => state.control.take_alterations(cx, from, alterations),
             Message::Records(_) if cx.is_stalled() => cx.stats.stalled += 1,
-            Message::Records(message) => {
-                if let Some(replicas) = &mut state.replica_host.replicas {
-                    replicas.handle_message(cx.now, from, message);
+            Message::Records(message) => match &mut state.replica_host.replicas {
+                Some(replicas) if repair::is_repair(&message) => {
+                    state.repair.handle_message(cx, replicas, from, message)
                 }
-            }
+                Some(replicas) => replicas.handle_message(cx.now, from, message),
+                None => {}
+            },
             Message::Meet { address } => state.gossiping.handle(cx, swim::Input::Met { id: from, address }),
             Message::Dismissed { node } if node == cx.config.id => state.join.handle_removal_notice(cx, from),
             Message::Notice { .. } | Message::Dismissed { .. } => {}
-            Message::Forward { call, proposal, .. } if call.number == repair::CALL => {
-                repair::handle_request(cx, &state.tracker, from, proposal);
-            }
             Message::Forward { call, term, proposal } => self.forwarded_to_us(from, call, term, proposal),
             Message::Forwards { term, wanted } => {
                 for (call, proposal) in wanted {

@@ -94,7 +94,7 @@ impl State {
             programs: Programs::start(rules),
             snapshots: Snapshots::start(logs.room(), entries),
             replica_host: ReplicaHost::start(config, logs),
-            repair: Repair::start(logs, now),
+            repair: Repair::start(config, logs, now),
             ..State::default()
         }
     }

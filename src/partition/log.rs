@@ -15,6 +15,7 @@
 
 mod summaries;
 
+use core::ops::Range;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -455,6 +456,48 @@ impl<T> Log<T> {
             is_first = false;
             fits
         })
+    }
+}
+
+#[cfg(feature = "driver-core")]
+impl<T> Logs<T> {
+    /// Gives a log these offsets, and keeps its batches from `start` on. Creates the log if there is none.
+    pub(crate) fn extend_to(
+        &mut self,
+        partition: PartitionId,
+        offsets: Range<Offset>,
+        high_watermark: Offset,
+    ) {
+        let log = self.all.entry(partition).or_insert_with(|| Log::new(offsets.start));
+        (log.start, log.end, log.high_watermark) = (offsets.start, offsets.end, high_watermark);
+        log.drop_trimmed(drop);
+    }
+}
+
+#[cfg(feature = "driver-core")]
+impl Log<()> {
+    /// Inserts a batch like [`Log::place`]. It replaces its part of a placeholder for lost records.
+    pub(crate) fn place_over_placeholder(&mut self, entry: Entry<()>) {
+        let place = self.batches.partition_point(|batch| batch.end() <= entry.first);
+        let is_covered = |batch: &&Entry<()>| batch.length == 0 && batch.first < entry.end();
+        if let Some(lost) = self.batches.get(place).filter(is_covered).cloned() {
+            self.batches.remove(place);
+            for rest in lost.around(&entry) {
+                self.place(rest);
+            }
+        }
+        self.place(entry);
+    }
+}
+
+impl Entry<()> {
+    /// Returns the parts of this placeholder before and after `other`.
+    fn around<T>(&self, other: &Entry<T>) -> impl Iterator<Item = Entry<()>> {
+        let part = |Range { start, end }: Range<Offset>| {
+            let count = u32::try_from(end.value().checked_sub(start.value())?).ok()?;
+            (count > 0).then(|| Entry { first: start, count, ..self.clone() })
+        };
+        [self.first..other.first, other.end()..self.end()].into_iter().filter_map(part)
     }
 }
 

@@ -42,9 +42,7 @@
 //! A [`replica`] implements Kafka-style replication for one partition on one node: the leader appends records and
 //! tracks the progress of its followers, which fetch from it. [`replicas`] manages all replicas of a node, and batches
 //! their messages and disk writes. A partition contains [`records`], stored in a [`log`]. The [`retention`] policy of
-//! the topic determines how much of the log is kept.
-//! manages all replicas of a node, which share its messages and its disk. A partition contains [`records`], stored in a
-//! [`log`]. The [`retention`] of the topic determines how much of the log is kept.
+//! the topic determines how much of the log is kept. [`upkeep`] finds and repairs damaged records.
 
 pub mod controller;
 pub mod hash;
@@ -59,6 +57,7 @@ pub mod replica;
 pub mod replicas;
 pub mod retention;
 mod ring;
+pub mod upkeep;
 
 pub use self::hash::PlacementVersion;
 pub use self::rendezvous::Rendezvous;

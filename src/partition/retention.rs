@@ -101,7 +101,7 @@ struct Chunk {
     began: WallSeconds,
     /// Time at which its last record was written, if known.
     latest: WallSeconds,
-    /// Latest timestamp before it, if that is far above its own; otherwise zero.
+    /// Lowest of the earlier timestamps that are far above its own, or zero if there is none.
     contradicted_by: WallSeconds,
     /// Time since which this process has all of it.
     known: Option<Instant>,
@@ -119,8 +119,7 @@ impl Chunks {
     }
 
     fn add(&mut self, (first, end): (Offset, Offset), length: u32, time: WallSeconds, written: WallSeconds) {
-        let is_contradicted = time.0.saturating_add(STEP) < self.newest.0;
-        let contradicted_by = if is_contradicted { self.newest } else { WallSeconds::default() };
+        let contradicted_by = self.contradiction(time);
         let (bytes, began, latest) = (u64::from(length), time, written);
         let new = Chunk { first, end, bytes, began, latest, contradicted_by, known: None };
         self.note_times(&new);
@@ -138,6 +137,19 @@ impl Chunks {
             }
             None => self.all.push_back(new),
         }
+    }
+
+    /// Returns the lowest timestamp in the log that is far above `time`, or zero. If that one lies in the future, all do.
+    fn contradiction(&self, time: WallSeconds) -> WallSeconds {
+        let is_far_above = |other: &WallSeconds| time.0.saturating_add(STEP) < other.0;
+        if !is_far_above(&self.newest) {
+            return WallSeconds::default();
+        }
+        let known = self.all.back().filter(|last| last.began <= time).map(|last| last.contradicted_by);
+        known.filter(is_far_above).unwrap_or_else(|| {
+            let earlier = self.all.iter().map(|chunk| chunk.began).chain(self.oldest);
+            earlier.filter(is_far_above).fold(self.newest, WallSeconds::min)
+        })
     }
 
     /// Takes the times of a chunk that follows all others.
@@ -160,7 +172,9 @@ impl Chunks {
         self.all.reserve_exact(later.all.len());
         for mut chunk in later.all.iter().copied() {
             if chunk.latest.0.saturating_add(STEP) < newest.0 {
-                chunk.contradicted_by = chunk.contradicted_by.max(newest);
+                let own = Some(chunk.contradicted_by).filter(|own| *own != WallSeconds::default());
+                chunk.contradicted_by =
+                    own.into_iter().fold(self.contradiction(chunk.latest), WallSeconds::min);
             }
             self.note_times(&chunk);
             self.all.push_back(chunk);
@@ -417,6 +431,15 @@ mod tests {
         assert_eq!(begin(&chunks, hour, 94_000), Some(1));
         chunks.trim(Offset::new(1));
         assert_eq!([94_000, 97_000].map(|wall| begin(&chunks, hour, wall)), [None, Some(3)]);
+    }
+
+    #[test]
+    fn future_timestamp_does_not_hide_that_a_later_one_is_too_early() {
+        let hour = Retention { bytes: None, seconds: Some(3600) };
+        let mut chunks = stamped(&[90_000, 90_000_000, 1000, 1001]);
+        assert_eq!(begin(&chunks, hour, 94_000), Some(1));
+        chunks.trim(Offset::new(1));
+        assert_eq!(begin(&chunks, hour, 94_000), None);
     }
 
     #[test]

@@ -57,11 +57,6 @@ impl Checkers {
         let lease = machine.read_lease(local).zip(machine.membership());
         let led =
             machine.standing().filter(|standing| standing.role == Role::Leader).zip(machine.membership());
-        if let (Some(rebuilds), Some((standing, members)), Some(indexes)) =
-            (&mut self.rebuilds, led, machine.indexes())
-        {
-            rebuilds.leads(node, (standing.term, indexes.last), members, self.now);
-        }
         let is_following = || {
             let mut replicas = machine.replicas().into_iter().flat_map(|replicas| replicas.iter());
             machine.accepts_only_deletions() && replicas.any(|(_, replica)| replica.fetch().is_some())

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::id::{LogIndex, NodeId};
 use rivven_cluster::kv::TRANSACTIONS;
-use rivven_cluster::partition::metadata::Partition;
 
 use super::{Checkers, Coordination, Rule};
 use crate::scenario::shape::Shape;
@@ -65,15 +64,7 @@ impl Checkers {
         if let Some(id) = self.survivor.unled() {
             return Err(format!("{id} has no leader, though the remaining node has a copy"));
         }
-        let is_blocked = |(_, record): (_, &Partition)| {
-            record.reassignment.is_some()
-                && record.leader.is_some_and(|leader| self.readiness.has_damage(leader))
-        };
-        let has_blocked_move =
-            self.metadata.newest().is_some_and(|newest| newest.all_partitions().any(is_blocked));
-        let damage = if has_blocked_move { "the leader of a move has damaged records, and " } else { "" };
-        let is_missing =
-            self.metadata.unsettled(others, self.removed()).map(|what| format!("{damage}{what}"));
+        let is_missing = self.metadata.unsettled(others, self.removed());
         let records = &mut self.records;
         let are_judged = !self.ignored.contains(&Rule::Records);
         let unsettled = || records.unsettled(self.metadata.newest().filter(|_| are_judged)?, others);

@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use rivven_cluster::id::{LogIndex, NodeId, Term, WriteId};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::Logs;
-use rivven_cluster::partition::log::{Change, What};
 use rivven_cluster::raft::{BIRTH, Body, Entry, Message, Position, Snapshot};
 
 use super::{Rule, Verdict, broken};
@@ -80,18 +79,15 @@ impl DurablePromise {
         Some(batch)
     }
 
-    /// Checks the state `found` that `node` started with. Records that have decayed may have held its latest high watermarks.
-    pub fn started(&mut self, node: u64, found: &Durable, has_decayed: bool) -> Verdict {
+    /// Checks the state `found` that `node` started with.
+    pub fn started(&mut self, node: u64, found: &Durable) -> Verdict {
         let disk = self.disks.entry(node).or_default();
         let mut with_in_flight = disk.durable.clone();
         if let Some(batch) = disk.in_flight.take() {
             with_in_flight.apply(&batch);
         }
         (disk.saving, disk.saved) = (None, None);
-        let is_found = |written: &Durable| {
-            found == written || (has_decayed && with_watermarks_of(found, written) == *written)
-        };
-        let fits = is_found(&disk.durable) || is_found(&with_in_flight);
+        let fits = *found == disk.durable || *found == with_in_flight;
         let expected = core::mem::replace(&mut disk.durable, found.clone());
         if fits {
             return Ok(());
@@ -186,17 +182,6 @@ impl DurablePromise {
         );
         broken(Rule::DurablePromise, what)
     }
-}
-
-/// Returns a state whose high watermarks are raised to those of another one.
-fn with_watermarks_of(found: &Durable, written: &Durable) -> Durable {
-    let mut raised = found.clone();
-    for (partition, log) in written.logs.iter() {
-        if found.logs.get(partition).is_some_and(|own| own.high_watermark() < log.high_watermark()) {
-            raised.logs.note(&Change { partition, what: What::Committed(log.high_watermark()) });
-        }
-    }
-    raised
 }
 
 /// Names the parts of a disk that are neither as before nor as after the last batch.
@@ -335,10 +320,10 @@ mod tests {
         let mut checker = DurablePromise::default();
         checker.write(1, &vote_batch()).unwrap();
         let half = Durable { entries: vote_batch().entries, ..Durable::default() };
-        assert!(checker.started(1, &half, false).is_err());
+        assert!(checker.started(1, &half).is_err());
         let mut checker = DurablePromise::default();
         checker.write(1, &vote_batch()).unwrap();
-        assert_eq!(checker.started(1, &Durable::default(), false), Ok(()));
+        assert_eq!(checker.started(1, &Durable::default()), Ok(()));
     }
 
     #[test]

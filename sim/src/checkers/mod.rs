@@ -51,7 +51,6 @@ mod promises;
 mod read_indexes;
 mod read_leases;
 mod readiness;
-mod rebuilds;
 mod records;
 mod resources;
 mod retained;
@@ -65,7 +64,7 @@ mod transactions;
 mod watches;
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{LogIndex, NodeId, PartitionId, Term};
 use rivven_cluster::kv::SYSTEM_KEYS;
@@ -79,7 +78,6 @@ use rivven_cluster::state_machine::StateMachine;
 use rivven_cluster::swim::Swim;
 
 use crate::faults::Fault;
-use crate::known::{self, KnownFailure};
 use crate::observe::coverage::Mark;
 use crate::scenario::Scenario;
 use crate::scenario::shape::{LEASE_DRIFT_MAX, Shape};
@@ -136,7 +134,6 @@ use self::promises::Promises;
 use self::read_indexes::{ReadIndexes, is_probe};
 use self::read_leases::ReadLeases;
 use self::readiness::Readiness;
-use self::rebuilds::Rebuilds;
 use self::rule::broken;
 use self::steps::Steps;
 
@@ -173,8 +170,6 @@ pub struct Checkers {
     read_indexes: ReadIndexes,
     read_leases: ReadLeases,
     readiness: Readiness,
-    /// `None` unless records decay and all clocks are even.
-    rebuilds: Option<Rebuilds>,
     procedures: Procedures,
     /// `None` if the clock of a node may be too fast for read leases.
     votes: Option<Promises>,
@@ -204,8 +199,10 @@ pub struct Checkers {
     to_remove: BTreeSet<NodeId>,
     /// Nodes whose disks may have lost or changed data without an error.
     suspects: BTreeSet<u64>,
-    /// Nodes with records that have decayed, and whether any of these share a checksum with state of Raft.
-    decayed: BTreeMap<u64, bool>,
+    /// Nodes with records that have decayed.
+    decayed: BTreeSet<u64>,
+    /// Description of damage that could be repaired, and is still there.
+    unrepaired: Option<String>,
     /// Nodes whose disks were emptied at least once.
     forgetful: BTreeSet<u64>,
     /// Nodes whose stores were set aside and that have made nothing durable since.
@@ -219,9 +216,6 @@ pub struct Checkers {
     has_forgiven: bool,
     /// The first violation. Later ones may be consequences of it and are ignored.
     violation: Option<Violation>,
-    excuses_known_failures: bool,
-    /// The known failure that took the place of the first violation.
-    known_failure: Option<&'static KnownFailure>,
     /// Shortest time for which a follower that has heard from its leader votes for no other node.
     promise: Duration,
 }
@@ -258,28 +252,14 @@ impl Checkers {
             if let Fault::Forgery { node } = window.fault {
                 checkers.forgers.insert(node);
             }
-            if window.fault == Fault::Decay && scenario.has_even_clocks() {
-                checkers.rebuilds = Some(Rebuilds::new(Duration::from_millis(shape.election_max)));
-            }
             checkers.expects_unreadable_state |= window.fault == Fault::UnreadableState;
         }
         checkers
     }
 
-    /// Sets whether a [known failure](crate::known) ends the run without a violation.
-    #[must_use]
-    pub fn excusing_known_failures(self, excuses_known_failures: bool) -> Checkers {
-        Checkers { excuses_known_failures, ..self }
-    }
-
-    /// Returns the known failure at which the run must end, if there is one.
-    pub fn known_failure(&self) -> Option<&'static KnownFailure> {
-        self.known_failure
-    }
-
-    /// Checks whether the run has reached a violation or a known failure.
+    /// Checks whether the run has reached a violation.
     pub fn has_failed(&self) -> bool {
-        self.violation.is_some() || self.known_failure.is_some()
+        self.violation.is_some()
     }
 
     /// Returns the first violation, if there is one.
@@ -291,8 +271,7 @@ impl Checkers {
     pub fn note(&mut self, verdict: Verdict) {
         let Err(violation) = verdict else { return };
         if !self.has_failed() && !self.ignored.contains(&violation.rule) {
-            self.known_failure = known::find(&violation).filter(|_| self.excuses_known_failures);
-            self.violation = self.known_failure.is_none().then_some(violation);
+            self.violation = Some(violation);
         }
     }
 
@@ -412,10 +391,10 @@ impl Checkers {
     /// happen on a sound disk.
     pub fn starts_after_quarantine(&mut self, node: u64) {
         if !self.suspects.contains(&node) && !self.begins_again.contains(&node) {
-            let (rule, what) = match self.decayed.get(&node) {
-                Some(true) => (Rule::Rebuild, "quarantines its store for a record next to state of Raft"),
-                Some(false) => (Rule::Rebuild, "quarantines its store at a start, without permission"),
-                None => (Rule::Invariant, "takes a sound disk for a damaged one"),
+            let (rule, what) = if self.decayed.contains(&node) {
+                (Rule::Repair, "quarantines its store, although only records are damaged")
+            } else {
+                (Rule::Invariant, "takes a sound disk for a damaged one")
             };
             self.broken(rule, format!("node {node} {what}"));
         }
@@ -443,9 +422,19 @@ impl Checkers {
         self.suspects.insert(node);
     }
 
-    /// Records that old records of `node` have decayed. With `is_mixed`, they share a checksum with state of Raft.
-    pub fn has_decayed(&mut self, node: u64, is_mixed: bool) {
-        *self.decayed.entry(node).or_default() |= is_mixed;
+    /// Records that records of `node` have decayed.
+    pub fn has_decayed(&mut self, node: u64) {
+        self.decayed.insert(node);
+    }
+
+    /// Records damage that could be repaired and is still there, or that there is none. The run does not end before that.
+    pub fn awaits_repair(&mut self, unrepaired: Option<String>) {
+        self.unrepaired = unrepaired.filter(|_| !self.ignored.contains(&Rule::Repair));
+    }
+
+    /// Describes that damage.
+    pub fn unrepaired(&self) -> Option<String> {
+        self.unrepaired.clone()
     }
 
     /// Records one more damage of the disk of `node`.
@@ -525,15 +514,15 @@ impl Checkers {
             votes.started(node, durable.standing.cluster().is_some(), self.now);
         }
         self.read_indexes.started(node);
-        self.readiness.started(node, durable.logs.damage().is_some());
-        let is_sound = !self.suspects.contains(&node) && !self.decayed.contains_key(&node);
+        self.readiness.started(node);
+        let is_sound = !self.suspects.contains(&node) && !self.decayed.contains(&node);
         if let Some(damage) = durable.logs.damage().filter(|_| is_sound) {
             self.broken(Rule::Stored, format!("node {node} finds damaged records on a sound disk: {damage}"));
         }
         self.copies.written(&durable.entries);
         // A store may overlook that it has lost some data. But it must notice that all data is gone.
         let is_forgotten = *durable == Durable::default() && self.promises.is_member(node);
-        let kept = self.promises.started(node, durable, self.decayed.contains_key(&node));
+        let kept = self.promises.started(node, durable);
         let verdict = self.stored.started(node, durable, kept.is_ok());
         match kept {
             // The store could not detect this: its newest blocks were misdirected or damaged.
@@ -611,7 +600,6 @@ impl Checkers {
     }
 
     fn hears(&mut self, node: u64, from: u64, message: &Message) {
-        self.rebuilds.iter_mut().for_each(|rebuilds| rebuilds.hears(node, from, self.now));
         let verdict = self.features.hears(node, message);
         self.note(verdict);
         if let Message::Raft(message) = message {
@@ -736,7 +724,11 @@ impl Checkers {
                 let verdict = self.databases.lacks_state(node, *gap);
                 self.note(verdict);
             }
-            Output::Event(Event::RecordsUnreadable { .. }) => self.readiness.damaged(node),
+            Output::Event(Event::RecordsRepaired { .. })
+                if !self.suspects(node) && !self.decayed.contains(&node) =>
+            {
+                self.broken(Rule::Repair, format!("node {node} replaces records on a sound disk"));
+            }
             Output::SaveSnapshot(snapshot) => self.promises.save(node, snapshot.at),
             Output::BuildSnapshot
             | Output::Read { .. }
@@ -845,9 +837,7 @@ impl Checkers {
             self.note(verdict);
             if let Some((ordered, state)) = self.copies.take_ordered() {
                 let verdict = self.controller.ordered(&ordered, state);
-                self.note(
-                    verdict.and(self.rebuilds.as_ref().map_or(Ok(()), |rebuilds| rebuilds.ordered(&ordered))),
-                );
+                self.note(verdict);
             }
             let verdict = self.procedures.judge_members(self.committed.members(), self.now);
             self.note(verdict);

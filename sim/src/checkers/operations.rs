@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use rivven_cluster::id::NodeId;
-use rivven_cluster::node::{Halt, Node};
+use rivven_cluster::node::Node;
 use rivven_cluster::state_machine::StateMachine;
 
-use super::readiness::{Ready, judge_rebuild};
+use super::readiness::Ready;
 use super::{Checkers, procedures};
 
 impl Checkers {
-    /// Checks the health that `node` reports, and the state in which it halts for a rebuild.
+    /// Checks the health that `node` reports.
     pub fn examine<S: StateMachine>(&mut self, node: u64, machine: &Node<S>) {
         let (Some(id), Some(members), Some(indexes)) =
             (NodeId::new(node), machine.membership(), machine.indexes())
@@ -21,9 +21,7 @@ impl Checkers {
             return;
         }
         let metadata = machine.metadata();
-        if matches!(machine.halted(), Some(Halt::ReadFailed { .. })) {
-            self.note(judge_rebuild(id, members, metadata));
-        } else if machine.health().ready.is_ok() {
+        if machine.health().ready.is_ok() {
             let ready = Ready { applied: indexes.applied, members, metadata };
             self.note(self.readiness.judge(id, &ready, self.procedures.predecessors(id), self.now));
         }

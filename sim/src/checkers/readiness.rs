@@ -4,10 +4,10 @@
 //! timing is unlucky, so the checker judges the signal itself, on every node and all the time.
 
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use rivven_cluster::id::{LogIndex, NodeId};
-use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FenceReason, Metadata, NodeState, Partition};
+use rivven_cluster::partition::metadata::{Metadata, Partition};
 use rivven_cluster::raft::Membership;
 
 use super::{Rule, Verdict, broken};
@@ -34,8 +34,6 @@ pub struct Readiness {
     started: BTreeMap<u64, LogIndex>,
     /// Time at which each node last took a commit index from a deposed leader.
     misled: BTreeMap<u64, Duration>,
-    /// Nodes that know of damage in their records.
-    damaged: BTreeSet<u64>,
 }
 
 impl Readiness {
@@ -47,26 +45,14 @@ impl Readiness {
         }
     }
 
-    /// Records that a process of `node` started, and whether its store has found damaged records.
-    pub fn started(&mut self, node: u64, is_damaged: bool) {
+    /// Records that a process of `node` started.
+    pub fn started(&mut self, node: u64) {
         self.started.insert(node, self.commits.back().map(|(_, index)| *index).unwrap_or_default());
-        self.damaged.remove(&node);
-        self.damaged.extend(is_damaged.then_some(node));
     }
 
     /// Records that `node` takes the commit index of a leader that has a successor. It cannot know that.
     pub fn misled(&mut self, node: u64, now: Duration) {
         self.misled.insert(node, now);
-    }
-
-    /// Records that `node` has found damaged records.
-    pub fn damaged(&mut self, node: u64) {
-        self.damaged.insert(node);
-    }
-
-    /// Checks whether a node runs with damaged records.
-    pub fn has_damage(&self, node: NodeId) -> bool {
-        self.damaged.contains(&node.value())
     }
 
     /// Checks a node that reports that it is ready. It replaces the nodes in `predecessors`.
@@ -100,9 +86,6 @@ impl Readiness {
         {
             return violation(format!("a removed member still has a replica of {id}"));
         }
-        if self.damaged.contains(&node.value()) && can_be_rebuilt(node, members, metadata) {
-            return violation("it is about to be rebuilt".to_owned());
-        }
         Ok(())
     }
 }
@@ -111,45 +94,6 @@ impl Readiness {
 fn find(metadata: &Metadata, node: NodeId, is_it: impl Fn(&Partition) -> bool) -> Option<String> {
     let mut held = metadata.partitions_of(node).filter_map(|id| Some((id, metadata.partition(id)?)));
     held.find(|(_, record)| is_it(record)).map(|(id, record)| format!("{id}: {record:?}"))
-}
-
-/// Checks that a cluster is so healthy that it can certainly spare a node.
-fn can_be_rebuilt(node: NodeId, members: &Membership, metadata: &Metadata) -> bool {
-    let is_active = |voter: &NodeId| {
-        metadata
-            .node(*voter)
-            .is_some_and(|record| record.state == NodeState::Active && record.features == FEATURE_LEVEL)
-    };
-    let is_settled = !members.is_joint() && members.learners().is_empty() && members.suspended().is_empty();
-    let is_thin =
-        |record: &Partition| record.replicas.len() < 3 || record.in_sync.len() < record.replicas.len();
-    is_settled
-        && members.voters().len() >= 3
-        && members.voters().iter().all(is_active)
-        && find(metadata, node, is_thin).is_none()
-}
-
-/// Checks a node that halts in order to discard its damaged store: two other replicas of each partition must be in sync.
-pub fn judge_rebuild(node: NodeId, members: &Membership, metadata: &Metadata) -> Verdict {
-    let others: BTreeSet<NodeId> = metadata
-        .nodes()
-        .filter(|(other, record)| *other != node && record.state == NodeState::Active)
-        .map(|(other, _)| other)
-        .collect();
-    let unregistered = members.members().filter(|member| metadata.node(*member).is_none());
-    let is_thin = |record: &Partition| record.in_sync.iter().filter(|other| **other != node).count() < 2;
-    let has_permission =
-        metadata.node(node).is_some_and(|it| (it.state, it.reason) == (NodeState::Fenced, FenceReason::Disk));
-    let obstacle = if !has_permission {
-        Some("the leader has not fenced it for that".to_owned())
-    } else if members.is_quorum(&others.into_iter().chain(unregistered).collect()) {
-        find(metadata, node, is_thin).map(|id| format!("too few replicas are in sync for {id}"))
-    } else {
-        Some("the active voters are no quorum without it".to_owned())
-    };
-    obstacle.map_or(Ok(()), |why| {
-        broken(Rule::Rebuild, format!("node {node} discards its store, although {why}"))
-    })
 }
 
 #[cfg(test)]
@@ -162,7 +106,7 @@ mod tests {
         let (members, metadata, mut checker) =
             (Membership::of_voters([former, node]), Metadata::default(), Readiness::default());
         checker.committed(LogIndex::new(7), Duration::ZERO);
-        checker.started(2, false);
+        checker.started(2);
         checker.committed(LogIndex::new(9), Duration::from_secs(1));
         let passes = |applied, predecessors: &[NodeId], seconds| {
             let ready = Ready { applied: LogIndex::new(applied), members: &members, metadata: &metadata };

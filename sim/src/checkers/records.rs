@@ -55,8 +55,6 @@ pub struct Records {
     /// Simulated time, if this world checks the age of records.
     now: Option<Duration>,
     are_clocks_uneven: bool,
-    /// Partitions with a batch whose timestamp was far in the future, and whether a later one was far in the past.
-    stamped_ahead: BTreeMap<PartitionId, bool>,
     /// Latest time that the wall clock has shown to the process of each node.
     readings: BTreeMap<u64, WallSeconds>,
     committed: BTreeMap<PartitionId, Committed>,
@@ -229,18 +227,6 @@ impl Records {
         }
     }
 
-    fn note_wrong_clock(&mut self, id: PartitionId, time: WallSeconds, now: Duration) {
-        if time == WallSeconds::UNKNOWN {
-            return;
-        }
-        let (time, right) = (u64::from(time.0), WALL + now.as_secs());
-        if time > right + PROVES_AFTER {
-            self.stamped_ahead.entry(id).or_default();
-        } else if time + PROVES_AFTER < right {
-            self.stamped_ahead.entry(id).and_modify(|was_behind| *was_behind = true);
-        }
-    }
-
     /// Returns whether `written` is far too early and the node has no later record: then a new node with a wrong clock
     /// has written it. The guide names this limit.
     fn is_by_new_clock(&self, node: u64, written: WallSeconds, now: Duration) -> bool {
@@ -266,7 +252,6 @@ impl Records {
         let What::Append(batch) = &change.what else { return Ok(()) };
         let id = change.partition;
         if let Some(now) = self.now {
-            self.note_wrong_clock(id, batch.time, now);
             let is_by_new_clock = self.is_by_new_clock(node, batch.time, now);
             if is_by_new_clock {
                 self.forget_births_without_a_time(node, id);
@@ -412,10 +397,9 @@ impl Records {
             return Ok(());
         }
         let wanted = replica.view().retention;
-        let when = if self.stamped_ahead.get(&id) == Some(&true) { ", after two wrong clocks" } else { "" };
         violation(format!(
             "node {node} has dropped what was to be kept of {id}: {left} bytes are left, and some was written \
-             {age:?} ago, of {wanted:?}{when}"
+             {age:?} ago, of {wanted:?}"
         ))
     }
 

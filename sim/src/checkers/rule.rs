@@ -90,8 +90,8 @@ rules! {
     Readiness "readiness",
     /// A documented procedure ends, and never costs the quorum or the availability of a partition.
     Procedures "procedures",
-    /// A node discards its damaged store only when the cluster can spare it.
-    Rebuild "rebuild",
+    /// Damaged records cost no store, and are repaired if another replica has them, even if no client reads them.
+    Repair "repair",
     /// Nodes report it when their state machines diverge.
     Divergence "divergence",
     /// After a crash, a state on disk has exactly the rows that its journal claims. It fails only if its disk does.

@@ -59,9 +59,9 @@ struct Outputs {
     /// Do not check this invariant; may be repeated.
     #[arg(long, value_name = "INVARIANT")]
     ignore: Vec<Rule>,
-    /// Report a known failure of the library as a violation.
-    #[arg(long)]
-    strict: bool,
+    /// Has no effect: every violation fails the run.
+    #[arg(long = "strict", hide = true)]
+    _strict: bool,
 }
 
 /// Runs one seed.
@@ -108,19 +108,14 @@ fn trace_file(outputs: &Outputs) -> Result<Option<Box<dyn Write + Send>>, String
 fn play(scenario: &Scenario, outputs: Outputs, replay: &str) -> Result<bool, String> {
     let trace = trace_file(&outputs)?;
     let ignored = outputs.ignore.into_iter().collect();
-    let report =
-        world::run(scenario, Options { ignored, trace, is_strict: outputs.strict, ..Options::default() });
+    let report = world::run(scenario, Options { ignored, trace, ..Options::default() });
     if let Some(path) = &outputs.history {
         let mut file = create(path)?;
         let app = DefaultApp::new(&scenario.shape);
         let written = report.history.write(&app, &mut file).and_then(|()| file.flush());
         written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
-    let strict = if outputs.strict { " --strict" } else { "" };
-    print(scenario, &report, &format!("{replay}{strict}"));
-    if let Some(known) = report.known_failure {
-        println!("the run ended at the known failure {}: {}", known.name, known.cause);
-    }
+    print(scenario, &report, replay);
     Ok(report.violation.is_none())
 }
 

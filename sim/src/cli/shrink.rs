@@ -27,9 +27,9 @@ pub struct Arguments {
     /// Do not check this invariant; may be repeated.
     #[arg(long, value_name = "INVARIANT")]
     ignore: Vec<Rule>,
-    /// Treat a known failure as a violation.
-    #[arg(long)]
-    strict: bool,
+    /// Has no effect: every violation fails the run.
+    #[arg(long = "strict", hide = true)]
+    _strict: bool,
     /// Maximum number of runs to spend on shrinking.
     #[arg(long, default_value_t = 1000)]
     runs: u64,
@@ -47,8 +47,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     };
     let ignored: BTreeSet<Rule> = arguments.ignore.iter().copied().collect();
     let play = |scenario: &Scenario| {
-        let (ignored, is_strict) = (ignored.clone(), arguments.strict);
-        run_scenario(scenario, Options { ignored, is_strict, is_untraced: true, ..Options::default() })
+        run_scenario(scenario, Options { ignored: ignored.clone(), is_untraced: true, ..Options::default() })
     };
     let Some(shrunk) = shrink(&scenario, arguments.runs, &play) else {
         println!("no violation: there is nothing to shrink");
@@ -76,9 +75,8 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     println!("\n{}", as_test(&shrunk));
     if let Some(path) = &arguments.save {
         super::save(path, &shrunk.scenario.to_text())?;
-        let strict = if arguments.strict { " --strict" } else { "" };
         let flags = super::flags(&[], &arguments.ignore);
-        println!("replay: cargo run --release -p rivven-sim -- replay {}{flags}{strict}", path.display());
+        println!("replay: cargo run --release -p rivven-sim -- replay {}{flags}", path.display());
     }
     Ok(false)
 }

@@ -102,9 +102,6 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         if arguments.hashes {
             bar.suspend(|| println!("seed {}: trace-hash: {:016x}", scenario.seed, report.hash));
         }
-        if let Some(known) = report.known_failure {
-            bar.suspend(|| println!("seed {}: known failure {}", scenario.seed, known.name));
-        }
         if let Some(violation) = &report.violation {
             let (seed, replay) = (scenario.seed, super::replay(scenario));
             let commit = super::commit();
@@ -192,9 +189,6 @@ pub fn print(summary: &Summary, world: WorldKind, took: Duration) {
     }
     if summary.undecided > 0 {
         println!("in {} runs the linearizability check reached its step limit", summary.undecided);
-    }
-    for (name, runs) in &summary.known_failures {
-        println!("{runs} runs ended at the known failure {name}");
     }
     print_verdict(summary, world);
 }

@@ -287,7 +287,7 @@ pub enum Fault {
         /// Error in seconds: positive if the clock is ahead, negative if it is behind.
         ahead: i64,
     },
-    /// Records in old segments decay on several nodes while they run. Each record stays intact on two of them.
+    /// Records and their headers decay on several nodes while they run. Each record stays intact on one or two of them.
     Decay,
     /// The application's state cannot be decoded from its own snapshots until the fault ends.
     UnreadableState,

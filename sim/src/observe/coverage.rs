@@ -123,7 +123,9 @@ marks! {
     PartFinished "a member finished or committed a part of its records",
     PositionSupplied "a member started at a position that its program supplied",
     RecordsUnreadable "a node continued with damaged records",
-    Rebuilt "a node halted in order to be rebuilt",
+    RecordsRepaired "a node repaired records from another replica",
+    ScrubFoundDamage "a scrub found damaged records",
+    SegmentReplaced "a gap replaced a damaged segment",
     OnlyDeletions "a node started on a full disk",
     InputsBatched "a node got several inputs before it was drained",
     LinkQueued "a message waited for the bandwidth of its link",
@@ -164,7 +166,9 @@ impl Mark {
                     | Mark::Forwarded
                     | Mark::LogTrimmed
                     | Mark::RecordsUnreadable
-                    | Mark::Rebuilt
+                    | Mark::RecordsRepaired
+                    | Mark::ScrubFoundDamage
+                    | Mark::SegmentReplaced
                     | Mark::OnlyDeletions
                     | Mark::InputsBatched
                     | Mark::LinkQueued
@@ -399,7 +403,7 @@ impl Coverage {
             Event::FormationRefused(formation::Refusal::DiskWiped { .. }) => reachable!(self, WipedRefused),
             Event::StateUnreadable { .. } => reachable!(self, StateUnreadable),
             Event::RecordsUnreadable { .. } => reachable!(self, RecordsUnreadable),
-            Event::Halted { reason: Halt::ReadFailed { .. } } => reachable!(self, Rebuilt),
+            Event::RecordsRepaired { .. } => reachable!(self, RecordsRepaired),
             Event::TakenIn => reachable!(self, TakenIn),
             Event::ManySeemGone => reachable!(self, ManySeemedGone),
             Event::Halted { reason: Halt::Removed } => reachable!(self, PutOut),

@@ -2,7 +2,7 @@
 
 use core::ops::Range;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -80,9 +80,6 @@ pub struct Summary {
     /// Whether [`Order::only`] filtered the seeds. If so, the sweep does not check its coverage.
     #[serde(default)]
     pub is_selection: bool,
-    /// Number of runs that ended at each [known failure](crate::known), by its name.
-    #[serde(default)]
-    pub known_failures: BTreeMap<String, u64>,
     /// Seeds that violated an invariant, in ascending order.
     pub violations: Vec<(u64, Violation)>,
 }
@@ -105,9 +102,6 @@ impl Summary {
         self.marks.add(&report.marks);
         self.meetings.add(report);
         self.planned.extend(scenario.faults.iter().map(|window| window.fault.kind()));
-        if let Some(known) = report.known_failure {
-            *self.known_failures.entry(known.name.to_owned()).or_default() += 1;
-        }
         if let Some(violation) = &report.violation {
             self.violations.push((scenario.seed, violation.clone()));
             self.violations.sort_by_key(|(seed, _)| *seed);
@@ -132,9 +126,6 @@ impl Summary {
         self.meetings.merge(other.meetings);
         self.planned.extend(other.planned);
         self.is_selection |= other.is_selection;
-        for (name, runs) in other.known_failures {
-            *self.known_failures.entry(name).or_default() += runs;
-        }
         self.violations.extend(other.violations);
         self.violations.sort_by_key(|(seed, _)| *seed);
     }

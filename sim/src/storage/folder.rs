@@ -185,30 +185,30 @@ impl SimFolder {
         flips
     }
 
-    /// Returns the name of the newest segment.
-    pub(crate) fn newest_segment(&self) -> Option<String> {
-        self.attach().list().ok()?.into_iter().filter(|name| name.starts_with("log-")).max()
-    }
-
-    /// Damages the newest copy of these bytes beyond what a checksum corrects, unless it is in one of the last `spared`
-    /// segments. Returns the name of its segment. Older copies belong to other writes, which were truncated or moved.
-    pub(crate) fn decay(&self, payload: &[u8], spared: usize) -> Option<String> {
+    /// Finds the newest copy of these bytes, unless it is in one of the last `spared` segments. Returns the name of its segment,
+    /// and its offset. Older copies belong to other writes, which were truncated or moved.
+    pub(crate) fn locate(&self, payload: &[u8], spared: usize) -> Option<(String, usize)> {
         let image = self.image();
         let segments = image.names.iter().filter(|(name, _)| name.starts_with("log-"));
         let newest = segments.rev().enumerate().find_map(|(age, (name, file))| {
             let bytes = image.files.get(file).map(|content| content.copy(0..content.len()))?;
-            Some((
-                age,
-                name,
-                *file,
-                bytes.windows(payload.len().max(1)).rposition(|window| window == payload)?,
-            ))
+            Some((age, name, bytes.windows(payload.len().max(1)).rposition(|window| window == payload)?))
         });
-        let (_, name, file, start) = newest.filter(|(age, ..)| *age >= spared)?;
-        let middle = start + payload.len() / 2;
-        lock(&self.disk)
-            .change(|files| (middle..middle + 3).for_each(|place| files.file(file).flip(place, 0xff)));
-        Some(name.clone())
+        newest.filter(|(age, ..)| *age >= spared).map(|(_, name, start)| (name.clone(), start))
+    }
+
+    /// Inverts three bytes of a file, if it exists, which is more than a checksum corrects.
+    pub(crate) fn garble(&self, name: &str, at: usize) {
+        lock(&self.disk).change(|files| {
+            if let Some(file) = files.seen.get(name).copied() {
+                (at..at + 3).for_each(|place| files.file(file).flip(place, 0xff));
+            }
+        });
+    }
+
+    /// Checks whether a file exists.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        lock(&self.disk).now().seen.contains_key(name)
     }
 
     /// Lets the files grow by only so many bytes from now on, or lifts that limit. Deleting a file makes room.

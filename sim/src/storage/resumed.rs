@@ -41,12 +41,11 @@ pub(crate) fn with_batches<F: Folder>(
     Ok(with_listed(resumed, &whole.logs))
 }
 
-/// Checks that a start has found logs with the offsets and epochs of these batches. A high watermark may be lower, because a
-/// damaged record may have held it.
+/// Checks that a start has found logs with the offsets and epochs of these batches.
 pub(crate) fn has_extents(resumed: &Durable, listed: &Logs<()>) -> bool {
     let extent = |log: Stored| (log.partition, log.start, log.end, log.epochs);
     resumed.logs.stored().into_iter().map(extent).eq(listed.stored().into_iter().map(extent))
-        && watermarks(&resumed.logs).zip(watermarks(listed)).all(|(found, written)| found <= written)
+        && watermarks(&resumed.logs).eq(watermarks(listed))
 }
 
 fn watermarks<T>(logs: &Logs<T>) -> impl Iterator<Item = Offset> {

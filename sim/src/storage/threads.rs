@@ -55,12 +55,16 @@ pub struct Coverage {
     pub started_with_damage: u64,
     /// Starts that have rejected a damaged store.
     pub rejected: u64,
+    /// Repairs of damaged records.
+    pub repaired: u64,
+    /// Full reads that have passed the gap of a damaged segment.
+    pub replaced: u64,
 }
 
 impl Coverage {
     /// Returns all counts with their names.
     #[must_use]
-    pub fn all(&self) -> [(&'static str, u64); 11] {
+    pub fn all(&self) -> [(&'static str, u64); 13] {
         [
             ("a batch was written while a snapshot was saved", self.written_during_a_save),
             ("a file was created in advance", self.made_in_advance),
@@ -73,6 +77,8 @@ impl Coverage {
             ("a sync failed", self.failed_syncs),
             ("a start continued with damaged records", self.started_with_damage),
             ("a start rejected a damaged store", self.rejected),
+            ("damaged records were repaired", self.repaired),
+            ("a full read passed the gap of a damaged segment", self.replaced),
         ]
     }
 
@@ -89,6 +95,8 @@ impl Coverage {
         self.failed_syncs += other.failed_syncs;
         self.started_with_damage += other.started_with_damage;
         self.rejected += other.rejected;
+        self.repaired += other.repaired;
+        self.replaced += other.replaced;
     }
 }
 

@@ -8,12 +8,14 @@ use rivven_cluster::id::{BootId, Offset, PartitionId};
 use rivven_cluster::node::{Durable, StartError, WriteBatch};
 use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{self, StateMachine};
 use rivven_cluster::time::WallSeconds;
 
 use super::database::DatabaseDisk;
+use super::decay::Decay;
 use super::listing::Listing;
 use super::stored::{Image, Stored, StoredDisk};
 use crate::releases::protocol::Files;
@@ -306,9 +308,14 @@ impl NodeDisk {
         self.stored().is_some_and(Stored::regains_room)
     }
 
-    /// Does the same as [`Storage::verify_at_next_start`]. Returns whether any records have decayed.
-    pub(super) fn verify_at_next_start(&mut self) -> bool {
-        self.stored().is_some_and(Stored::verify_at_next_start)
+    /// Does the same as [`Storage::upkeep`].
+    pub(super) fn upkeep(&mut self, task: &Upkeep) -> UpkeepResult {
+        self.stored().map_or(UpkeepResult::Declined, |disk| disk.upkeep(task))
+    }
+
+    /// Completes that task.
+    pub(super) fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
+        self.stored().into_iter().for_each(|disk| disk.end_upkeep(owner, task, result));
     }
 
     /// Completes the write in progress and closes the store in order, as the driver does when it ends.
@@ -334,9 +341,29 @@ impl NodeDisk {
         }
     }
 
-    /// Damages the records of a batch, if it is in an old segment. A process must run.
-    pub(super) fn decay(&mut self, batch: (PartitionId, Offset)) -> bool {
-        self.stored().is_some_and(|disk| disk.decay(batch))
+    /// Does the same as [`Decay::aim`]. A process must run.
+    pub(super) fn aim(
+        &mut self,
+        owner: &Owner,
+        batch: (PartitionId, Offset),
+        is_hole: bool,
+    ) -> Option<Decay> {
+        self.stored()?.aim(owner, batch, is_hole)
+    }
+
+    pub(super) fn decay(&mut self, decay: Decay) {
+        if let Some(disk) = self.stored() {
+            disk.decay(decay);
+        }
+    }
+
+    /// Checks whether a gap has replaced a segment with a hole.
+    pub(super) fn has_replaced_a_hole(&mut self) -> bool {
+        let Some((folder, listing)) = self.stored().and_then(|disk| Some((disk.folder()?, disk.listing())))
+        else {
+            return false;
+        };
+        listing.holes.iter().any(|(segment, _)| folder.has(&format!("{segment}.gap")))
     }
 
     /// Deletes the checkpoint of a segment log. The process must have ended.

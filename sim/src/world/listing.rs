@@ -1,6 +1,7 @@
 //! The batches of records that a store has, kept beside it. Once some have decayed, a full read can no longer list them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use core::ops::Range;
+use std::collections::BTreeSet;
 
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Durable, WriteBatch};
@@ -15,14 +16,12 @@ pub(super) struct Listing {
     logs: Logs<()>,
     /// The changes of the last write, which a crash may undo.
     last: Vec<Change>,
+    /// Batches that have decayed, and are not repaired.
     decayed: BTreeSet<(PartitionId, Offset)>,
-    /// Number of the write that has stored each batch. One checksum covers all batches of a write.
-    written_by: BTreeMap<(PartitionId, Offset), u64>,
-    writes: u64,
-    /// Writes that also have state of Raft, or that do not end with records.
-    mixed: BTreeSet<u64>,
-    /// Last write with records in each segment.
-    segments: BTreeMap<String, u64>,
+    /// Whether anything has decayed since the store was last found to be sound.
+    is_damaged: bool,
+    /// Segment and offset of damage outside of payloads.
+    pub(super) holes: Vec<(String, usize)>,
     /// Logs that were ever truncated.
     truncated: BTreeSet<PartitionId>,
     /// Whether the store was written elsewhere, so that its truncations are unknown.
@@ -36,10 +35,10 @@ impl Listing {
 
     /// Checks what a new process has found, and starts over with it.
     pub(super) fn opened(&mut self, durable: &Durable) {
-        check_producers(durable, |partition| self.is_foreign || self.truncated.contains(&partition));
+        let lacks_headers = |partition| self.decayed.iter().any(|(of, _)| *of == partition);
+        check_producers(durable, |id| self.is_foreign || self.truncated.contains(&id) || lacks_headers(id));
         if has_forgotten(durable) {
-            self.decayed.clear();
-            self.segments.clear();
+            self.is_sound();
         }
         (self.logs, self.last) = (durable.logs.map(|()| ()), Vec::new());
     }
@@ -48,49 +47,62 @@ impl Listing {
     pub(super) fn begin(&mut self, batch: &WriteBatch) {
         self.last.drain(..).for_each(|change| self.logs.note(&change));
         self.last.clone_from(&batch.logs);
-        self.writes += 1;
-        let records_only = WriteBatch { id: batch.id, logs: batch.logs.clone(), ..WriteBatch::default() };
-        let last = batch.logs.iter().rfind(|change| !matches!(change.what, What::Committed(_)));
-        let is_mixed = |last: &Change| *batch != records_only || !matches!(last.what, What::Append(_));
-        self.mixed.extend(last.is_some_and(is_mixed).then_some(self.writes));
-        for change in &batch.logs {
-            if let What::Append(appended) = &change.what {
-                self.written_by.insert((change.partition, appended.first), self.writes);
-            }
-        }
         let truncations = batch.logs.iter().filter(|change| matches!(change.what, What::Truncate(_)));
         self.truncated.extend(truncations.map(|change| change.partition));
     }
 
-    /// Returns the batches that are damaged together with this one, itself included.
-    pub(super) fn companions(&self, batch: (PartitionId, Offset)) -> Vec<(PartitionId, Offset)> {
-        let together =
-            self.written_by.iter().filter(|(_, write)| Some(*write) == self.written_by.get(&batch));
-        together.map(|(other, _)| *other).chain([batch]).collect()
+    /// Returns the batches that have some of these offsets.
+    pub(super) fn batches_in(
+        &self,
+        partition: PartitionId,
+        offsets: &Range<Offset>,
+    ) -> Vec<(PartitionId, Offset)> {
+        let logs = self.latest();
+        let all = logs.get(partition).into_iter().flat_map(|log| log.batches());
+        let hit = all.filter(|batch| batch.first < offsets.end && offsets.start < batch.end());
+        hit.map(|batch| (partition, batch.first)).collect()
     }
 
-    /// Checks whether a batch may share its checksum with state of Raft, or with a deletion.
-    pub(super) fn is_mixed(&self, batch: (PartitionId, Offset)) -> bool {
-        self.written_by.get(&batch).is_none_or(|write| self.mixed.contains(write))
+    fn latest(&self) -> Logs<()> {
+        let mut logs = self.logs.clone();
+        self.last.iter().for_each(|change| logs.note(change));
+        logs
     }
 
-    /// Records the segment of the last write, if it is known.
-    pub(super) fn written_to(&mut self, segment: Option<String>) {
-        if let Some(segment) = segment {
-            self.segments.insert(segment, self.writes);
-        }
+    pub(super) fn decay(&mut self, batches: impl IntoIterator<Item = (PartitionId, Offset)>) {
+        self.decayed.extend(batches);
+        self.is_damaged = true;
     }
 
-    /// Records that a batch has decayed in a segment. One that was moved there is part of an unknown write.
-    pub(super) fn decay(&mut self, batch: (PartitionId, Offset), segment: &str) {
-        let last_before =
-            self.segments.iter().rfind(|(name, _)| name.as_str() < segment).map(|(_, write)| write);
-        self.mixed.extend(self.written_by.get(&batch).filter(|write| Some(*write) <= last_before));
-        self.decayed.extend(self.companions(batch));
+    pub(super) fn repaired(&mut self, batch: (PartitionId, Offset)) {
+        self.decayed.remove(&batch);
+    }
+
+    /// Records that a full read has found no damage, and checks what it has found.
+    pub(super) fn verified(&mut self, found: &Durable) {
+        assert!(
+            found.logs == self.latest(),
+            "a repaired store has {:?}, not {:?}",
+            found.logs,
+            self.latest()
+        );
+        self.is_sound();
+    }
+
+    fn is_sound(&mut self) {
+        (self.decayed, self.holes, self.is_damaged) = Default::default();
     }
 
     pub(super) fn has_decayed(&self) -> bool {
-        !self.decayed.is_empty()
+        self.is_damaged
+    }
+
+    /// Returns the batches that have decayed, and are still in their logs.
+    pub(super) fn lost(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
+        let is_there = |(id, first): &(PartitionId, Offset)| {
+            self.logs.get(*id).is_some_and(|log| log.find(*first).is_some())
+        };
+        self.decayed.iter().copied().filter(is_there)
     }
 
     /// Returns the committed batches that have not decayed.

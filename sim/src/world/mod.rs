@@ -5,6 +5,7 @@
 //! [`Report`].
 
 mod database;
+mod decay;
 mod disk;
 pub(crate) mod identities;
 mod listing;
@@ -21,7 +22,6 @@ use std::io::Write;
 
 use crate::checkers::{Rule, Violation};
 use crate::faults::Effects;
-use crate::known::KnownFailure;
 use crate::observe::coverage::Coverage;
 use crate::observe::recording::Recordings;
 use crate::releases::Release;
@@ -36,8 +36,6 @@ use crate::workload::history::History;
 pub struct Options {
     /// Invariants that are not checked.
     pub ignored: BTreeSet<Rule>,
-    /// Reports [known failures](crate::known) as violations.
-    pub is_strict: bool,
     /// Receives one line per record of the trace, if set.
     pub trace: Option<Box<dyn Write + Send>>,
     /// Collects the data for the HTML timeline, if set.
@@ -76,8 +74,6 @@ pub struct Report {
     /// Whether a fault occurred that Raft does not tolerate, such as the loss of synced data. After such a fault, only
     /// [`Rule::Invariant`] and [`Rule::Stored`] are checked.
     pub forgiven: bool,
-    /// The [known failure](crate::known) at which the run has ended, if any.
-    pub known_failure: Option<&'static KnownFailure>,
     /// The first invariant violation, if any.
     pub violation: Option<Violation>,
 }

@@ -93,8 +93,11 @@ impl Phases {
         let (rule, what) = match (checkers.have_converged(shape, present), backlog) {
             (_, Some(what)) => (Rule::Groups, what),
             (Err(what), None) => (Rule::Liveness, what),
-            (Ok(()), None) if is_idle => return true,
-            (Ok(()), None) => (Rule::Liveness, "a client or a node still works".to_owned()),
+            (Ok(()), None) => match checkers.unrepaired() {
+                Some(what) => (Rule::Repair, what),
+                None if is_idle => return true,
+                None => (Rule::Liveness, "a client or a node still works".to_owned()),
+            },
         };
         let obstacle = xxh3_64(what.as_bytes());
         if obstacle != self.obstacle.0 {

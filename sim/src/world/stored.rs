@@ -3,18 +3,20 @@
 use bytes::Bytes;
 use rivven_cluster::driver::backup::{Backup, BackupError, Contents};
 use rivven_cluster::driver::{
-    Owner, RedbStorage, SegmentStorage, Storage, StorageError, open_or_quarantine, quarantine_store,
+    Owner, ReadOnly, RedbStorage, SegmentStorage, Storage, StorageError, open_or_quarantine, quarantine_store,
 };
 use rivven_cluster::formation::FormationState;
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Durable, WriteBatch};
-use rivven_cluster::partition::log::{Logs, Read, What};
+use rivven_cluster::partition::log::{Logs, Read};
 use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::{self, StateMachine};
 use rivven_cluster::time::WallSeconds;
 
+use super::decay::{Decay, close_fatal_holes};
 use super::disk::{Ended, has_forgotten};
 use super::listing::Listing;
 use crate::storage::block_device::{Cut, Device, DiskFaults, Loss};
@@ -73,11 +75,14 @@ pub(super) trait Stored: Send {
     fn settle(&mut self);
     fn tidy(&mut self) -> bool;
     fn regains_room(&mut self) -> bool;
-    fn verify_at_next_start(&mut self) -> bool;
+    fn upkeep(&mut self, task: &Upkeep) -> UpkeepResult;
+    /// Completes a task of a store that has decayed, and looks whether it is sound again.
+    fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult);
     fn close(&mut self);
     fn folder(&self) -> Option<&SimFolder>;
     fn listing(&self) -> &Listing;
-    fn decay(&mut self, batch: (PartitionId, Offset)) -> bool;
+    fn aim(&mut self, owner: &Owner, batch: (PartitionId, Offset), is_hole: bool) -> Option<Decay>;
+    fn decay(&mut self, decay: Decay);
     fn complete(&mut self) -> Result<(), StorageError>;
     fn is_busy(&self) -> bool;
     fn is_renaming(&self) -> bool;
@@ -128,9 +133,6 @@ impl<M: Medium> StoredDisk<M> {
         if let Some(batch) = self.late.take() {
             self.listing.begin(&batch);
             self.in_flight = Some(self.change(|store| store.write(&batch)));
-            if batch.logs.iter().any(|change| matches!(change.what, What::Append(_))) {
-                self.listing.written_to(self.medium.folder().and_then(SimFolder::newest_segment));
-            }
         }
     }
 
@@ -180,6 +182,10 @@ impl<M: Medium> Stored for StoredDisk<M> {
     }
 
     fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+        self.medium
+            .folder()
+            .into_iter()
+            .for_each(|folder| close_fatal_holes(folder, &mut self.listing, owner));
         let disk_faults = self.medium.disk_faults();
         let is_troubled = disk_faults.is_unreadable || disk_faults.is_full || disk_faults.fails_next_sync;
         let opened = match self.medium.open(owner, &self.listing) {
@@ -241,11 +247,28 @@ impl<M: Medium> Stored for StoredDisk<M> {
         self.failure.is_none() && self.store().regains_room()
     }
 
-    fn verify_at_next_start(&mut self) -> bool {
+    fn upkeep(&mut self, task: &Upkeep) -> UpkeepResult {
+        // A fault that hits once is meant for a write of the node.
+        if (DiskFaults { drops_pages: false, ..self.medium.disk_faults() }) != DiskFaults::default() {
+            return UpkeepResult::Declined;
+        }
         self.catch_up();
-        self.store().verify_at_next_start();
-        self.medium.settle();
-        self.listing.has_decayed()
+        self.change(|store| store.upkeep(task)).unwrap_or(UpkeepResult::Declined)
+    }
+
+    fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
+        let Some(folder) = self.medium.folder().filter(|_| self.listing.has_decayed()) else { return };
+        folder.settle();
+        if let (Upkeep::Repair { partition, batches }, UpkeepResult::Repaired(_)) = (task, result) {
+            batches.iter().for_each(|batch| self.listing.repaired((*partition, batch.first)));
+        }
+        if matches!(result, UpkeepResult::Scrubbed(found) if found.ends_pass) && self.failure.is_none() {
+            let verified = SegmentStorage::open(ReadOnly(folder.attach()), owner, 0);
+            verified
+                .and_then(|mut store| store.recover())
+                .iter()
+                .for_each(|found| self.listing.verified(found));
+        }
     }
 
     fn close(&mut self) {
@@ -262,13 +285,20 @@ impl<M: Medium> Stored for StoredDisk<M> {
         &self.listing
     }
 
-    fn decay(&mut self, (partition, from): (PartitionId, Offset)) -> bool {
-        let read = self.read(&Read { partition, from, until: from.next(), bytes: 0 });
-        let batch = read.ok().and_then(|batches| batches.into_iter().next());
-        // The last two segments are the end of the log, where damage has other rules.
-        let segment =
-            batch.zip(self.medium.folder()).and_then(|(batch, folder)| folder.decay(&batch.records, 2));
-        segment.inspect(|segment| self.listing.decay((partition, from), segment)).is_some()
+    fn aim(
+        &mut self,
+        owner: &Owner,
+        (partition, from): (PartitionId, Offset),
+        is_hole: bool,
+    ) -> Option<Decay> {
+        let batches = self.read(&Read { partition, from, until: from.next(), bytes: 0 }).ok()?;
+        Decay::aim((self.medium.folder()?, &self.listing, owner), (partition, batches.first()?), is_hole)
+    }
+
+    fn decay(&mut self, decay: Decay) {
+        if let Some(folder) = self.medium.folder() {
+            decay.strike(folder, &mut self.listing);
+        }
     }
 
     fn is_busy(&self) -> bool {
@@ -401,7 +431,7 @@ impl Medium for SimFolder {
             return Ok((store, listing.complete(resumed)));
         }
         match with_batches(resumed, self.attach(), owner) {
-            // As if a consumer had read the damaged records at once.
+            // Bit rot may have hit an only copy. The checkers expect such a node to start empty.
             Err(StorageError::Damaged { .. }) => {
                 store.verify_at_next_start();
                 drop(store);

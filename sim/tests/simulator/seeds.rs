@@ -18,7 +18,7 @@ use rivven_sim::world::{Options, run};
 
 fn passes(text: &str) {
     let scenario = Scenario::parse(text).expect("a scenario");
-    assert_eq!(run(&scenario, Options { is_strict: true, ..Options::default() }).violation, None);
+    assert_eq!(run(&scenario, Options::default()).violation, None);
 }
 
 /// A crash while redb was creating its database left a file that redb could never open again ("magic number

@@ -197,16 +197,30 @@ fn unobserved_world_runs_identically() {
     assert_eq!(watched.history.operations(), unwatched.history.operations());
 }
 
-/// Once a known failure is fixed, its entry must be deleted. After a change of the worlds, its scenario may need
-/// another seed.
+fn regression(name: &str) -> Scenario {
+    let path = format!("{}/tests/simulator/regressions/{name}.json", env!("CARGO_MANIFEST_DIR"));
+    Scenario::parse(&std::fs::read_to_string(path).unwrap()).unwrap()
+}
+
+fn assert_repairs(scenario: &Scenario) {
+    let report = rivven_sim::world::run(scenario, Options::default());
+    assert_eq!((report.violation, report.forgiven), (None, false));
+    assert!(report.marks.count(rivven_sim::observe::coverage::Mark::RecordsRepaired) > 0);
+}
+
 #[test]
-fn each_known_failure_has_a_failing_scenario() {
-    for known in rivven_sim::known::ALL {
-        let path = format!("{}/tests/simulator/known/{}.json", env!("CARGO_MANIFEST_DIR"), known.name);
-        let scenario = Scenario::parse(&std::fs::read_to_string(path).unwrap()).unwrap();
-        let [excused, strict] = [false, true]
-            .map(|is_strict| rivven_sim::world::run(&scenario, Options { is_strict, ..Options::default() }));
-        assert_eq!((excused.known_failure, excused.violation), (Some(known), None));
-        assert!(strict.violation.is_some() && strict.known_failure.is_none(), "{}", known.name);
-    }
+fn damaged_records_beside_raft_entries_cost_no_store() {
+    assert_repairs(&regression("unasked-quarantine"));
+}
+
+#[test]
+fn moves_and_followers_pass_damaged_records_of_their_leader() {
+    let scenario = regression("move-stalls-at-damage");
+    assert_repairs(&scenario);
+    assert_repairs(&Scenario { seed: 50, ..scenario });
+}
+
+#[test]
+fn clocks_that_are_ahead_and_then_behind_expire_nothing_early() {
+    assert_eq!(rivven_sim::world::run(&regression("two-wrong-clocks"), Options::default()).violation, None);
 }

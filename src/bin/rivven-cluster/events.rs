@@ -67,7 +67,11 @@ fn describe(event: &Event) -> String {
                 .to_owned()
         }
         Event::AddressConflict(conflict) => format!("operator action required: {conflict}"),
-        Event::RecordsUnreadable { reason } => format!("operator action required: {reason}"),
+        Event::RecordsUnreadable { reason } => format!("ALARM: {reason}"),
+        Event::RecordsRepaired { partition, offsets, from } => format!(
+            "the damaged records from offset {} of partition {} of topic {} were repaired from node {from}",
+            offsets.start, partition.number, partition.topic
+        ),
         Event::Diverged(difference) => format!("ALARM: {difference}"),
         Event::StateUnreadable { at, reason } => {
             format!("ALARM: the state at index {at} cannot be decoded, so the log is not compacted: {reason}")

@@ -7,6 +7,7 @@ use crate::driver::storage::StorageError;
 use crate::id::{Offset, PartitionId, TopicId};
 use crate::partition::log::{Change, Entry, Logs, Read, What};
 use crate::partition::replica::io::Batch;
+use crate::partition::upkeep::UpkeepResult;
 
 /// Topic and number of a partition.
 type LogKey = (u64, u32);
@@ -182,14 +183,18 @@ impl RedbStorage {
         let transaction = self.database.begin_read().map_err(|error| self.failed(error))?;
         let batches = transaction.open_table(BATCHES).map_err(|error| self.failed(error))?;
         let log = key(read.partition);
-        let before = self.last_batch(&batches, log, read.from.value())?;
+        let before = self.last_batch(&batches, log, read.from.value().saturating_add(1))?;
         let first = before.filter(|batch| batch.end() > read.from).map_or(read.from, |batch| batch.first);
         let range = (log.0, log.1, first.value())..=(log.0, log.1, u64::MAX);
         let mut found: Vec<Batch> = Vec::new();
         let mut left = read.bytes;
         for record in batches.range(range).map_err(|error| self.failed(error))? {
             let (key, value) = record.map_err(|error| self.failed(error))?;
-            let batch = self.open_batch(key.value(), value.value())?;
+            let batch = match self.open_batch(key.value(), value.value()) {
+                // The read that begins at a damaged batch fails, so that the node knows which one to repair.
+                Err(_) if !found.is_empty() => break,
+                opened => opened?,
+            };
             let length = batch.records.len();
             if !found.is_empty() && (length > left || batch.end() > read.until) {
                 break;
@@ -198,6 +203,31 @@ impl RedbStorage {
             found.push(batch);
         }
         Ok(found)
+    }
+
+    /// Replaces those of these batches whose stored values are damaged.
+    pub(super) fn repair(
+        &self,
+        partition: PartitionId,
+        batches: &[Batch],
+    ) -> Result<UpkeepResult, StorageError> {
+        let ((topic, number), transaction) = (key(partition), self.begin_write()?);
+        let mut table = transaction.open_table(BATCHES).map_err(|error| self.failed(error))?;
+        let mut repaired = 0;
+        for batch in batches {
+            let key = (topic, number, batch.first.value());
+            let is_damaged = match table.get(key).map_err(|error| self.failed(error))? {
+                Some(value) => self.open_batch(key, value.value()).is_err(),
+                None => return Ok(UpkeepResult::Declined),
+            };
+            if is_damaged {
+                self.put_batch(&mut table, (topic, number), batch)?;
+                repaired += 1;
+            }
+        }
+        drop(table);
+        transaction.commit().map_err(|error| self.failed(error))?;
+        Ok(UpkeepResult::Repaired(repaired))
     }
 
     fn open_extent(&self, (topic, number): LogKey, value: &[u8]) -> Result<Extent, StorageError> {

@@ -15,9 +15,10 @@ use std::sync::mpsc::{self, TryRecvError};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::content::{Content, first_record, position, read_file};
+use super::content::{Content, position, read_file};
 use super::current::Full;
-use super::replay::Replay;
+use super::gap::Gap;
+use super::replay::{Next, Replay};
 use super::spares::segment_name;
 use crate::driver::folder::{Bytes as FileBytes, Folder};
 use crate::wire::codec;
@@ -39,16 +40,19 @@ pub(super) fn load<F: Folder>(folder: &F, owner: u64, numbers: &[u64]) -> Option
     let (checksum, body) = bytes.split_first_chunk()?;
     let is_sound = u64::from_le_bytes(*checksum) == xxh3_64_with_seed(body, FORMAT);
     let mut replay: Replay = is_sound.then(|| codec::decode_state(body))?.ok()?;
-    let (first, next) = (*numbers.first()?, replay.full.back()?.number + 1);
+    let (first, last) = (*numbers.first()?, *replay.full.back()?);
     while let Some(released) = replay.full.pop_front_if(|full| full.number < first) {
         replay.before = replay.before.max(released.highest);
     }
-    let expected: Vec<u64> = replay.full.iter().map(|full| full.number).chain([next]).collect();
+    let expected: Vec<u64> = replay.full.iter().map(|full| full.number).chain([last.number + 1]).collect();
     if !numbers.starts_with(&expected) {
         return None;
     }
-    let header = first_record(folder, next, owner)?.header;
-    replay.continues_with(header).then_some(replay)
+    let continues = match Next::after(folder, last.number, owner)? {
+        Next::Record(first) => replay.continues_with(first.header),
+        Next::Gap(gap) => gap.previous_end == last.end,
+    };
+    continues.then_some(replay)
 }
 
 /// Replaces the checkpoint. Returns its length in bytes, or `None` if it cannot be written.
@@ -77,17 +81,25 @@ pub(super) fn save<F: Folder>(folder: &F, replay: &Replay) -> Option<u64> {
 fn advance<F: Folder>(folder: &F, owner: u64, full: &[Full], most: u64) -> Option<u64> {
     let numbers: Vec<u64> = full.iter().map(|full| full.number).collect();
     let mut replay = load(folder, owner, &numbers).unwrap_or_default();
-    for written in full.iter().skip(replay.full.len()).take(position(most)) {
+    for (read, written) in full.iter().skip(replay.full.len()).enumerate() {
         let number = written.number;
+        // Only the last record ties a checkpoint to its log, so it cannot end with a gap.
+        if read >= position(most) && replay.serial > 0 {
+            break;
+        }
+        if written.is_gap() {
+            replay.pass(number, &Gap::load(folder, "", number, owner).ok()??);
+            continue;
+        }
         let mut content = Content::load_readable(folder, &segment_name(number), number, owner).ok()?;
-        let found = replay.run(&mut content, || first_record(folder, number + 1, owner)).ok()?.full;
+        let found = replay.run(&mut content, || Next::after(folder, number, owner)).ok()?.full;
         if found.end != written.end {
             return None;
         }
         replay.full.push_back(found);
         replay.entries.clear();
     }
-    save(folder, &replay)
+    (replay.serial > 0).then(|| save(folder, &replay))?
 }
 
 /// Runs the jobs that bring the checkpoint forward, one at a time.
@@ -114,7 +126,7 @@ impl<F: Folder> Checkpoints<F> {
             Some(Ok(None) | Err(TryRecvError::Disconnected)) | None => {}
         }
         self.job = None;
-        let Some(last) = full.last() else { return };
+        let Some(last) = full.last().filter(|last| !last.is_gap()) else { return };
         let interval = INTERVAL_MIN.max(self.length * BYTES_PER_BYTE / last.length);
         if last.number + 1 < self.begun_in + interval {
             return;

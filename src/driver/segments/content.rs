@@ -1,19 +1,19 @@
 //! A segment in memory, and the records that are valid in it.
 //!
 //! A single flipped bit in a payload is corrected. The CRC of the record locates it, and the payload's own checksum confirms
-//! the result. Other parts of a record have no second checksum, so they are never corrected.
+//! the result. Other parts of a record are never corrected.
 
 use std::io;
 
 use super::format::Record;
-use super::logs::{self, Found};
+use super::logs::{self, Found, PayloadLocation};
 use super::record::{
     ALIGNMENT, HEADER_BYTES, Header, HeaderError, Offsets, RECORD_HEADER_BYTES, Segment, record_bytes,
 };
 use super::spares::segment_name;
 use crate::driver::folder::{Bytes as FileBytes, Folder, is_lost};
 use crate::driver::storage::StorageError;
-use crate::partition::log::What;
+use crate::partition::log::{Entry, What};
 use crate::partition::records;
 use crate::wire::codec;
 
@@ -36,12 +36,21 @@ pub(super) struct Decoded {
     segment: u64,
     payloads_at: u64,
     pub(super) payload_bytes: u64,
+    /// Offsets of the payloads that are damaged.
+    pub(super) damaged: Vec<u64>,
+    /// Whether a checksum confirms the rest of the record.
+    pub(super) is_confirmed: bool,
 }
 
 impl Decoded {
     /// Returns its changes of partition logs.
     pub(super) fn changes(&self) -> impl Iterator<Item = Found<'_>> {
         logs::found(self.record.logs(), self.segment, self.payloads_at)
+    }
+
+    /// Returns whether a batch of this record has no usable payload: it is damaged, or the batch is a placeholder.
+    pub(super) fn has_lost(&self, entry: &Entry<PayloadLocation>) -> bool {
+        entry.length == 0 || self.damaged.binary_search(&entry.records.at).is_ok()
     }
 }
 
@@ -122,18 +131,34 @@ impl Content {
 
     /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
     ///
-    /// No checksum confirms the rest of the body. But damage that extends from there into the first payload changes the length
-    /// of the last batch, and then the lengths do not add up. Only high watermarks may follow that length: do not use them.
+    /// Without a seal, no checksum confirms the rest of the body. But damage that extends from there into the first payload
+    /// changes the length of the last batch, and then the lengths do not add up. Only high watermarks may follow that length:
+    /// do not use them.
     pub(super) fn with_damaged_payload(&self, offset: u64) -> Option<Decoded> {
-        let decoded = self.decode(offset, self.header(offset)?).ok()?;
-        let payloads = decoded.changes().filter_map(|found| Some(found.batch()?.1.records.range()));
-        let first_damaged = payloads
-            .filter(|payload| !payload.is_empty())
-            .position(|payload| !records::is_sound(&self.bytes[payload]))?;
+        let header = self.header(offset)?;
+        let decoded = self.decode(offset, header).ok()?;
+        let payloads = decoded.changes().filter_map(|found| Some(found.batch()?.1.records));
+        let is_damaged = |payload: &PayloadLocation| {
+            payload.length > 0 && !records::is_sound(&self.bytes[payload.range()])
+        };
+        let damaged: Vec<u64> = payloads.filter(is_damaged).map(|payload| payload.at).collect();
+        if logs::has_seal(decoded.record.logs()) {
+            let head = &self.bytes[position(offset) + RECORD_HEADER_BYTES..position(decoded.payloads_at)];
+            return logs::is_sealed(head, header.serial).then_some(Decoded { damaged, ..decoded });
+        }
         let changes =
             decoded.changes().filter(|found| !matches!(found, Found::Changed(_, What::Committed(_))));
         let ends_with_length = changes.last()?.batch().is_some();
-        (first_damaged > 0 || ends_with_length).then_some(decoded)
+        let is_plausible = *damaged.first()? > decoded.payloads_at || ends_with_length;
+        is_plausible.then_some(Decoded { damaged, is_confirmed: false, ..decoded })
+    }
+
+    /// Decodes the record at `offset` if it is valid, or if only its payloads may be damaged.
+    pub(super) fn passable(&mut self, offset: u64) -> Option<Decoded> {
+        match self.record(offset) {
+            Some(header) => self.decode(offset, header).ok(),
+            None => self.with_damaged_payload(offset),
+        }
     }
 
     fn body(&self, offset: u64, header: Header) -> &[u8] {
@@ -150,7 +175,15 @@ impl Content {
             return Err(Fault::Body(reason));
         }
         let (segment, payloads_at) = (self.segment.number, offset + in_file(RECORD_HEADER_BYTES + used));
-        Ok(Decoded { header, record, segment, payloads_at, payload_bytes })
+        Ok(Decoded {
+            header,
+            record,
+            segment,
+            payloads_at,
+            payload_bytes,
+            damaged: Vec::new(),
+            is_confirmed: true,
+        })
     }
 
     /// Corrects a record in which one bit of a payload has flipped. Returns whether it was such a record.
@@ -175,12 +208,12 @@ impl Content {
         true
     }
 
-    /// Passes each valid record before `end` to `visit`. Returns the first offset at which there is none, if that is before
+    /// Passes each confirmed record before `end` to `visit`. Returns the first offset at which there is none, if that is before
     /// `end`.
     pub(super) fn scan(&mut self, end: u64, mut visit: impl FnMut(Decoded)) -> Option<u64> {
         let (mut offset, mut gap) = (HEADER_BYTES, None);
         while offset < end {
-            if let Some(decoded) = self.record(offset).and_then(|header| self.decode(offset, header).ok()) {
+            if let Some(decoded) = self.passable(offset).filter(|decoded| decoded.is_confirmed) {
                 offset += record_bytes(decoded.header.length);
                 visit(decoded);
             } else {

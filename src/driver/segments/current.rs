@@ -40,6 +40,17 @@ pub(super) struct Full {
     pub(super) highest: u64,
 }
 
+impl Full {
+    /// Describes a segment that a [gap](super::gap) has replaced.
+    pub(super) fn gap(number: u64, highest: u64) -> Full {
+        Full { number, length: 0, written: 0, end: 0, highest }
+    }
+
+    pub(super) fn is_gap(&self) -> bool {
+        self.length == 0
+    }
+}
+
 impl<F: Folder> Current<F> {
     /// Creates the file of a segment, from zeros or from a spare file. It is durable under its name when this
     /// returns.

@@ -4,6 +4,7 @@
 //! blocks overlap, the log was truncated, and the later one counts. The [index](super::index) knows which part of the log
 //! still exists.
 
+use core::ops::Range;
 use std::collections::BTreeMap;
 
 use super::index::Stretch;
@@ -26,8 +27,12 @@ pub(super) struct Heads {
     bytes: usize,
     /// Offsets and right values of bytes that are wrong in the file.
     pub(super) corrections: Vec<(u64, u8)>,
-    /// Whether some records of the segment are invalid, so that their batches are missing here.
-    pub(super) has_gaps: bool,
+    /// Whether some records of the segment are invalid.
+    pub(super) has_damage: bool,
+    /// Whether that damage is not confined to payloads, or the disk cannot read a part of the file.
+    pub(super) has_holes: bool,
+    /// Whether some batches have no payload, because it is lost.
+    pub(super) has_placeholders: bool,
 }
 
 #[derive(Debug)]
@@ -67,6 +72,20 @@ impl Heads {
         later.fold(stretch.end, Offset::min)
     }
 
+    /// Returns the offsets in a stretch whose batches are missing or have no payload.
+    pub(super) fn lost(&self, partition: PartitionId, stretch: &Stretch) -> Vec<Range<Offset>> {
+        let (mut lost, mut from) = (Vec::new(), stretch.first);
+        while from < stretch.end {
+            let found = self.find(partition, stretch, from);
+            let end = found.last().map_or_else(|| self.end_of_gap(partition, stretch, from), Entry::end);
+            lost.extend(found.is_empty().then_some(from..end));
+            let placeholders = found.iter().filter(|entry| entry.length == 0);
+            lost.extend(placeholders.map(|entry| entry.first.max(from)..entry.end()));
+            from = end;
+        }
+        lost
+    }
+
     /// Returns the blocks that can belong to a stretch. One of another epoch was truncated, even if the record that did so is
     /// lost.
     fn of(&self, partition: PartitionId, stretch: &Stretch) -> impl DoubleEndedIterator<Item = &Block> {
@@ -82,6 +101,7 @@ impl Heads {
     pub(super) fn note(&mut self, found: &Found<'_>) {
         let Some((partition, entry)) = found.batch() else { return };
         let Entry { first, epoch, count, stamp, time, length, records } = *entry;
+        self.has_placeholders |= length == 0;
         let blocks = self.blocks.entry(partition).or_default();
         let continues =
             |last: &mut Block| (last.end, last.epoch) == (first, epoch) && last.encoded.len() < BLOCK_BYTES;

@@ -8,7 +8,8 @@ use super::current::Full;
 use super::heads::Heads;
 use super::logs::Found;
 use super::spares::segment_name;
-use crate::driver::folder::Folder;
+use crate::driver::folder::{Folder, is_lost};
+use crate::partition::log::Entry;
 
 /// Batch positions of recently read segments.
 #[derive(Debug)]
@@ -47,8 +48,8 @@ impl HeadsCache {
     }
 
     /// Returns whether the last scan of a segment has found invalid records.
-    pub(super) fn has_gaps(&self, segment: u64) -> bool {
-        self.segments.get(&segment).is_some_and(|(_, heads)| heads.has_gaps)
+    pub(super) fn has_damage(&self, segment: u64) -> bool {
+        self.segments.get(&segment).is_some_and(|(_, heads)| heads.has_damage)
     }
 
     /// Returns the batch positions of a segment, and reads them from its file if necessary.
@@ -81,18 +82,30 @@ impl HeadsCache {
     }
 }
 
-/// Finds the batches in the valid records of a segment.
-fn scan<F: Folder>(folder: &F, owner: u64, full: &Full) -> io::Result<Heads> {
+/// Finds the batches in the confirmed records of a segment. Those with a damaged payload become placeholders.
+pub(super) fn scan<F: Folder>(folder: &F, owner: u64, full: &Full) -> io::Result<Heads> {
     let mut heads = Heads::default();
-    match Content::load_readable(folder, &segment_name(full.number), full.number, owner) {
-        Ok(mut content) => {
-            let gap =
-                content.scan(full.end, |decoded| decoded.changes().for_each(|found| heads.note(&found)));
-            (heads.has_gaps, heads.corrections) = (gap.is_some(), content.corrections);
-        }
-        Err(Fault::System(error)) => return Err(error),
-        Err(Fault::Owner | Fault::Header(_) | Fault::Body(_)) => heads.has_gaps = true,
+    let mut loaded = Content::load(folder, full.number, owner);
+    if matches!(&loaded, Err(Fault::System(error)) if is_lost(error)) {
+        heads.has_holes = true;
+        loaded = Content::load_readable(folder, &segment_name(full.number), full.number, owner);
     }
+    match loaded {
+        Ok(mut content) => {
+            let hole = content.scan(full.end, |decoded| {
+                heads.has_damage |= !decoded.damaged.is_empty();
+                for found in decoded.changes() {
+                    let Some((partition, entry)) = found.batch() else { continue };
+                    let length = if decoded.has_lost(entry) { 0 } else { entry.length };
+                    heads.note(&Found::Moved(partition, Entry { length, ..entry.clone() }));
+                }
+            });
+            (heads.has_holes, heads.corrections) = (heads.has_holes || hole.is_some(), content.corrections);
+        }
+        Err(Fault::System(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Err(Fault::System(_) | Fault::Owner | Fault::Header(_) | Fault::Body(_)) => heads.has_holes = true,
+    }
+    heads.has_damage |= heads.has_holes;
     Ok(heads)
 }
 
@@ -102,7 +115,6 @@ mod tests {
     use super::*;
     use crate::id::PartitionId;
     use crate::id::{LeaderEpoch, Offset, TopicId};
-    use crate::partition::log::Entry;
     use crate::time::WallSeconds;
 
     #[test]

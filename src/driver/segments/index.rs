@@ -89,12 +89,11 @@ impl Log {
 }
 
 impl Index {
-    /// Begins with logs of these extents. Their batches are still to be found, where they were moved.
-    pub(super) fn begin(states: &[LogState]) -> Index {
-        let log = |&LogState { partition, start, end, high_watermark }| {
-            (partition, Log { end, high_watermark, ..Log::new(start) })
-        };
-        Index { logs: states.iter().map(log).collect(), live: BTreeMap::new() }
+    /// Gives a log this extent. The batches that it lacks are still to be found, where they were moved.
+    pub(super) fn extend_to(&mut self, LogState { partition, start, end, high_watermark }: LogState) {
+        let log = self.logs.entry(partition).or_insert_with(|| Log::new(start));
+        (log.start, log.end, log.high_watermark) = (start, end, high_watermark);
+        log.cut(&mut self.live);
     }
 
     /// Returns whether the segments from `first` on contain every record of every log.
@@ -132,6 +131,13 @@ impl Index {
         let all = self.logs.get(&partition).map(|log| &log.stretches);
         let place = all.map_or(0, |all| all.partition_point(|stretch| stretch.end <= from));
         all.into_iter().flatten().skip(place).copied()
+    }
+
+    /// Returns the parts of all logs.
+    pub(super) fn all_stretches(&self) -> impl Iterator<Item = (PartitionId, &Stretch)> {
+        self.logs
+            .iter()
+            .flat_map(|(partition, log)| log.stretches.iter().map(|stretch| (*partition, stretch)))
     }
 
     /// Applies a change of a log that was written.

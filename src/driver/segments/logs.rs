@@ -5,8 +5,12 @@
 //! that each can be read on its own:
 //!
 //! ```text
-//!   record:  header │ state of Raft, entries, heads of batches │ payload │ payload │ …
+//!   record:  header │ state of Raft, entries, heads of batches │ seal │ payload │ payload │ …
 //! ```
+//!
+//! The checksum in the header covers the payloads too. The *seal* is a second checksum of what precedes it, so that a damaged
+//! payload costs only its own batch. It is encoded as the high watermark of a partition that cannot exist, which versions
+//! without seals ignore.
 //!
 //! Segments are released in order, so a rarely written partition would pin an old segment and all newer ones. When
 //! enough of the other data has been deleted, the live batches of the oldest segment are therefore *moved*: each
@@ -17,11 +21,18 @@ use core::ops::Range;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::id::{LeaderEpoch, Offset, PartitionId};
+use crate::id::{LeaderEpoch, Offset, PartitionId, TopicId};
 use crate::partition::log::{self, Entry, Logs, What};
 use crate::partition::replica::io::{Batch, Stamp};
 use crate::time::WallSeconds;
+use crate::wire::codec;
+
+/// Partition of the change that holds a seal.
+const SEAL: PartitionId = PartitionId { topic: TopicId::new(0), number: u32::MAX };
+/// Length of an encoded number whose highest bit is set, in bytes.
+const SEAL_BYTES: usize = 9;
 
 /// Location of a payload.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -124,17 +135,43 @@ impl Writing {
         self.payloads.push(batch.records);
     }
 
-    /// Appends the payloads to `buffer`. Returns their length in bytes.
-    pub(super) fn put(&self, buffer: &mut Vec<u8>) -> usize {
-        let before = buffer.len();
+    /// Ends the changes with the room for a seal, if they have payloads. Returns whether they have.
+    pub(super) fn reserve_seal(&mut self) -> bool {
+        let what = LogWhat::Change(What::Committed(Offset::new(u64::MAX)));
+        let has_payloads = !self.payloads.is_empty();
+        self.records.extend(has_payloads.then_some(LogRecord { partition: SEAL, what }));
+        has_payloads
+    }
+
+    /// Appends the payloads to `buffer`.
+    pub(super) fn put(&self, buffer: &mut Vec<u8>) {
         self.payloads.iter().for_each(|payload| buffer.extend_from_slice(payload));
-        buffer.len() - before
     }
 
     pub(super) fn append(&mut self, other: Writing) {
         self.records.extend(other.records);
         self.payloads.extend(other.payloads);
     }
+}
+
+/// Fills in the seal at the end of `head`, which is the body of the record `serial` without its payloads.
+pub(super) fn seal(head: &mut [u8], serial: u64) {
+    let (covered, seal) = head.split_at_mut(head.len() - SEAL_BYTES);
+    seal.copy_from_slice(&checksum(covered, serial));
+}
+
+/// Returns whether `head` ends with a valid seal.
+pub(super) fn is_sealed(head: &[u8], serial: u64) -> bool {
+    head.split_last_chunk::<SEAL_BYTES>().is_some_and(|(covered, seal)| *checksum(covered, serial) == *seal)
+}
+
+/// Returns whether these changes end with a seal, valid or not.
+pub(super) fn has_seal(records: &[LogRecord]) -> bool {
+    records.last().is_some_and(|last| last.partition == SEAL)
+}
+
+fn checksum(covered: &[u8], serial: u64) -> Vec<u8> {
+    codec::encode(&(xxh3_64_with_seed(covered, serial) | 1 << 63))
 }
 
 /// Returns the length of the payloads that belong to these changes, in bytes.
@@ -174,7 +211,8 @@ pub(super) fn found(records: &[LogRecord], segment: u64, mut at: u64) -> impl It
         at += u64::from(length);
         place
     };
-    records.iter().map(move |LogRecord { partition, what }| match what {
+    let changes = records.iter().filter(|record| record.partition != SEAL);
+    changes.map(move |LogRecord { partition, what }| match what {
         LogWhat::Append(head) => Found::Appended(*partition, head.entry(place(head.length))),
         LogWhat::Moved(head) => Found::Moved(*partition, head.entry(place(head.length))),
         LogWhat::Change(what) => Found::Changed(*partition, what),
@@ -187,7 +225,7 @@ pub(super) fn replay(logs: &mut Logs<()>, found: &Found<'_>) {
         Found::Appended(partition, entry) => logs.append(*partition, entry.with(())),
         Found::Moved(partition, entry) => {
             if let Some(log) = logs.get_mut(*partition) {
-                log.place(entry.with(()));
+                log.place_over_placeholder(entry.with(()));
             }
         }
         Found::Changed(partition, what) => logs.change(*partition, what),

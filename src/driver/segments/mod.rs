@@ -38,14 +38,14 @@
 //! closed.
 //!
 //! At startup, a node reads only the segments after the [checkpoint] and those that contain Raft entries. Damage in
-//! other segments is found when their records are read, and costs only the affected write batches. Startup also
-//! continues past damage that is confined to payloads (see [`replay`]), unless the previous process requested a
-//! [verification].
+//! other segments is found by the [scrub], or when their records are read. Startup also continues past damage that is
+//! confined to payloads (see [`replay`]), unless the previous process requested a [verification].
 
 mod checkpoint;
 mod content;
 mod current;
 mod format;
+mod gap;
 mod heads;
 mod heads_cache;
 mod index;
@@ -57,6 +57,7 @@ mod recovery;
 mod replay;
 mod room;
 mod salvage;
+mod scrub;
 mod snapshots;
 mod spares;
 mod verification;
@@ -75,6 +76,7 @@ use self::index::Index;
 use self::logs::{LogRecord, Writing};
 use self::record::{HEADER_BYTES, RECORD_HEADER_BYTES, Segment, record_bytes};
 use self::recovery::Scope;
+use self::scrub::Scrub;
 use self::snapshots::{Named, NamedSnapshots, SnapshotFiles};
 use self::spares::{Spares, Supply};
 use super::folder::{Bytes as _, Folder};
@@ -84,6 +86,7 @@ use crate::knobs::Knob;
 use crate::node::{Durable, WriteBatch};
 use crate::partition::log::{Read, Room, What};
 use crate::partition::replica::io::Batch;
+use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::wire::codec;
 
 pub use self::recovery::Progress;
@@ -132,14 +135,13 @@ pub struct SegmentStorage<F: Folder> {
     index: Index,
     heads_cache: HeadsCache,
     mover: Mover,
+    scrub: Scrub,
     /// Open file of the full segment that was read last, with its number.
     reader: Option<(u64, F::File)>,
     /// Buffer for the next record, kept to reuse its memory.
     buffer: Vec<u8>,
     /// Whether an empty record follows the last batch.
     is_confirmed: bool,
-    /// Whether the last record has the hard state beside payloads. The next one repeats it, so that it survives their damage.
-    repeats_hard_state: bool,
     /// Number of reads that have met damage in a segment whose positions were cached.
     failed_reads: u64,
     corrected_bits: usize,
@@ -216,7 +218,8 @@ impl<F: Folder> SegmentStorage<F> {
         let owner = record::owner_hash(owner);
         let found = recovery::read(&folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
         let mut replay = found.replay;
-        let logs = replay.take_logs();
+        let (logs, mut scrub) = (replay.take_logs(), Scrub::default());
+        replay.damaged_segments().for_each(|segment| scrub.suspect(segment));
         let current = replay.state.snapshot.as_ref().map(|mark| mark.at);
         let named = Arc::new(Mutex::new(NamedSnapshots { current, saved: None }));
         let snapshots = SnapshotFiles::new(folder.share(), Arc::clone(&named), found.spares.clone());
@@ -246,10 +249,10 @@ impl<F: Folder> SegmentStorage<F> {
             index: replay.index,
             heads_cache: HeadsCache::new(Knob::IndexBytes.or(INDEX_BYTES)),
             mover: Mover::default(),
+            scrub,
             reader: None,
             buffer: Vec::new(),
             is_confirmed: false,
-            repeats_hard_state: false,
             failed_reads: 0,
             corrected_bits: found.corrected_bits,
         };
@@ -270,13 +273,18 @@ impl<F: Folder> SegmentStorage<F> {
         self
     }
 
-    /// Returns the number of flipped bits that were corrected while opening the log. They are not repaired on disk.
+    /// Returns the number of flipped bits that were corrected while opening the log. The scrub repairs them on disk.
     #[must_use]
     pub fn corrected_bits(&self) -> usize {
         self.corrected_bits
     }
 
     fn append(&mut self, batch: &WriteBatch) -> io::Result<()> {
+        self.append_with(batch, Writing::of(&batch.logs))
+    }
+
+    /// Writes a batch, with these changes of partition logs.
+    fn append_with(&mut self, batch: &WriteBatch, mut writing: Writing) -> io::Result<()> {
         let mark = |snapshot: &crate::raft::Snapshot| Mark {
             at: snapshot.at,
             membership: snapshot.membership.clone(),
@@ -284,13 +292,12 @@ impl<F: Folder> SegmentStorage<F> {
         if batch.logs.iter().any(|change| matches!(change.what, What::Append(_))) {
             self.make_room_for_records(batch)?;
         }
-        let mut writing = Writing::of(&batch.logs);
         let is_emptied = self.move_some(&mut writing)?;
-        let hard_state = batch.hard_state.or(self.repeats_hard_state.then_some(self.state.hard_state));
+        let has_seal = writing.reserve_seal();
         let change = Change {
             boot: batch.boot,
             standing: batch.standing.clone(),
-            hard_state,
+            hard_state: batch.hard_state,
             snapshot: batch.snapshot.as_ref().map(mark),
             compact: batch.compact.as_ref().map(mark),
             entries: Cow::Borrowed(&batch.entries),
@@ -298,16 +305,18 @@ impl<F: Folder> SegmentStorage<F> {
         };
         let record = Record::Batch(change);
         self.encode(&record);
-        let payloads = writing.put(&mut self.buffer);
-        let before_payloads = u64::try_from(self.buffer.len() - payloads).unwrap_or(u64::MAX);
+        let before_payloads = self.buffer.len();
+        writing.put(&mut self.buffer);
         let is_begun = self.make_room()?;
+        if has_seal {
+            logs::seal(&mut self.buffer[RECORD_HEADER_BYTES..before_payloads], self.current.serial + 1);
+        }
         let last = batch.entries.last().map_or(0, |entry| entry.at.index.value());
         self.current.highest = self.current.highest.max(last);
-        let at = self.current.end + before_payloads;
+        let at = self.current.end + u64::try_from(before_payloads).unwrap_or(u64::MAX);
         self.current.put(&mut self.buffer)?;
         self.current.file.sync()?;
         self.is_confirmed = false;
-        self.repeats_hard_state = hard_state.is_some() && payloads > 0;
         let segment = self.current.segment.number;
         for found in logs::found(&writing.records, segment, at) {
             self.index.note(&found);
@@ -340,14 +349,15 @@ impl<F: Folder> SegmentStorage<F> {
     fn make_room(&mut self) -> io::Result<bool> {
         let is_bare = self.current.end == HEADER_BYTES && self.current.serial > 0;
         let needed = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
-        if !is_bare && self.current.end + needed <= self.current.length {
+        let must_end = self.scrub.has_holes(self.current.segment.number) && !self.is_short;
+        if !is_bare && !must_end && self.current.end + needed <= self.current.length {
             return Ok(false);
         }
         let batch = core::mem::take(&mut self.buffer);
         self.state.logs = self.index.states();
         self.encode(&Record::State(Cow::Owned(self.state.clone())));
         let both = needed + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
-        if is_bare && self.current.end + both <= self.current.length {
+        if is_bare && !must_end && self.current.end + both <= self.current.length {
             self.current.put_state(&mut self.buffer)?;
         } else {
             self.rotate(both)?;
@@ -438,8 +448,22 @@ impl<F: Folder> Storage for SegmentStorage<F> {
     }
 
     fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
-        let batches = self.read_batches(read).map_err(|error| self.failed(&error))?;
+        let outcome = self.read_batches(read);
+        if let (Err(_) | Ok(Err(_)), Some(stretch)) =
+            (&outcome, self.index.stretches(read.partition, read.from).next())
+        {
+            self.scrub.suspect(stretch.segment);
+        }
+        let batches = outcome.map_err(|error| self.failed(&error))?;
         batches.map_err(|offsets| lost(self.folder.place(), read.partition, offsets))
+    }
+
+    fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
+        let result = match task {
+            Upkeep::Scrub => self.scrub_next().map(UpkeepResult::Scrubbed),
+            Upkeep::Repair { partition, batches } => self.repair(*partition, batches),
+        };
+        result.map_err(|error| self.failed(&error))
     }
 
     fn regains_room(&mut self) -> bool {

@@ -1,7 +1,7 @@
 //! Moves live batches out of the oldest segment, so that its file can be recycled.
 //!
 //! Records that the disk has lost would pin their segment and all newer ones. A batch without a payload therefore
-//! replaces them, and reading it fails in the same way. The file of such a segment is kept as `damaged.0.*`.
+//! replaces them until they are repaired, and reading it fails in the same way. The file of such a segment is kept as `damaged.0.*`.
 
 use std::io;
 
@@ -44,7 +44,7 @@ impl<F: Folder> SegmentStorage<F> {
                 let count = u32::try_from(lost.end.value() - lost.start.value()).unwrap_or(u32::MAX);
                 let (first, epoch, time) = (lost.start, stretch.epoch, WallSeconds::UNKNOWN);
                 tracing::error!("{}", super::lost(self.folder.place(), partition, lost));
-                self.mover.is_damaged |= self.heads_cache.has_gaps(stretch.segment);
+                self.mover.is_damaged |= self.heads_cache.has_damage(stretch.segment);
                 vec![Batch { first, epoch, count, stamp: None, time, records: Bytes::new() }]
             });
             for batch in batches {

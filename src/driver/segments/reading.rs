@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::SegmentStorage;
 use super::content::{position, read_readable};
+use super::current::Full;
 use super::heads::Heads;
 use super::index::Stretch;
 use super::logs::PayloadLocation;
@@ -38,7 +39,7 @@ impl<F: Folder> SegmentStorage<F> {
         if batches.is_empty() && was_cached {
             // A scan finds out what is damaged, and corrects a flipped bit.
             self.failed_reads += 1;
-            if !self.heads_cache.has_gaps(stretch.segment)
+            if !self.heads_cache.has_damage(stretch.segment)
                 || self.failed_reads.is_multiple_of(FAILURES_PER_SCAN)
             {
                 self.heads_cache.remove(stretch.segment);
@@ -54,7 +55,8 @@ impl<F: Folder> SegmentStorage<F> {
         Ok(Err(read.from..unsound.unwrap_or_else(|| heads.end_of_gap(read.partition, &stretch, read.from))))
     }
 
-    fn read_sound(&mut self, read: &Read) -> io::Result<Vec<Batch>> {
+    /// Reads batches, up to the first one that is damaged. Does not look for the cause.
+    pub(super) fn read_sound(&mut self, read: &Read) -> io::Result<Vec<Batch>> {
         let entries = self.select(read)?;
         let are_close = |before: &Entry<PayloadLocation>, next: &Entry<PayloadLocation>| {
             let gap = next.records.range().start.checked_sub(before.records.range().end);
@@ -130,8 +132,14 @@ impl<F: Folder> SegmentStorage<F> {
     }
 
     fn heads(&mut self, segment: u64) -> io::Result<&Heads> {
-        let place = self.full.partition_point(|full| full.number < segment);
-        let full = self.full.get(place).copied().unwrap_or_else(|| self.current.fill());
+        let full = self.segment(segment).unwrap_or_else(|| self.current.fill());
         self.heads_cache.look(&self.folder, self.owner, &full)
+    }
+
+    /// Returns the description of a segment, unless it was released.
+    pub(super) fn segment(&self, number: u64) -> Option<Full> {
+        let place = self.full.partition_point(|full| full.number < number);
+        Some(self.full.get(place).copied().unwrap_or_else(|| self.current.fill()))
+            .filter(|full| full.number == number)
     }
 }

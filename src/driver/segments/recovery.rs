@@ -8,11 +8,12 @@
 
 use std::io;
 
-use super::content::{Content, first_record, has_record_behind, position};
+use super::content::{Content, has_record_behind, position};
 use super::current::{Current, Full};
 use super::format::Record;
+use super::gap::{self, Gap};
 use super::record::{HEADER_BYTES, Segment, record_bytes};
-use super::replay::{Replay, Replayed, change_entries};
+use super::replay::{Next, Replay, Replayed, change_entries};
 use super::spares::{Spares, segment_name, segment_numbers};
 use super::{checkpoint, verification};
 use crate::driver::folder::{Bytes as _, Folder};
@@ -74,12 +75,13 @@ pub(super) fn read<F: Folder>(
     let resumed = replay_from(true)?;
     let is_complete = matches!(scope, Scope::Everything);
     let is_requested = !is_complete && names.contains(&verification::name(resumed.0.replay.state.boot));
-    let (Reader { replay, corrected_bits, .. }, last) =
+    let (Reader { mut replay, corrected_bits, .. }, last) =
         if is_requested { replay_from(false)? } else { resumed };
+    let has_used_gap = note_gaps(&mut replay, &names);
     let damage = payload_damage(&place, &replay);
     let is_emptied = numbers.is_empty() && names.iter().any(|name| is_of_log(name));
     let is_partial = !replay.index.is_whole_from(numbers.first().copied().unwrap_or_default());
-    if replay.state.start() < replay.before || is_emptied || is_partial {
+    if replay.state.start() < replay.before || is_emptied || is_partial || has_used_gap {
         let reason = "a log file that is still needed is missing or damaged".to_owned();
         let record = "the first segment".to_owned();
         return Err(damage.unwrap_or(StorageError::Damaged { place, record, reason }));
@@ -92,10 +94,7 @@ pub(super) fn read<F: Folder>(
         }
         None => {}
     }
-    for request in names.iter().filter(|name| verification::is_request(name)) {
-        // A request that stays is void after this boot.
-        let _ = folder.remove(request);
-    }
+    remove_leftovers(folder, &names, &replay).map_err(failed)?;
     let (serial, checksum) = (replay.serial, replay.checksum);
     let current = match last {
         Some((Content { segment, bytes, .. }, Replayed { full, latest })) => {
@@ -116,12 +115,33 @@ pub(super) fn read<F: Folder>(
     Ok(Found { spares, current, replay, corrected_bits, damage })
 }
 
+/// Marks the segments that gaps have replaced since the checkpoint. Returns whether a batch is still expected in one.
+fn note_gaps(replay: &mut Replay, names: &[String]) -> bool {
+    let mut is_used = false;
+    for full in replay.full.iter_mut().filter(|full| names.binary_search(&gap::name(full.number)).is_ok()) {
+        *full = Full::gap(full.number, full.highest);
+        is_used |= replay.index.is_in_use(full.number);
+    }
+    is_used
+}
+
+/// Removes requests for a verification, and the segments that a crash has left beside their gaps.
+fn remove_leftovers<F: Folder>(folder: &F, names: &[String], replay: &Replay) -> io::Result<()> {
+    for request in names.iter().filter(|name| verification::is_request(name)) {
+        // A request that stays is void after this boot.
+        let _ = folder.remove(request);
+    }
+    let is_left = |full: &&Full| full.is_gap() && names.binary_search(&segment_name(full.number)).is_ok();
+    match replay.full.iter().filter(is_left).try_for_each(|full| gap::set_aside(folder, full.number)) {
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(()),
+        renamed => renamed,
+    }
+}
+
 /// Describes the first damage in records of partitions that a replay has passed.
 fn payload_damage(place: &str, replay: &Replay) -> Option<StorageError> {
     let lost = || {
-        replay
-            .lost()
-            .map(|(partition, entry)| super::lost(place.to_owned(), *partition, entry.first..entry.end()))
+        replay.lost().next().map(|(partition, offsets, _)| super::lost(place.to_owned(), partition, offsets))
     };
     replay.damaged.map(|(segment, offset)| damaged(place, segment, offset)).or_else(lost)
 }
@@ -139,16 +159,18 @@ impl<F: Folder> Reader<'_, F> {
     fn resume(&mut self, numbers: &[u64]) -> Result<(), StorageError> {
         let Some(mut replay) = checkpoint::load(self.folder, self.owner, numbers) else { return Ok(()) };
         for full in replay.full.iter().filter(|full| full.highest > replay.state.start()) {
-            let read = match self.load_readable(full.number) {
-                Ok(mut content) => read_entries(&mut content, full.end, &mut replay.entries),
-                Err(StorageError::Damaged { .. }) => Err(0),
-                Err(error) => return Err(error),
+            let is_replaced = self.load_gap(full.number)?.is_some();
+            let read = match (!is_replaced).then(|| self.load_readable(full.number)) {
+                Some(Ok(mut content)) => read_entries(&mut content, full.end, &mut replay.entries),
+                Some(Err(StorageError::Damaged { .. })) | None => Err(0),
+                Some(Err(error)) => return Err(error),
             };
             if read.is_err() {
                 // A snapshot after the checkpoint may have replaced these entries.
                 replay.before = replay.before.max(full.highest);
             }
-            let damaged = read.unwrap_or_else(Some).map(|offset| (full.number, offset));
+            let damaged =
+                read.unwrap_or_else(Some).filter(|_| !is_replaced).map(|offset| (full.number, offset));
             replay.damaged = replay.damaged.or(damaged);
         }
         // A segment that was left out may have truncated the log.
@@ -166,6 +188,10 @@ impl<F: Folder> Reader<'_, F> {
         let place = self.folder.place();
         let mut last: Option<(Content, Replayed)> = None;
         for (read, number) in numbers.iter().enumerate() {
+            if let Some(gap) = self.load_gap(*number)? {
+                self.pass(*number, &gap, last.take().map(|(_, replayed)| replayed.full))?;
+                continue;
+            }
             // In the last two segments, zeros in place of a lost sector could look like the end of the log.
             let is_old = read + 2 < numbers.len() && matches!(scope, Scope::SinceCheckpoint(_));
             let mut content = if is_old { self.load_readable(*number) } else { self.load(*number) }?;
@@ -185,7 +211,7 @@ impl<F: Folder> Reader<'_, F> {
                     checkpoint::save(self.folder, replay);
                 }
             }
-            let next = || first_record(self.folder, number + 1, self.owner);
+            let next = || Next::after(self.folder, *number, self.owner);
             let replayed = replay.run(&mut content, next).map_err(|error| error.at(&place, *number))?;
             if has_record_behind(&content, replayed.full.end, replay.serial) {
                 return Err(damaged(&place, *number, replayed.full.end));
@@ -196,7 +222,35 @@ impl<F: Folder> Reader<'_, F> {
                 report(Progress { read: read + 1, segments: numbers.len() });
             }
         }
+        self.check_gaps(last.as_ref().map(|(_, replayed)| replayed.full.number))?;
         Ok(last)
+    }
+
+    /// Checks that each gap has its successor, and that a state has followed the last one.
+    fn check_gaps(&self, last: Option<u64>) -> Result<(), StorageError> {
+        let Replay { full, serial, .. } = &self.replay;
+        let successors =
+            full.iter().skip(1).map(|next| Some(next.number)).chain([last.filter(|_| *serial > 0)]);
+        match full.iter().zip(successors).find(|(full, next)| full.is_gap() && *next != Some(full.number + 1))
+        {
+            Some((gap, _)) => Err(damaged(&self.folder.place(), gap.number + 1, HEADER_BYTES)),
+            None => Ok(()),
+        }
+    }
+
+    /// Passes a gap, which follows the segment `previous` if that was just replayed.
+    fn pass(&mut self, number: u64, gap: &Gap, previous: Option<Full>) -> Result<(), StorageError> {
+        if let Some(full) = previous.filter(|full| (full.number + 1, full.end) != (number, gap.previous_end))
+        {
+            return Err(damaged(&self.folder.place(), full.number, full.end));
+        }
+        self.replay.full.extend(previous);
+        self.replay.pass(number, gap);
+        Ok(())
+    }
+
+    fn load_gap(&self, number: u64) -> Result<Option<Gap>, StorageError> {
+        Gap::load(self.folder, "", number, self.owner).map_err(|error| error.at(&self.folder.place(), number))
     }
 
     fn load(&self, number: u64) -> Result<Content, StorageError> {
@@ -209,17 +263,15 @@ impl<F: Folder> Reader<'_, F> {
     }
 }
 
-/// Applies the records before `end` to the entries of Raft. Returns the offset of the first one with a damaged payload.
+/// Applies the records before `end` to the entries of Raft. Returns the offset of the first one that is unconfirmed.
 ///
 /// The error is the offset of a damaged record that may have changed entries.
 fn read_entries(content: &mut Content, end: u64, entries: &mut Vec<Entry>) -> Result<Option<u64>, u64> {
     let (mut offset, mut passed) = (HEADER_BYTES, None);
     while offset < end {
-        let valid = content.record(offset).and_then(|header| content.decode(offset, header).ok());
-        let is_valid = valid.is_some();
-        let decoded = valid.or_else(|| content.with_damaged_payload(offset)).ok_or(offset)?;
+        let decoded = content.passable(offset).ok_or(offset)?;
         match decoded.record {
-            Record::Batch(change) if is_valid => change_entries(entries, change),
+            Record::Batch(change) if decoded.is_confirmed => change_entries(entries, change),
             Record::Batch(change) if change.changes_entries() => return Err(offset),
             Record::Batch(_) => passed = passed.or(Some(offset)),
             Record::State(_) => {}

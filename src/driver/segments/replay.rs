@@ -2,23 +2,29 @@
 //!
 //! # Damaged payloads
 //!
-//! One checksum covers a whole record, so a damaged payload also leaves the state of Raft in that record unconfirmed. That state
-//! is never used. The replay continues only if the record has none, or if valid data supersedes it: a later hard state, the
-//! state at the beginning of the next segment, and for entries a snapshot. The batches of the record stay in their logs, and
-//! reading them fails.
+//! The [seal](super::logs) of a record with a damaged payload confirms the rest of it. The damaged batch stays in its log, and
+//! reading it fails until a repair has moved it.
+//!
+//! Records of earlier versions have no seal, so their state of Raft is unconfirmed, and is never used. The replay continues only
+//! if such a record has none, or if valid data supersedes it: a later hard state, the state at the beginning of the next
+//! segment, and for entries a snapshot.
 
+use core::ops::Range;
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::content::{Content, Decoded, Fault};
+use super::content::{Content, Decoded, Fault, first_record};
 use super::current::Full;
 use super::format::{Change, Record, State};
+use super::gap::Gap;
 use super::index::Index;
-use super::logs::{self, Found, PayloadLocation};
+use super::logs::{self, Found, LogState};
 use super::record::{HEADER_BYTES, Header, record_bytes};
-use crate::id::PartitionId;
-use crate::partition::log::{self, Logs, Stored, Summaries, What};
+use crate::driver::folder::Folder;
+use crate::id::{Offset, PartitionId};
+use crate::partition::log::{Logs, Stored, Summaries, What};
+use crate::partition::upkeep::Ranges;
 use crate::raft::Entry;
 
 /// Result of the records that were replayed so far. A checkpoint contains the fields that are not skipped.
@@ -28,7 +34,7 @@ pub(super) struct Replay {
     pub(super) index: Index,
     summaries: Summaries,
     pub(super) full: VecDeque<Full>,
-    /// Serial number and checksum of the last record.
+    /// Serial number and checksum of the last record. The number is 0 at the beginning, and after a gap.
     pub(super) serial: u64,
     pub(super) checksum: u32,
     /// Bytes of partition records that were written after the last snapshot.
@@ -41,10 +47,10 @@ pub(super) struct Replay {
     /// All batches, if they are to be listed.
     #[serde(skip)]
     pub(super) listed: Option<Logs<()>>,
-    /// Placeholders for records that the disk had lost when they were to be moved.
+    /// Records whose last copy is damaged or is a placeholder. They may have been deleted since.
     #[serde(skip)]
-    placeholders: Vec<(PartitionId, log::Entry<PayloadLocation>)>,
-    /// Segment and offset of the first damaged record that was passed.
+    lost: Ranges,
+    /// Segment and offset of the first damaged record without a seal that was passed.
     #[serde(skip)]
     pub(super) damaged: Option<(u64, u64)>,
 }
@@ -55,6 +61,23 @@ struct Skipped {
     hard_state: bool,
     entries: bool,
     other: bool,
+}
+
+/// What follows a segment.
+pub(super) enum Next {
+    /// Another segment, which begins with this record.
+    Record(Box<Decoded>),
+    Gap(Gap),
+}
+
+impl Next {
+    /// Reads what follows the segment `number`, if that is valid.
+    pub(super) fn after<F: Folder>(folder: &F, number: u64, owner: u64) -> Option<Next> {
+        match Gap::load(folder, "", number + 1, owner).ok()? {
+            Some(gap) => Some(Next::Gap(gap)),
+            None => first_record(folder, number + 1, owner).map(|first| Next::Record(Box::new(first))),
+        }
+    }
 }
 
 /// A segment that was replayed.
@@ -70,27 +93,26 @@ impl Replay {
         (header.serial, header.before) == (self.serial + 1, self.checksum)
     }
 
-    /// Replays a segment up to the first offset without a record that continues it. `next` reads the first record of the next
-    /// segment.
+    /// Replays a segment up to the first offset without a record that continues it. `next` reads what follows it.
     pub(super) fn run(
         &mut self,
         content: &mut Content,
-        next: impl Fn() -> Option<Decoded>,
+        next: impl Fn() -> Option<Next>,
     ) -> Result<Replayed, Fault> {
         let (mut begin, mut end, mut latest, mut highest) = (HEADER_BYTES, HEADER_BYTES, 0, 0);
         let mut skipped = Skipped::default();
         loop {
             // Nothing is known of the record before the first segment that still exists.
             let valid = content.record(end).filter(|found| self.serial == 0 || self.continues_with(*found));
-            let Some(header) = valid else {
-                let Some(decoded) = self.damaged_record(content, end, &next) else { break };
-                self.damaged.get_or_insert((content.segment.number, end));
-                (latest, end) = (end, end + record_bytes(decoded.header.length));
+            let valid = valid.map(|header| content.decode(end, header)).transpose()?;
+            let Some(decoded) = valid.or_else(|| self.damaged_record(content, end, &next)) else { break };
+            let header = decoded.header;
+            (latest, end) = (end, end + record_bytes(header.length));
+            if !decoded.is_confirmed {
+                self.damaged.get_or_insert((content.segment.number, latest));
                 self.apply_damaged(&decoded, &mut skipped)?;
                 continue;
-            };
-            let decoded = content.decode(end, header)?;
-            (latest, end) = (end, end + record_bytes(header.length));
+            }
             match &decoded.record {
                 Record::State(_) => begin = end,
                 Record::Batch(_) if self.serial == 0 && header.serial > 1 => {
@@ -110,6 +132,15 @@ impl Replay {
         Ok(Replayed { full: Full { number, length, written: end - begin, end, highest }, latest })
     }
 
+    /// Passes a gap. The next segment supplies the state.
+    pub(super) fn pass(&mut self, number: u64, gap: &Gap) {
+        for partition in self.index.partitions().collect::<Vec<_>>() {
+            self.change_log(&Found::Changed(partition, &gap.change(partition)));
+        }
+        self.serial = 0;
+        self.full.push_back(Full::gap(number, gap.highest));
+    }
+
     /// Returns the record at `offset` if it continues the log and has a damaged payload.
     ///
     /// A torn write looks the same. Only a successor proves that the record was durable.
@@ -117,14 +148,18 @@ impl Replay {
         &self,
         content: &Content,
         offset: u64,
-        next: impl Fn() -> Option<Decoded>,
+        next: impl Fn() -> Option<Next>,
     ) -> Option<Decoded> {
         let decoded =
             content.with_damaged_payload(offset).filter(|found| self.continues_with(found.header))?;
         let Header { length, serial, checksum, .. } = decoded.header;
         let follows = |later: Header| (later.serial, later.before) == (serial + 1, checksum);
-        let was_durable = content.header(offset + record_bytes(length)).is_some_and(follows)
-            || next().is_some_and(|first| follows(first.header));
+        let proves = |next: Next| match next {
+            Next::Record(first) => follows(first.header),
+            Next::Gap(gap) => offset < gap.previous_end,
+        };
+        let was_durable =
+            content.header(offset + record_bytes(length)).is_some_and(follows) || next().is_some_and(proves);
         was_durable.then_some(decoded)
     }
 
@@ -152,8 +187,12 @@ impl Replay {
     }
 
     /// Checks that the first record of the next segment replaces the state of Raft that was skipped.
-    fn supersede(&mut self, skipped: Skipped, next: Option<Decoded>) -> Result<(), Fault> {
-        let record = next.filter(|first| self.continues_with(first.header)).map(|first| first.record);
+    fn supersede(&mut self, skipped: Skipped, next: Option<Next>) -> Result<(), Fault> {
+        let record = match next {
+            Some(Next::Gap(_)) => return Ok(()),
+            Some(Next::Record(first)) if self.continues_with(first.header) => Some(first.record),
+            Some(Next::Record(_)) | None => None,
+        };
         let Some(Record::State(state)) = record else {
             return Err(Fault::Body("a damaged record contains Raft state that is still needed".to_owned()));
         };
@@ -164,13 +203,22 @@ impl Replay {
     }
 
     fn apply(&mut self, decoded: Decoded) {
-        decoded.changes().for_each(|found| self.change_log(&found));
+        for found in decoded.changes() {
+            self.change_log(&found);
+            match found.batch() {
+                Some((id, entry)) if decoded.has_lost(entry) => {
+                    self.lost.insert(id, entry.first..entry.end())
+                }
+                Some((id, entry)) => self.lost.remove(id, entry.first..entry.end()),
+                None => {}
+            }
+        }
         self.awaiting_snapshot += decoded.payload_bytes;
         match decoded.record {
             Record::State(state) => {
                 if self.serial == 0 {
-                    (self.before, self.index) = (state.last.value(), Index::begin(&state.logs));
-                    self.listed.iter_mut().for_each(|listed| *listed = logs::begin(&state.logs));
+                    self.before = state.last.value();
+                    state.logs.iter().for_each(|log| self.extend_log(*log));
                 }
                 // A damaged record may have truncated the log.
                 self.entries.truncate(self.entries.partition_point(|entry| entry.at.index <= state.last));
@@ -188,11 +236,16 @@ impl Replay {
         (self.serial, self.checksum) = (decoded.header.serial, decoded.header.checksum);
     }
 
+    /// Gives a log its extent after segments that were released.
+    fn extend_log(&mut self, log: LogState) {
+        let LogState { partition, start, end, high_watermark } = log;
+        self.index.extend_to(log);
+        self.listed.iter_mut().for_each(|listed| listed.extend_to(partition, start..end, high_watermark));
+        self.summaries.change(partition, &What::Trim(start));
+    }
+
     fn change_log(&mut self, found: &Found<'_>) {
         self.index.note(found);
-        if let Found::Moved(partition, entry @ log::Entry { length: 0, .. }) = found {
-            self.placeholders.push((*partition, entry.clone()));
-        }
         if let Some(listed) = &mut self.listed {
             return logs::replay(listed, found);
         }
@@ -214,14 +267,17 @@ impl Replay {
         self.listed.is_none() && self.index.partitions().next().is_some()
     }
 
-    /// Returns a placeholder that is still a part of its log.
-    pub(super) fn lost(&self) -> Option<&(PartitionId, log::Entry<PayloadLocation>)> {
-        self.placeholders.iter().find(|(partition, entry)| {
-            let stretch = self.index.stretches(*partition, entry.first).next();
-            stretch.is_some_and(|stretch| {
-                stretch.first < entry.end() && stretch.segment == entry.records.segment
-            })
+    /// Returns the lost records that are still a part of their logs, each with its segment.
+    pub(super) fn lost(&self) -> impl Iterator<Item = (PartitionId, Range<Offset>, u64)> {
+        self.lost.iter_from(None).filter_map(|(partition, offsets)| {
+            let stretch = self.index.stretches(partition, offsets.start).next()?;
+            (stretch.first < offsets.end).then_some((partition, offsets, stretch.segment))
         })
+    }
+
+    /// Returns the segments in which damage was found.
+    pub(super) fn damaged_segments(&self) -> impl Iterator<Item = u64> {
+        self.lost().map(|(.., segment)| segment).chain(self.damaged.map(|(segment, _)| segment))
     }
 
     /// Takes the logs, with all their batches or with summaries.

@@ -13,6 +13,7 @@
 use std::io;
 
 use super::SegmentStorage;
+use super::gap;
 use super::index::Index;
 use super::record::record_bytes;
 use super::spares::{Creation, RESERVE, is_full, segment_name};
@@ -42,6 +43,7 @@ impl<F: Folder> SegmentStorage<F> {
         let Some(start) = self.state.snapshot.as_ref().map(|mark| mark.at.index.value()) else {
             return Ok(false);
         };
+        self.replace_holes()?;
         let mut released = 0;
         while let Some(first) = self.full.front().copied().filter(|first| first.highest <= start) {
             if self.index.is_in_use(first.number) {
@@ -55,13 +57,14 @@ impl<F: Folder> SegmentStorage<F> {
                 return Ok(true);
             }
             self.full.pop_front();
-            self.heads_cache.remove(first.number);
-            self.reader = self.reader.take().filter(|(open, _)| *open != first.number);
-            let name = segment_name(first.number);
-            if self.mover.has_found_damage(first.number) {
-                self.folder.rename(&name, &format!("damaged.0.{name}"))?;
+            let is_damaged = self.mover.has_found_damage(first.number) || self.scrub.has_holes(first.number);
+            self.forget_segment(first.number);
+            if first.is_gap() {
+                self.folder.remove(&gap::name(first.number))?;
+            } else if is_damaged {
+                self.discard(first.number)?;
             } else if first.length > self.segment_bytes {
-                self.folder.remove(&name)?;
+                self.folder.remove(&segment_name(first.number))?;
             } else {
                 self.spares.put_aside(&self.folder, first.number, first.length)?;
             }
@@ -71,6 +74,13 @@ impl<F: Folder> SegmentStorage<F> {
             self.folder.sync()?;
         }
         Ok(false)
+    }
+
+    /// Drops what is kept in memory about a segment that is released.
+    pub(super) fn forget_segment(&mut self, number: u64) {
+        self.heads_cache.remove(number);
+        self.scrub.forget(number);
+        self.reader = self.reader.take().filter(|(open, _)| *open != number);
     }
 
     /// Returns how the segments are used whose entries are all replaced by a snapshot at `start`.
@@ -110,10 +120,16 @@ impl<F: Folder> SegmentStorage<F> {
         Ok(())
     }
 
+    /// Returns whether batches of these lengths can be written without the reserve.
+    pub(super) fn has_room_for(&mut self, lengths: impl Iterator<Item = usize>) -> io::Result<bool> {
+        let needed = record_bytes(lengths.map(|length| length + RECORD_BYTES_MAX).sum());
+        Ok(self.current.end + needed <= self.current.length || self.restock(0)?)
+    }
+
     /// Creates spare files until there is one for the next segment, and `more`, beyond the reserve.
     ///
     /// The reserve grows with the log, up to [`RESERVE`]. Returns whether the disk had room for the files.
-    fn restock(&mut self, more: usize) -> io::Result<bool> {
+    pub(super) fn restock(&mut self, more: usize) -> io::Result<bool> {
         let kept = self.full.len().min(RESERVE) + more;
         if self.spares.count() <= kept {
             self.supply.wait();

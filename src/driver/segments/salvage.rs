@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::content::{Content, Decoded, Fault, read_readable};
 use super::format::{Record, State};
+use super::gap::Gap;
 use super::logs::{Found, PayloadLocation};
 use super::record::owner_hash;
 use super::replay::change_entries;
@@ -56,6 +57,10 @@ impl<F: Folder> Salvage<F> {
         let mut salvage =
             Salvage { folder, prefix, state, entries, logs, corrections, serial: None, lost_writes: 0 };
         for number in segment_numbers(&names) {
+            if let Ok(Some(gap)) = Gap::load(&salvage.folder, &salvage.prefix, number, owner_hash(owner)) {
+                salvage.pass(&gap);
+                continue;
+            }
             let name = salvage.file_name(number);
             match Content::load_readable(&salvage.folder, &name, number, owner_hash(owner)) {
                 Ok(mut content) => {
@@ -63,6 +68,9 @@ impl<F: Folder> Salvage<F> {
                     salvage
                         .corrections
                         .extend(content.corrections.iter().map(|(at, byte)| ((number, *at), *byte)));
+                }
+                Err(Fault::System(error)) if error.kind() == std::io::ErrorKind::NotFound => {
+                    tracing::warn!("{name} is missing, and the file that replaces it is damaged")
                 }
                 Err(fault @ (Fault::System(_) | Fault::Owner)) => return Err(fault.at(&place, number)),
                 Err(fault @ (Fault::Header(_) | Fault::Body(_))) => {
@@ -77,7 +85,7 @@ impl<F: Folder> Salvage<F> {
         Ok(salvage)
     }
 
-    /// Returns the number of write batches that are missing between valid ones.
+    /// Returns the number of write batches that are damaged, or missing between valid ones.
     #[must_use]
     pub fn lost_writes(&self) -> u64 {
         self.lost_writes
@@ -91,18 +99,26 @@ impl<F: Folder> Salvage<F> {
         self.logs.map(|_| ())
     }
 
+    fn pass(&mut self, gap: &Gap) {
+        for partition in self.logs.iter().map(|(partition, _)| partition).collect::<Vec<_>>() {
+            self.logs.change(partition, &gap.change(partition));
+        }
+        self.serial = None;
+    }
+
     fn apply(&mut self, decoded: Decoded) {
         let serial = decoded.header.serial;
         self.lost_writes += self.serial.replace(serial).map_or(0, |last| serial.saturating_sub(last + 1));
-        decoded.changes().for_each(|found| self.change_log(found));
+        self.lost_writes += u64::from(!decoded.damaged.is_empty());
+        for found in decoded.changes() {
+            let is_lost = found.batch().is_some_and(|(_, entry)| decoded.has_lost(entry));
+            self.change_log(found, is_lost);
+        }
         match decoded.record {
             Record::State(state) => {
                 for log in &state.logs {
-                    if self.logs.get(log.partition).is_none() {
-                        self.logs.begin(log.partition, log.start, log.end, log.high_watermark);
-                    }
                     self.logs.change(log.partition, &What::Truncate(log.end));
-                    self.logs.change(log.partition, &What::Trim(log.start));
+                    self.logs.extend_to(log.partition, log.start..log.end, log.high_watermark);
                 }
                 self.state = state.into_owned();
             }
@@ -115,15 +131,21 @@ impl<F: Folder> Salvage<F> {
         self.entries.drain(..compacted);
     }
 
-    fn change_log(&mut self, found: Found<'_>) {
+    fn change_log(&mut self, found: Found<'_>, is_lost: bool) {
         match found {
             Found::Appended(partition, entry) => {
                 // The record that has truncated the log may be lost.
                 self.logs.change(partition, &What::Truncate(entry.first));
-                self.logs.append(partition, entry);
+                if is_lost {
+                    let known = self.logs.get(partition).map(|log| (log.start(), log.high_watermark()));
+                    let (start, high_watermark) = known.unwrap_or_default();
+                    self.logs.extend_to(partition, start..entry.end(), high_watermark);
+                } else {
+                    self.logs.append(partition, entry);
+                }
             }
             Found::Moved(partition, entry) => {
-                if let Some(log) = self.logs.get_mut(partition).filter(|_| entry.length > 0) {
+                if let Some(log) = self.logs.get_mut(partition).filter(|_| !is_lost) {
                     log.place(entry);
                 }
             }

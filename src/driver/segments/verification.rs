@@ -1,4 +1,5 @@
 //! The request to verify the whole log at the next start, and to report any damage so that the store is quarantined.
+//! A node repairs its records instead, so only an application makes this request.
 //!
 //! The request is an empty file, `verify-<boot>`. It is valid only while the log still ends with that boot number. So a file
 //! that survives its removal, or that an earlier version has ignored, does not affect a later start.

@@ -34,6 +34,27 @@ pub struct Health {
     pub state_bytes_fetched: Option<u64>,
     /// The bytes of such a state that the node has sent to other nodes since it started.
     pub state_bytes_sent: u64,
+    /// The progress of the scrub, and the damaged and repaired records.
+    pub integrity: Integrity,
+}
+
+/// What a node has [verified and repaired](crate::guide::damage) since it started.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Integrity {
+    /// The limit of the scrub in bytes per second, or 0 if it is disabled.
+    pub scrub_rate: u64,
+    /// The bytes that the scrub has read.
+    pub scrubbed_bytes: u64,
+    /// The bytes that are left of its present pass over the store.
+    pub remaining_bytes: u64,
+    /// The number of passes that it has completed.
+    pub passes: u64,
+    /// The batches of records that are damaged and not repaired yet. Adjacent batches that have lost their headers count as
+    /// one.
+    pub damaged_batches: u64,
+    /// The batches that were replaced by the copy of another replica.
+    pub repaired_batches: u64,
 }
 
 impl Health {
@@ -41,7 +62,7 @@ impl Health {
         let as_text = self.ready.as_ref().map_err(ToString::to_string);
         let fields = Fields::default().with(&self.ready).with(&as_text).with(&self.unreadable_state);
         let fields = fields.with(&self.apply_lag).with(&self.state_bytes).with(&self.is_state_near_limit);
-        fields.with(&self.state_bytes_fetched).with(&self.state_bytes_sent)
+        fields.with(&self.state_bytes_fetched).with(&self.state_bytes_sent).with(&self.integrity)
     }
 
     #[cfg(any(test, feature = "quic-core"))]
@@ -55,6 +76,7 @@ impl Health {
             is_state_near_limit: fields.field(5).unwrap_or_default(),
             state_bytes_fetched: fields.field(6).unwrap_or_default(),
             state_bytes_sent: fields.field(7).unwrap_or_default(),
+            integrity: fields.field(8).unwrap_or_default(),
         })
     }
 }
@@ -73,6 +95,7 @@ mod tests {
             is_state_near_limit: true,
             state_bytes_fetched: Some(5),
             state_bytes_sent: 6,
+            integrity: Integrity { damaged_batches: 4, ..Integrity::default() },
         };
         assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
         let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));

@@ -3,6 +3,7 @@
 //! [`Output`] is exhaustive on purpose: a driver that ignores an output is incorrect. Events are informational, and a
 //! driver may ignore them.
 
+use core::ops::Range;
 use core::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +15,7 @@ use super::status::{Halt, LinkState};
 use crate::about::Difference;
 use crate::directory::AddressConflict;
 use crate::formation;
-use crate::id::{BootId, LogIndex, NodeId, PeerName, ReadId, RequestId, WriteId};
+use crate::id::{BootId, LogIndex, NodeId, Offset, PartitionId, PeerName, ReadId, RequestId, WriteId};
 use crate::partition::log::{self, Read};
 use crate::partition::metadata::Delta;
 use crate::partition::replica::io::Batch;
@@ -255,7 +256,7 @@ pub enum Event {
     AddressConflict(AddressConflict),
     /// Some stored records are unreadable. Check the disk.
     ///
-    /// The node keeps running until the cluster can safely rebuild it from the other nodes.
+    /// The node keeps running, and fetches them from another replica. While none has them, this is reported every 10 s.
     RecordsUnreadable {
         /// Error of the disk, with the partition and the offsets.
         #[serde(serialize_with = "payload::text")]
@@ -312,5 +313,14 @@ pub enum Event {
         /// Error of the database.
         #[serde(serialize_with = "payload::text")]
         reason: String,
+    },
+    /// Damaged records were durably replaced by the copy of another replica.
+    RecordsRepaired {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// Offsets of the batches that were fetched.
+        offsets: Range<Offset>,
+        /// Node that has supplied them.
+        from: NodeId,
     },
 }

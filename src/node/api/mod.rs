@@ -6,7 +6,7 @@ mod message;
 mod request;
 mod status;
 
-pub use self::health::Health;
+pub use self::health::{Health, Integrity};
 pub use self::io::{Event, Input, Output, Peer, WriteBatch};
 pub use self::message::{CallId, Lane, Life, Message, Notice, SnapshotMessage, SnapshotMeta};
 pub use self::request::{Caller, Rejection, Reply, Request};

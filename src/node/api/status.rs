@@ -83,7 +83,7 @@ pub enum NotReady {
         "the node's replicas cannot catch up because it is fenced until it is restarted; see `explain node`"
     )]
     Fenced,
-    /// The node has damaged records, and will halt to be rebuilt as soon as the leader permits it.
+    /// The node runs an earlier version, which halts to be rebuilt if it has damaged records.
     #[error("the node has damaged records, and is about to be rebuilt from the other nodes")]
     AwaitsRebuild,
     /// A node of a later release reported a reason that this release does not know. The value is its message.
@@ -269,7 +269,7 @@ pub enum Halt {
         /// Error that the disk reported.
         reason: String,
     },
-    /// Stored records are unreadable, and the leader has permitted a rebuild. Check the disk, then restart the node.
+    /// Stored records are unreadable. Only earlier versions halt for that. Check the disk, then restart the node.
     #[error("stored records cannot be read: {reason}")]
     ReadFailed {
         /// Error that the disk reported.

@@ -4,3 +4,4 @@ pub(super) mod controller;
 pub(super) mod heartbeat;
 pub(super) mod repair;
 pub(super) mod replicas;
+mod scrub;

@@ -1,254 +1,408 @@
-//! Rebuilds a node with damaged records from the other nodes, but only when the cluster can spare it.
+//! Repairs damaged records in place, from the other replicas of their partition.
 //!
 //! # The problem
 //!
-//! A rebuild discards the whole store: votes, the Raft log, and the intact copies of all other records. Damage
-//! accumulates unnoticed, so one consumer can reveal it on several nodes at once. If each of them concluded on its own
-//! that the others are up, together they would destroy the quorum.
+//! Damage accumulates unnoticed, so all nodes may have some at once. A remedy that discards a store, with its votes and its
+//! intact copies of other records, would then destroy the cluster.
 //!
 //! # The idea
 //!
-//! The node keeps running with the damage, and asks the Raft leader for permission. The permission is a log entry that
-//! fences the node with [`FenceReason::Disk`] until it is restarted. No other node receives permission until this node
-//! is a voter and in sync again, even after a failover.
+//! A leader epoch and an offset identify a record (KIP-101). Any replica can therefore supply a batch, whether it leads or
+//! follows, is in sync or not, and no election or permission is needed (Alagappan et al., Protocol-Aware Recovery for
+//! Consensus-Based Storage, FAST 2018).
 //!
 //! ```text
-//!   read fails ─► node ── request, repeated ──► leader: can the cluster spare it? ── FenceNode ──► log
-//!                 node: applies the entry, checks again, halts ─► next start: verification, quarantine, join
+//!   failed read ─┐                       ┌─► other replicas, in turn ─► same epoch? ─► store replaces the batch
+//!   scrub ───────┴─► damaged ranges ─────┤
+//!                    (one at a time)     └─► own disk, last: the error may have been transient
 //! ```
 //!
-//! The rebuilt node may need a record that is damaged at the leader of a partition. That leader then transfers the partition
-//! to another replica in sync, from which the follower fetches the record. The controller does not move the
-//! partition back before all its replicas are in sync.
+//! A range that no replica can supply is tried again after the others, with a growing pause. The ranges are not durable: the
+//! next process finds them again.
 //!
 //! # Earlier versions
 //!
-//! Both requests are a [`Message::Forward`]. A leader that does not know this protocol rejects the fence as forbidden, so the
-//! node keeps its store.
+//! The request is a fetch with a leader epoch that cannot exist. Earlier versions refuse it, and it has no effect there.
 
+use core::ops::Range;
 use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::replicas::own_session;
-use crate::effort;
-use crate::id::{NodeId, Offset, PartitionId};
+use super::scrub::Scrub;
+use crate::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId, ReadId};
 use crate::node::context::Context;
-use crate::node::membership::changes::MemberTracker;
 use crate::node::part::Part;
-use crate::node::{Event, Halt, Message};
-use crate::partition::log::Logs;
-use crate::partition::metadata::{Command, Delta, Election, FenceReason, NodeState};
-use crate::payload;
-use crate::session::{Ordered, Proposal};
+use crate::node::{Config, Event, Integrity, Message, Output};
+use crate::partition::log::{Logs, Read};
+use crate::partition::records;
+use crate::partition::replica::Replica;
+use crate::partition::replica::io::{Answer, Batch, Fetch, Fetched};
+use crate::partition::replicas::Replicas;
+use crate::partition::replicas::io::{Delivery, Message as Records};
+use crate::partition::upkeep::{Ranges, Upkeep, UpkeepResult};
 use crate::time::Instant;
 
-/// Call number of the requests, which get no answer. The numbers of forwarded proposals begin at 1.
-pub(in crate::node) const CALL: u64 = 0;
-/// Feature level that a leader supports if it knows this protocol.
-const GRANTS: u16 = 5;
-/// Minimum number of other replicas in sync for each partition of the node. A single one may have undetected damage itself.
-const COPIES_MIN: usize = 2;
-/// Interval between reviews, as a multiple of the longest election timeout.
-const INTERVAL_FACTOR: u32 = 2;
+/// Leader epoch of the fetch that asks for a repair.
+const REPAIR: LeaderEpoch = LeaderEpoch::new(u64::MAX);
+/// Bit in the ID of a read for a repair. The reads of the replicas never get that far.
+const READ: u64 = 1 << 63;
+/// Time after which the next replica is asked. A later answer still counts.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Shortest and longest pause after all ranges were tried.
+const PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(4)];
+/// Pause after a range that needs no request. It bounds the work of a step.
+const SKIP_PAUSE: Duration = Duration::from_millis(1);
 /// Time after which damage is reported again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of partitions that wait for a transfer. Others are noted when their followers repeat the fetch.
-const BLOCKED_MAX: usize = 64;
-/// Maximum number of times that the pause between transfers doubles while they do not help.
-const DOUBLINGS_MAX: u32 = 7;
+/// Maximum number of damaged ranges. Others are noted when they are found again.
+const DAMAGED_MAX: usize = 16_384;
 
-/// What a node knows of damage in its records.
+/// What a node knows of damage in its records, and the work on it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Repair {
-    /// Error of the disk, once records were found to be damaged.
-    damage: Option<Damage>,
-    reviews_at: Option<Instant>,
+    scrub: Scrub,
+    damaged: Ranges,
+    repaired: u64,
     reported_at: Option<Instant>,
-    /// Offsets at which followers wait for records that this node cannot read.
-    blocked: BTreeMap<PartitionId, Offset>,
-    /// Value of `blocked` at the last transfer, and the number of transfers before it with the same value.
-    transferred: BTreeMap<PartitionId, Offset>,
-    repetitions: u32,
-    transfers_at: Option<Instant>,
+    /// Time of the next request.
+    due: Option<Instant>,
+    /// Start of the ranges that were not tried in this round.
+    cursor: Option<(PartitionId, Offset)>,
+    pause: Duration,
+    attempt: Option<Attempt>,
+    /// Batches that wait until the store has completed its task.
+    copy: Option<(Source, Vec<Batch>)>,
+    running: Option<Running>,
+    /// The running task, until the driver takes it.
+    #[serde(skip)]
+    task: Option<Upkeep>,
+    /// Disk reads in progress, at most one for each node that has asked.
+    reads: BTreeMap<NodeId, (ReadId, PartitionId, Fetch)>,
+    last_read: u64,
+}
+
+/// The search for a copy of one range.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Attempt {
+    partition: PartitionId,
+    offsets: Range<Offset>,
+    /// Node whose answer is awaited, and those that are left, the next one last.
+    asked: Option<NodeId>,
+    left: Vec<NodeId>,
+}
+
+/// Origin of fetched batches.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Source {
+    partition: PartitionId,
+    offsets: Range<Offset>,
+    from: NodeId,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-struct Damage(#[serde(serialize_with = "payload::text")] String);
+enum Running {
+    Scrub,
+    Repair(Source),
+}
+
+/// Returns whether a message between replicas belongs to a repair.
+pub(in crate::node) fn is_repair(message: &Records) -> bool {
+    match message {
+        Records::Fetch(all) => matches!(&all[..], [(_, fetch)] if fetch.leader_epoch == REPAIR),
+        Records::Fetched(all) => {
+            matches!(&all[..], [delivery] if delivery.fetched.fetch.leader_epoch == REPAIR)
+        }
+    }
+}
+
+/// Returns whether a disk read belongs to a repair.
+pub(in crate::node) fn is_repair_read(id: ReadId) -> bool {
+    id.value() & READ != 0
+}
 
 impl Repair {
-    /// Starts with the damage that the disk has found while it was opened.
-    pub(in crate::node) fn start(logs: &Logs<()>, now: Instant) -> Repair {
-        let damage = logs.damage().map(|reason| Damage(reason.to_owned()));
-        Repair { reviews_at: damage.is_some().then_some(now), damage, ..Repair::default() }
+    /// Starts the scrub: at once if the store has found damage while it was opened.
+    pub(in crate::node) fn start(config: &Config, logs: &Logs<()>, now: Instant) -> Repair {
+        let mut scrub = config.partitioning.as_ref().map(|_| Scrub::start(now)).unwrap_or_default();
+        if logs.damage().is_some() {
+            scrub.hurry(now);
+        }
+        Repair { scrub, ..Repair::default() }
     }
 
-    /// Handles a failed read. `blocked` is the position at which a follower waits for it.
+    pub(in crate::node) fn set_scrub_rate(&mut self, now: Instant, bytes_per_second: u64) {
+        self.scrub.set_rate(now, bytes_per_second);
+    }
+
+    pub(in crate::node) fn integrity(&self) -> Integrity {
+        let damaged_batches = u64::try_from(self.damaged.len()).unwrap_or(u64::MAX);
+        Integrity { damaged_batches, repaired_batches: self.repaired, ..self.scrub.progress() }
+    }
+
+    /// Handles that the disk cannot read the record at an offset.
     pub(in crate::node) fn handle_damage(
         &mut self,
         cx: &mut Context,
+        (partition, at): (PartitionId, Offset),
         reason: String,
-        blocked: Option<(PartitionId, Offset)>,
     ) {
+        self.report(cx, reason);
+        if !self.damaged.overlaps(partition, at..at.next()) {
+            self.note_damage(cx, partition, at..at.next());
+            self.scrub.hurry(cx.now);
+        }
+    }
+
+    fn note_damage(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
+        if self.damaged.len() < DAMAGED_MAX {
+            self.damaged.insert(partition, offsets);
+        }
+        if self.attempt.is_none() {
+            (self.due, self.cursor, self.pause) = (Some(cx.now), None, Duration::ZERO);
+        }
+    }
+
+    fn report(&mut self, cx: &mut Context, reason: String) {
         if self.reported_at.is_none_or(|at| at + REPORT_INTERVAL <= cx.now) {
             self.reported_at = Some(cx.now);
-            cx.event(Event::RecordsUnreadable { reason: reason.clone() });
-        }
-        self.damage = Some(Damage(reason));
-        // The first request waits, so that the leader notices a node that has failed just before.
-        self.reviews_at.get_or_insert(cx.now + interval(cx));
-        if self.blocked.len() < BLOCKED_MAX {
-            self.blocked.extend(blocked);
+            cx.event(Event::RecordsUnreadable { reason });
         }
     }
 
-    /// Returns whether this node is about to be rebuilt: it has damage, and the leader can grant its request.
-    pub(in crate::node) fn is_rebuild_due(&self, cx: &Context) -> bool {
-        let leader = cx.leader().and_then(|leader| cx.metadata().node(leader));
-        self.damage.is_some()
-            && leader.is_none_or(|leader| leader.features >= GRANTS)
-            && substitutes(cx, cx.config.id).is_some()
-    }
-
-    /// Sends the requests that are due. Returns the reason to halt if this node may be rebuilt now.
-    pub(in crate::node) fn review(&mut self, cx: &mut Context, tracker: &MemberTracker) -> Result<(), Halt> {
-        if self.reviews_at.is_none_or(|at| at > cx.now) {
-            return Ok(());
-        }
-        self.reviews_at = Some(cx.now + interval(cx));
-        self.transfer_blocked(cx, tracker);
-        let node = cx.config.id;
-        let Some(epoch) = own_session(cx).filter(|_| substitutes(cx, node).is_some()) else { return Ok(()) };
-        if let Some(Damage(reason)) = self.damage.take_if(|_| has_permission(cx)) {
-            return Err(Halt::ReadFailed { reason });
-        }
-        if let Some(record) = cx.metadata().node(node).filter(|record| record.state == NodeState::Active) {
-            let (seen, reason) = (record.changed, FenceReason::Disk);
-            request(cx, tracker, Command::FenceNode { node, epoch, seen, reason });
-        }
-        Ok(())
-    }
-
-    /// Asks for other leaders of the partitions whose followers are blocked. Backs off if the records are damaged there, too.
-    fn transfer_blocked(&mut self, cx: &mut Context, tracker: &MemberTracker) {
-        let is_repeated = self.blocked == self.transferred;
-        let blocked = core::mem::take(&mut self.blocked);
-        if blocked.is_empty() || (is_repeated && self.transfers_at.is_some_and(|at| at > cx.now)) {
-            return;
-        }
-        self.repetitions = if is_repeated { self.repetitions.saturating_add(1) } else { 0 };
-        self.transfers_at = Some(cx.now + interval(cx) * (1 << self.repetitions.min(DOUBLINGS_MAX)));
-        for partition in blocked.keys() {
-            if let Some(command) = transfer(cx, *partition, self.repetitions) {
-                request(cx, tracker, command);
+    /// Starts the task and sends the request that are due.
+    pub(in crate::node) fn advance(&mut self, cx: &mut Context, replicas: Option<&Replicas>) {
+        if self.running.is_none() {
+            if let Some((source, batches)) = self.copy.take() {
+                self.task = Some(Upkeep::Repair { partition: source.partition, batches });
+                self.running = Some(Running::Repair(source));
+            } else if self.scrub.due.take_if(|due| *due <= cx.now).is_some() {
+                (self.task, self.running) = (Some(Upkeep::Scrub), Some(Running::Scrub));
             }
         }
-        self.transferred = blocked;
+        if let (Some(_), Some(replicas)) = (self.due.take_if(|due| *due <= cx.now), replicas) {
+            self.ask_next(cx, replicas);
+        }
+    }
+
+    /// Takes the task for the store. The log may have been truncated since its batches arrived, so they are checked again.
+    pub(in crate::node) fn take_task(&mut self, replicas: Option<&Replicas>) -> Option<Upkeep> {
+        let mut task = self.task.take()?;
+        if let Upkeep::Repair { partition, batches } = &mut task {
+            let replica = replicas.and_then(|replicas| replicas.replica(*partition));
+            batches.retain(|batch| replica.is_some_and(|replica| is_part_of(batch, replica)));
+        }
+        Some(task)
+    }
+
+    /// Asks the next node for the present range, or begins with the next range.
+    fn ask_next(&mut self, cx: &mut Context, replicas: &Replicas) {
+        if self.attempt.as_ref().is_none_or(|attempt| attempt.left.is_empty()) {
+            self.attempt = self.next_attempt(cx, replicas);
+        }
+        let (Some(attempt), Some(session)) = (&mut self.attempt, replicas.session()) else { return };
+        let (partition, fetch) = (attempt.partition, request(session, attempt.offsets.clone()));
+        (attempt.asked, self.due) = (attempt.left.pop(), Some(cx.now + TIMEOUT));
+        match attempt.asked.filter(|node| *node != cx.config.id) {
+            Some(node) => cx.send_to(node, Message::Records(Records::Fetch(vec![(partition, fetch)]))),
+            None => self.serve(cx, replicas, cx.config.id, (partition, fetch)),
+        }
+    }
+
+    /// Chooses the next range. If there is none to ask for, schedules the next call.
+    fn next_attempt(&mut self, cx: &Context, replicas: &Replicas) -> Option<Attempt> {
+        let Some((partition, offsets)) = self.damaged.iter_from(self.cursor.take()).next() else {
+            self.pause = (self.pause * 2).clamp(PAUSES[0], PAUSES[1]);
+            self.due = (self.damaged.len() > 0).then(|| cx.now + self.pause);
+            return None;
+        };
+        (self.cursor, self.due) = (Some((partition, offsets.end)), Some(cx.now + SKIP_PAUSE));
+        let Some(replica) = replicas.replica(partition) else {
+            if !replicas.has_log(partition) {
+                self.damaged.remove(partition, offsets);
+            }
+            return None;
+        };
+        let (log, record) = (replica.log(), &replica.view().partition);
+        let live = offsets.start.max(log.start)..offsets.end.min(log.end);
+        self.damaged.remove(partition, offsets);
+        self.damaged.insert(partition, live.clone());
+        let mut left = record.replicas.clone();
+        left.sort_by_key(|node| (*node != cx.config.id, record.in_sync.contains(node)));
+        (!live.is_empty()).then_some(Attempt { partition, offsets: live, asked: None, left })
+    }
+
+    /// Handles a message for which [`is_repair`] holds.
+    pub(in crate::node) fn handle_message(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Replicas,
+        from: NodeId,
+        message: Records,
+    ) {
+        match message {
+            Records::Fetch(all) => all.into_iter().for_each(|wanted| self.serve(cx, replicas, from, wanted)),
+            Records::Fetched(all) => all.into_iter().for_each(|found| self.take(cx, replicas, from, found)),
+        }
+    }
+
+    /// Reads the records that a node asks for.
+    fn serve(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Replicas,
+        to: NodeId,
+        (partition, fetch): (PartitionId, Fetch),
+    ) {
+        let has_it = |replica: &Replica| (replica.log().start..replica.log().durable).contains(&fetch.at);
+        if self.reads.contains_key(&to) || !replicas.replica(partition).is_some_and(has_it) {
+            return self.answer(cx, to, (partition, fetch), Vec::new());
+        }
+        self.last_read += 1;
+        let id = ReadId::new(READ | self.last_read);
+        let bytes = cx.config.partitioning.as_ref().map_or(0, |own| own.replicas.answer_bytes);
+        self.reads.insert(to, (id, partition, fetch));
+        let read = Read { partition, from: fetch.at, until: fetch.knows.0, bytes };
+        cx.outputs.push_back(Output::Read { id, read });
+    }
+
+    /// Handles the result of a read for which [`is_repair_read`] holds.
+    pub(in crate::node) fn handle_read(
+        &mut self,
+        cx: &mut Context,
+        id: ReadId,
+        read: Result<Vec<Batch>, String>,
+    ) {
+        let Some((to, (_, partition, fetch))) = self.reads.extract_if(.., |_, (own, ..)| *own == id).next()
+        else {
+            return;
+        };
+        match read {
+            Ok(batches) => self.answer(cx, to, (partition, fetch), batches),
+            Err(reason) => {
+                self.handle_damage(cx, (partition, fetch.at), reason);
+                self.answer(cx, to, (partition, fetch), Vec::new());
+            }
+        }
+    }
+
+    fn answer(
+        &mut self,
+        cx: &mut Context,
+        to: NodeId,
+        (partition, fetch): (PartitionId, Fetch),
+        records: Vec<Batch>,
+    ) {
+        if to != cx.config.id {
+            let answer = Answer::Matches { high_watermark: Offset::default(), start: Offset::default() };
+            let delivery = Delivery { partition, fetched: Fetched { fetch, answer }, records };
+            return cx.send_to(to, Message::Records(Records::Fetched(vec![delivery])));
+        }
+        match span(&records) {
+            Some(readable) => self.close(cx, partition, readable),
+            None => self.give_up(cx, to, (partition, fetch.at)),
+        }
+    }
+
+    /// Handles the answer of another replica.
+    fn take(&mut self, cx: &Context, replicas: &Replicas, from: NodeId, delivery: Delivery) {
+        let Delivery { partition, fetched, records: mut batches } = delivery;
+        let (replica, mut next) = (replicas.replica(partition), batches.first().map(|first| first.first));
+        let is_usable = |batch: &&Batch| {
+            replica.is_some_and(|replica| is_part_of(batch, replica))
+                && records::is_sound(&batch.records)
+                && next.replace(batch.end()) == Some(batch.first)
+        };
+        batches.truncate(batches.iter().take_while(is_usable).count());
+        match span(&batches).filter(|offsets| self.damaged.overlaps(partition, offsets.clone())) {
+            Some(offsets) => {
+                (self.copy, self.due) = (Some((Source { partition, offsets, from }, batches)), None)
+            }
+            None => self.give_up(cx, from, (partition, fetched.fetch.at)),
+        }
+    }
+
+    /// Stops waiting for a node that cannot supply the records at an offset.
+    fn give_up(&mut self, cx: &Context, node: NodeId, wanted: (PartitionId, Offset)) {
+        let is_awaited = |it: &Attempt| it.asked == Some(node) && (it.partition, it.offsets.start) == wanted;
+        if self.due.is_some() && self.attempt.as_ref().is_some_and(is_awaited) {
+            self.due = Some(cx.now);
+        }
+    }
+
+    /// Notes that these offsets are readable, and continues after them.
+    fn close(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
+        (self.cursor, self.attempt) = (Some((partition, offsets.end)), None);
+        (self.due, self.pause) = (Some(cx.now), Duration::ZERO);
+        self.damaged.remove(partition, offsets);
+    }
+
+    /// Handles the result of the store's task. Returns whether the store wants a snapshot.
+    pub(in crate::node) fn handle_result(&mut self, cx: &mut Context, result: UpkeepResult) -> bool {
+        match (self.running.take(), result) {
+            (Some(Running::Scrub), UpkeepResult::Scrubbed(found)) => {
+                self.scrub.end_step(cx.now, Some(&found));
+                if let Some((PartitionId { topic, number }, Range { start, end })) = found.damaged.first() {
+                    let what =
+                        format!("the records from offset {start} of partition {number} of topic {topic}");
+                    self.report(
+                        cx,
+                        format!("{what} are damaged; the log goes on at offset {end}; check the disk"),
+                    );
+                }
+                found
+                    .damaged
+                    .into_iter()
+                    .for_each(|(partition, offsets)| self.note_damage(cx, partition, offsets));
+                return found.wants_snapshot;
+            }
+            (Some(Running::Scrub), UpkeepResult::Repaired(_) | UpkeepResult::Declined) => {
+                self.scrub.end_step(cx.now, None);
+            }
+            (Some(Running::Repair(Source { partition, offsets, from })), UpkeepResult::Repaired(batches)) => {
+                self.close(cx, partition, offsets.clone());
+                self.repaired = self.repaired.saturating_add(batches);
+                if batches > 0 {
+                    cx.event(Event::RecordsRepaired { partition, offsets, from });
+                }
+            }
+            (Some(Running::Repair(_)), UpkeepResult::Scrubbed(_) | UpkeepResult::Declined) => {
+                (self.attempt, self.due) = (None, Some(cx.now + PAUSES[1]));
+            }
+            (None, _) => {}
+        }
+        false
     }
 }
 
 impl Part for Repair {
-    fn deadline(&self, _: &Context) -> Option<Instant> {
-        self.reviews_at
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let task = self.copy.as_ref().map(|_| cx.now).or(self.scrub.due).filter(|_| self.running.is_none());
+        task.into_iter().chain(self.due).min()
     }
 
-    /// A review depends on other parts, so the node asks for it after each timeout.
+    /// The work depends on the replicas, so the node calls [`Repair::advance`] after each timeout.
     fn handle_timeout(&mut self, _: &mut Context) {}
-
-    fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
-        if self.damage.is_some() && ordered.deltas.contains(&Delta::Node(cx.config.id)) && has_permission(cx)
-        {
-            self.reviews_at = Some(cx.now);
-        }
-    }
 }
 
-/// Handles the request of a node with damaged records, if this node is the leader.
-pub(in crate::node) fn handle_request(
-    cx: &mut Context,
-    tracker: &MemberTracker,
-    from: NodeId,
-    proposal: Proposal,
-) {
-    let (Proposal::Metadata(command), true) = (proposal, cx.leads()) else { return };
-    if let Command::ElectLeader { partition, election: Election::Designated(_), .. } = *command {
-        if cx.metadata().partition(partition).is_some_and(|record| record.leader == Some(from)) {
-            cx.propose_metadata(*command);
-        }
-    } else if matches!(*command, Command::FenceNode { node, reason: FenceReason::Disk, .. } if node == from)
-        // An earlier permission may be in the log, from this leader or from another one.
-        && cx.has_applied_decisions()
-        && substitutes(cx, from).is_some_and(|nodes| are_responsive(cx, tracker, &nodes))
-    {
-        cx.propose_metadata(*command);
-        cx.decided_at = cx.last_index();
-    }
+/// Returns the fetch that asks for the batches with these offsets.
+fn request(session: NodeEpoch, Range { start, end }: Range<Offset>) -> Fetch {
+    Fetch { session, leader_epoch: REPAIR, at: start, last_epoch: None, knows: (end, Offset::default()) }
 }
 
-fn request(cx: &mut Context, tracker: &MemberTracker, command: Command) {
-    let Some((leader, standing)) = cx.leader().zip(cx.standing()) else { return };
-    let proposal = Proposal::Metadata(Box::new(command));
-    if leader == cx.config.id {
-        return handle_request(cx, tracker, leader, proposal);
-    }
-    cx.send_to(leader, Message::Forward { call: cx.call_id(CALL), term: standing.term, proposal });
+/// Returns whether the durable log of a replica has a batch: records of the same leader epoch at the same offsets.
+fn is_part_of(batch: &Batch, replica: &Replica) -> bool {
+    let (log, Some(end)) = (replica.log(), batch.first.value().checked_add(batch.count.into())) else {
+        return false;
+    };
+    let (first, end) = (batch.first.max(log.start), Offset::new(end));
+    let has_epoch = |after: Offset| replica.epochs().of_last_record(after) == Some(batch.epoch);
+    first < end && end <= log.durable && has_epoch(first.next()) && has_epoch(end)
 }
 
-/// Returns the command that transfers a partition from this node. Repeated attempts try the replicas in sync in turn.
-fn transfer(cx: &Context, partition: PartitionId, attempt: u32) -> Option<Command> {
-    let own = cx.config.id;
-    let record = cx.metadata().partition(partition).filter(|record| record.leader == Some(own))?;
-    let others: Vec<NodeId> = record.in_sync.iter().copied().filter(|node| *node != own).collect();
-    let successor = others[usize::try_from(attempt).ok()?.checked_rem(others.len())?];
-    Some(Command::ElectLeader { partition, epoch: record.epoch, election: Election::Designated(successor) })
-}
-
-/// Returns the nodes on which the cluster depends while `node` is rebuilt, or `None` if the applied log shows that it cannot
-/// spare the node.
-fn substitutes(cx: &Context, node: NodeId) -> Option<BTreeSet<NodeId>> {
-    let (membership, metadata) = (cx.membership()?, cx.metadata());
-    let mut nodes: BTreeSet<NodeId> =
-        membership.voters().iter().copied().filter(|voter| *voter != node).collect();
-    let is_active =
-        |voter: &NodeId| metadata.node(*voter).is_none_or(|record| record.state == NodeState::Active);
-    let awaits_promotion = |learner: &NodeId| cx.listed(*learner).is_some_and(|listing| listing.votes);
-    let is_changing = membership.is_joint()
-        || !membership.suspended().is_empty()
-        || membership.learners().iter().any(awaits_promotion);
-    if is_changing || !membership.is_quorum(&nodes) || !nodes.iter().all(is_active) {
-        return None;
-    }
-    for id in metadata.partitions_of(node) {
-        effort::spend(1);
-        let partition = metadata.partition(id)?;
-        let others = || partition.replicas.iter().filter(|replica| **replica != node);
-        if others().count() < COPIES_MIN || !others().all(|replica| partition.in_sync.contains(replica)) {
-            return None;
-        }
-        nodes.extend(others());
-    }
-    Some(nodes)
-}
-
-/// Checks that this leader has just heard from all these nodes. The metadata shows a failure only after seconds.
-fn are_responsive(cx: &Context, tracker: &MemberTracker, nodes: &BTreeSet<NodeId>) -> bool {
-    let limit = cx.election_timeout();
-    // A new leader treats every member as active at first.
-    let has_listened = cx.leads_since.is_some_and(|(since, _)| cx.now.saturating_since(since) >= limit);
-    let members = tracker.members(cx).into_iter().flat_map(|all| all.members);
-    let heard = members.filter(|member| member.silent.is_some_and(|silent| silent < limit));
-    has_listened && nodes.is_subset(&heard.map(|member| member.node).chain([cx.config.id]).collect())
-}
-
-/// Checks whether the record of this node is fenced because of its disk.
-fn has_permission(cx: &Context) -> bool {
-    let record = cx.metadata().node(cx.config.id);
-    record.is_some_and(|record| (record.state, record.reason) == (NodeState::Fenced, FenceReason::Disk))
-}
-
-fn interval(cx: &Context) -> Duration {
-    cx.election_timeout() * INTERVAL_FACTOR
+fn span(batches: &[Batch]) -> Option<Range<Offset>> {
+    Some(batches.first()?.first..batches.last()?.end())
 }
 
 #[cfg(test)]

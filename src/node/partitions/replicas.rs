@@ -233,12 +233,9 @@ impl ReplicaHost {
         }
     }
 
-    /// Disk -> replicas: reports that a read has failed. Returns the position at which that blocks a follower, if it does.
+    /// Disk -> replicas: reports that a read has failed. Returns the position at which it began.
     pub(in crate::node) fn handle_unreadable(&mut self, id: ReadId) -> Option<(PartitionId, Offset)> {
-        let replicas = self.replicas.as_mut()?;
-        let blocked = replicas.awaited_by_follower(id);
-        replicas.handle_unreadable(id);
-        blocked
+        self.replicas.as_mut()?.handle_unreadable(id)
     }
 }
 

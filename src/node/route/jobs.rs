@@ -1,13 +1,31 @@
 //! Passes jobs to the driver, and their results back to the parts that wait for them.
 
-use crate::id::RequestId;
+use crate::id::{NodeId, RequestId};
 use crate::node::extension::{self, NodeRequest};
 use crate::node::requests::origin::Origin;
 use crate::node::{BackgroundJob, Caller, Input, Job, Node, Request};
+use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::session::Proposal;
 use crate::state_machine::{Frozen, StateMachine};
 
+impl Input {
+    /// Creates the input that reports the result of the task of [`Node::poll_upkeep`] to `node`.
+    #[must_use]
+    pub fn upkeep_done(node: NodeId, result: UpkeepResult) -> Input {
+        let request = NodeRequest::UpkeepDone(result).into();
+        Input::Request { id: Origin::Job.id(u64::MAX), from: Caller::Node(node), request }
+    }
+}
+
 impl<S: StateMachine> Node<S> {
+    /// Returns the next task of the [scrub or the repair](crate::partition::upkeep), if there is one.
+    ///
+    /// Call this after draining the outputs. Have the store do the task in order with its writes, and pass the result with
+    /// [`Input::upkeep_done`]. If a driver never calls this, damaged records stay damaged.
+    pub fn poll_upkeep(&mut self) -> Option<Upkeep> {
+        self.state.repair.take_task(self.state.replica_host.replicas.as_ref())
+    }
+
     /// Returns the next job that the driver must run, if there is one.
     ///
     /// After draining the outputs, call this until it returns `None`. Run each job on another thread, and pass the
@@ -62,6 +80,11 @@ impl<S: StateMachine> Node<S> {
         let Node { cx, state, .. } = self;
         match (NodeRequest::of(&result).flatten(), result) {
             (Some(NodeRequest::RoomIsBack), _) => state.each(|part| part.handle_room(cx)),
+            (Some(NodeRequest::UpkeepDone(result)), _) => {
+                if state.repair.handle_result(cx, result) && state.snapshots.task.is_none() {
+                    self.order_snapshot();
+                }
+            }
             (Some(NodeRequest::Executed { count }), _) => self.handle_executed(count),
             (Some(NodeRequest::Audited(found)), _) => self.handle_audited(found),
             (Some(NodeRequest::NotRun), _) => self.end_frozen_query(id, None),

@@ -87,6 +87,8 @@ impl<S: StateMachine> Node<S> {
             | NodeRequest::Snapshot
             | NodeRequest::Enroll(_)
             | NodeRequest::RoomIsBack
+            | NodeRequest::UpkeepDone(_)
+            | NodeRequest::ScrubRate(_)
             | NodeRequest::Executed { .. }
             | NodeRequest::Audited(_)
             | NodeRequest::Applied(_) => self.cx.refuse_request(id, Rejection::Forbidden),

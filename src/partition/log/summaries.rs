@@ -2,6 +2,8 @@
 //!
 //! A store that relocates batches finds them out of order during recovery. A log therefore consists of *runs* of
 //! consecutive batches, each with its own summary. The runs are merged when the log is complete.
+//!
+//! A placeholder for lost records has no payload. It is a run of its own, so that a repair can replace it.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Entry, Stored, What};
 use crate::id::{Offset, PartitionId};
+use crate::time::WallSeconds;
 
 /// The runs of each log, by ascending offsets.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -22,10 +25,12 @@ impl Summaries {
     /// Adds a batch, unless a run contains it already.
     pub(crate) fn add<T>(&mut self, partition: PartitionId, entry: &Entry<T>) {
         let runs = self.0.entry(partition).or_default();
+        make_room(runs, entry);
         let mut place = runs.partition_point(|run| run.start < entry.end());
+        let joins = |before: &Stored| entry.length > 0 && placeholder(before).is_none();
         match runs[..place].last() {
             Some(before) if entry.first < before.end => return,
-            Some(before) if entry.first == before.end => place -= 1,
+            Some(before) if entry.first == before.end && joins(before) => place -= 1,
             Some(_) | None => runs.insert(place, Stored::new(partition, entry.first, Offset::default())),
         }
         runs[place].push(entry);
@@ -71,4 +76,29 @@ impl Summaries {
             log.chunks.extend(&run.chunks);
         }
     }
+}
+
+/// Removes the offsets of a batch from the placeholder that has them, if there is one.
+fn make_room<T>(runs: &mut Vec<Stored>, entry: &Entry<T>) {
+    let place = runs.partition_point(|run| run.end <= entry.first);
+    let Some(lost) = runs.get(place).filter(|run| run.start < entry.end()).and_then(placeholder) else {
+        return;
+    };
+    let partition = runs[place].partition;
+    let run = |rest: Entry<()>| {
+        let mut run = Stored::new(partition, rest.first, Offset::default());
+        run.push(&rest);
+        run
+    };
+    runs.splice(place..=place, lost.around(entry).map(run));
+}
+
+/// Returns the placeholder that a run consists of, if it does.
+fn placeholder(run: &Stored) -> Option<Entry<()>> {
+    if run.chunks.bytes() > 0 || run.chunks.last() != WallSeconds::default() {
+        return None;
+    }
+    let (epoch, _) = run.epochs.iter().next().filter(|_| run.epochs.iter().count() == 1)?;
+    let (count, time) = (u32::try_from(run.end.value() - run.start.value()).ok()?, WallSeconds::UNKNOWN);
+    Some(Entry { first: run.start, epoch, count, stamp: None, time, length: 0, records: () })
 }

@@ -183,6 +183,7 @@ pub(super) enum Wanted {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) struct Reading {
     pub(super) partition: PartitionId,
+    pub(super) from: Offset,
     pub(super) life: u64,
     pub(super) truncations: u64,
     pub(super) reader: Reader,

@@ -495,11 +495,11 @@ impl Replicas {
     }
 
     /// Returns the timestamp for a batch that is written now, if the time is known.
-    pub(super) fn time_to_stamp(&self, now: Instant, id: PartitionId) -> Option<WallSeconds> {
-        let (clock, hosted) = (self.wall?, self.hosted.get(&id)?);
-        // If a log has both times, retention finds out later which one was wrong.
-        let is_corrected = clock.was_set_back_from(now, hosted.chunks.latest());
-        (is_corrected || !clock.is_behind(now, self.newest)).then(|| clock.now(now))
+    ///
+    /// A new clock that was set back may have been corrected, or may be wrong now. The log would look the same in both cases,
+    /// so batches get no timestamp until the clock is trusted.
+    pub(super) fn time_to_stamp(&self, now: Instant) -> Option<WallSeconds> {
+        self.wall.filter(|clock| !clock.is_behind(now, self.newest)).map(|clock| clock.now(now))
     }
 
     /// Deletes the oldest records if this replica leads and the topic does not keep them. See

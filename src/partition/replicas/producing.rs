@@ -98,7 +98,7 @@ impl Replicas {
     ) -> Result<(), PartitionRequestError> {
         self.validate_produce(&produce)?;
         let Produce { acks, timeout, count, stamp, records } = produce;
-        let wall = self.time_to_stamp(now, id);
+        let wall = self.time_to_stamp(now);
         let hosted = self.hosted.get_mut(&id).ok_or(PartitionRequestError::PartitionUnknown(id))?;
         let time = hosted.chunks.stamp(wall);
         let until = now + timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX);

@@ -62,8 +62,8 @@ impl Replicas {
         };
         asked.into_iter().for_each(|asked| self.mailboxes.reserve(asked, reserved));
         let (life, truncations) = (hosted.life, hosted.replica.truncations());
-        self.reads
-            .insert(id, Reading { partition: read.partition, life, truncations, reader, reserved, asked });
+        let Read { partition, from, .. } = read;
+        self.reads.insert(id, Reading { partition, from, life, truncations, reader, reserved, asked });
         self.later_reads.push_back((id, read));
         self.read_next();
     }
@@ -106,21 +106,19 @@ impl Replicas {
     }
 
     /// Handles that the disk cannot read some records. A consumer gets an error, and a follower repeats its fetch.
-    pub(crate) fn handle_unreadable(&mut self, id: ReadId) {
-        let Some(Reading { partition, reader, .. }) = self.end_read(id) else { return };
-        match reader {
-            Reader::Follower(node) => drop(self.hosted.get_mut(&partition).map(|it| it.parked.remove(&node))),
-            Reader::Consumer(request) => {
+    ///
+    /// Returns the position at which the read began.
+    pub(crate) fn handle_unreadable(&mut self, id: ReadId) -> Option<(PartitionId, Offset)> {
+        let Reading { partition, from, .. } = *self.reads.get(&id)?;
+        match self.end_read(id).map(|reading| reading.reader) {
+            Some(Reader::Follower(node)) => {
+                _ = self.hosted.get_mut(&partition).map(|it| it.parked.remove(&node))
+            }
+            Some(Reader::Consumer(request)) => {
                 self.complete_consumer(partition, request, Err(RecordsError::Checksum.into()))
             }
+            None => {}
         }
-    }
-
-    /// Returns the partition and the offset at which a follower waits for this read, if one does.
-    pub(crate) fn awaited_by_follower(&self, id: ReadId) -> Option<(PartitionId, Offset)> {
-        let Reading { partition, reader: Reader::Follower(node), .. } = self.reads.get(&id)? else {
-            return None;
-        };
-        Some((*partition, self.hosted.get(partition)?.parked.get(node)?.fetch.at))
+        Some((partition, from))
     }
 }

@@ -19,8 +19,6 @@ pub(super) struct WallClock {
     /// Start of the steady period.
     since: Instant,
     is_trusted: bool,
-    /// Whether the clock was set while it was not trusted yet.
-    was_set: bool,
     /// First reading after a step that is not accepted yet, and when it was taken.
     stepped: Option<(WallSeconds, Instant)>,
 }
@@ -32,7 +30,7 @@ fn now_by((said, then): (WallSeconds, Instant), now: Instant) -> WallSeconds {
 
 impl WallClock {
     pub(super) fn start(now: Instant, said: WallSeconds) -> WallClock {
-        WallClock { last: (said, now), since: now, is_trusted: false, was_set: false, stepped: None }
+        WallClock { last: (said, now), since: now, is_trusted: false, stepped: None }
     }
 
     /// Takes a reading of the system's clock. A clock is trusted after it has been steady for `proves_after`.
@@ -42,7 +40,7 @@ impl WallClock {
             (self.last, self.stepped) = ((said, now), None);
             self.is_trusted |= self.since + proves_after <= now;
         } else if !self.is_trusted {
-            *self = WallClock { was_set: true, ..WallClock::start(now, said) };
+            *self = WallClock::start(now, said);
         } else {
             match self.stepped.filter(|stepped| agrees(*stepped)) {
                 None => self.stepped = Some((said, now)),
@@ -64,12 +62,7 @@ impl WallClock {
         self.is_trusted
     }
 
-    /// Returns whether the clock was set back from this time soon after the start, as a time service does.
-    pub(super) fn was_set_back_from(&self, now: Instant, written: WallSeconds) -> bool {
-        self.was_set && self.now(now).0 > 0 && self.is_behind(now, written)
-    }
-
-    /// Returns whether the clock is certainly wrong: never set, or not trusted yet and far behind a written record.
+    /// Returns whether the clock may be wrong: never set, or not trusted yet and far behind a written record.
     pub(super) fn is_behind(&self, now: Instant, written: WallSeconds) -> bool {
         let says = self.now(now).0;
         says == 0 || (!self.is_trusted && says.saturating_add(STEP) < written.0)

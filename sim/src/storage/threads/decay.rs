@@ -1,12 +1,14 @@
 //! The processes of a node whose records decay on the disk.
 //!
-//! A start may reject the store only if a damaged write has state of Raft, or does not end with records. Otherwise it must
-//! find all state of Raft and the extent of every log. No read may return a damaged record.
+//! A start may reject the store only while a segment with a damaged header is still there. Otherwise it must find all state of
+//! Raft and the extent of every log. No read may return a damaged record. After a scrub and the repair of all that it has
+//! found, a full read must find every batch.
 
-use rivven_cluster::driver::{Folder, SegmentStorage, Storage, StorageError};
+use rivven_cluster::driver::{Folder, ReadOnly, SegmentStorage, Storage, StorageError};
 use rivven_cluster::id::LeaderEpoch;
 use rivven_cluster::node::{Durable, WriteBatch};
-use rivven_cluster::partition::log::{Change, Logs, What};
+use rivven_cluster::partition::log::{Change, Logs, Read, What};
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::rng::{Seed, Stream};
 
 use super::Coverage;
@@ -26,11 +28,12 @@ pub(super) struct Decay {
     choices: Stream,
     disk: SimFolder,
     life: Life,
-    /// Whether writes with records may also have state of Raft.
-    mixes: bool,
+    /// Whether headers decay, too.
+    makes_holes: bool,
     /// Epoch of the last batch of records.
     epoch: LeaderEpoch,
-    may_reject: bool,
+    /// Segments in which a header may have decayed.
+    holes: Vec<String>,
     narrates: bool,
     pub(super) marks: Coverage,
 }
@@ -39,12 +42,12 @@ impl Decay {
     pub(super) fn new(seed: Seed, narrates: bool) -> Decay {
         let mut choices = seed.stream("processes", 0);
         Decay {
-            mixes: choices.chance(1, 2),
+            makes_holes: choices.chance(1, 2),
             choices,
             disk: SimFolder::default(),
             life: Life::of(seed.stream("operations", 0)),
             epoch: LeaderEpoch::default(),
-            may_reject: false,
+            holes: Vec::new(),
             narrates,
             marks: Coverage::default(),
         }
@@ -57,7 +60,7 @@ impl Decay {
             let opened =
                 SegmentStorage::resume_sized(self.disk.attach(), &owner(), number, SEGMENT_BYTES, |_| {});
             let worked = match opened {
-                Err(StorageError::Damaged { .. }) if self.may_reject => {
+                Err(StorageError::Damaged { .. }) if self.has_holes() => {
                     self.marks.rejected += 1;
                     return Ok(());
                 }
@@ -95,6 +98,9 @@ impl Decay {
             {
                 self.damage(batch);
             }
+            if self.choices.chance(1, 6) {
+                self.scrub(&mut store, false).map_err(failed)?;
+            }
             match self.life.try_records(&mut store) {
                 Ok(()) | Err(StorageError::Damaged { .. }) => {}
                 Err(error) => return Err(failed(error)),
@@ -105,7 +111,55 @@ impl Decay {
             Step::Write(WriteBatch { boot: Some(self.life.durable.boot.next()), ..WriteBatch::default() });
         carry_out(&mut store, &last).map_err(failed)?;
         self.life.done(&last);
+        if self.choices.chance(3, 4) {
+            self.mend(&mut store).map_err(failed)?;
+        }
         store.finish().map_err(failed)
+    }
+
+    fn has_holes(&self) -> bool {
+        self.holes.iter().any(|segment| self.disk.has(segment))
+    }
+
+    /// Does a step of the scrub, and repairs all or some of what it finds. Returns whether it has ended a pass.
+    fn scrub(&mut self, store: &mut impl Storage, repairs_all: bool) -> Result<bool, StorageError> {
+        let UpkeepResult::Scrubbed(found) = store.upkeep(&Upkeep::Scrub)? else {
+            panic!("the log declines a scrub")
+        };
+        self.narrate(format_args!("{found:?}"));
+        for (partition, offsets) in found.damaged {
+            if repairs_all || self.choices.chance(1, 2) {
+                let bytes = if repairs_all { usize::MAX } else { 0 };
+                let batches = self.life.records.read(&Read {
+                    partition,
+                    from: offsets.start,
+                    until: offsets.end,
+                    bytes,
+                });
+                let result = store.upkeep(&Upkeep::Repair { partition, batches })?;
+                self.narrate(format_args!("{offsets:?} of {partition}: {result:?}"));
+                self.marks.repaired += u64::from(matches!(result, UpkeepResult::Repaired(1..)));
+            }
+        }
+        self.disk.settle();
+        Ok(found.ends_pass)
+    }
+
+    /// Repairs all damage, and compares a full read with what was written.
+    fn mend(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
+        // The first pass has begun before the damage, and placeholders may be moved ahead of the second one.
+        for _ in 0..3 {
+            while !self.scrub(store, true)? {}
+            while store.tidy()? {}
+        }
+        self.disk.settle();
+        if !self.has_holes() {
+            self.marks.replaced +=
+                u64::from(self.holes.iter().any(|name| self.disk.has(&format!("{name}.gap"))));
+            let found = SegmentStorage::open(ReadOnly(self.disk.attach()), &owner(), 0)?.recover()?;
+            assert!(found == self.life.durable, "a full read: {}", difference(&found, &self.life.durable));
+        }
+        self.life.try_records(store)
     }
 
     fn narrate(&self, event: core::fmt::Arguments<'_>) {
@@ -126,23 +180,22 @@ impl Decay {
                 appended.epoch = self.epoch;
             }
         }
-        if !self.mixes && !batch.logs.is_empty() {
-            *batch = WriteBatch { id: batch.id, logs: batch.logs.clone(), ..WriteBatch::default() };
-        }
         step
     }
 
-    /// Damages one of the payloads of a write.
+    /// Damages one of the payloads of a write, or what precedes it.
     fn damage(&mut self, batch: &WriteBatch) {
         let payload = |change: &Change| match &change.what {
             What::Append(appended) => Some(appended.records.clone()),
             What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Remove | What::Committed(_) => None,
         };
         let chosen = batch.logs.get(below(&mut self.choices, batch.logs.len().max(1))).and_then(payload);
-        if chosen.is_some_and(|chosen| chosen.len() >= UNIQUE_BYTES && self.disk.decay(&chosen, 0).is_some())
-        {
-            self.narrate(format_args!("a payload of that write decays"));
-            self.may_reject |= self.mixes || batch.logs.last().and_then(payload).is_none();
-        }
+        let Some(chosen) = chosen.filter(|chosen| chosen.len() >= UNIQUE_BYTES) else { return };
+        let Some((segment, start)) = self.disk.locate(&chosen, 0) else { return };
+        let is_hole = self.makes_holes && self.choices.chance(1, 3);
+        let at = if is_hole { start - 3 - below(&mut self.choices, 30) } else { start + chosen.len() / 2 };
+        self.narrate(format_args!("{segment} decays at byte {at}; the payload begins at {start}"));
+        self.disk.garble(&segment, at);
+        self.holes.extend(is_hole.then_some(segment));
     }
 }

@@ -1,14 +1,24 @@
-//! The fault `decay`: records in old segments are damaged on several nodes, while these nodes run.
+//! The fault `decay`, in which records are damaged on several running nodes, and the scrub and the repair that undo it.
+
+use std::collections::BTreeSet;
+
+use rivven_cluster::id::RequestId;
+use rivven_cluster::node::{Caller, Input, Request};
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 
 use super::event::Event;
-use super::{MILLISECOND, World, place};
-use crate::faults::FaultKind;
+use super::process::Process;
+use super::{MICROSECOND, MILLISECOND, World, place};
+use crate::faults::{Fault, FaultKind};
+use crate::reachable;
 use crate::runtime::choice::Draw;
 use crate::storage::block_device::Cut;
 use crate::workload::app::Application;
+use crate::world::identities::owner;
+use crate::world::listing::Listing;
 
-/// Number of other hosts on which a batch stays intact.
-const INTACT: usize = 2;
+/// Rate of the scrub while records decay, in bytes per second. A pass takes two seconds.
+const SCRUB_RATE: u64 = 128 * 1024 * 1024;
 
 impl<A: Application> World<A> {
     /// Damages a batch on a random host, and schedules the next one while the fault lasts.
@@ -20,37 +30,93 @@ impl<A: Application> World<A> {
         let random = self.choices.stream(Draw::Fault, id);
         self.queue.push(self.now + random.between(20, 150) * MILLISECOND, Event::Operation { place: fault });
         let (node, pick) = (random.between(1, self.scenario.shape.nodes + 1), random.draw());
-        let (restarts, is_with_neighbor) = (random.chance(1, 4), pick.is_multiple_of(2));
-        let Some(listing) = self.hosts[place(node)].disk.listing() else { return };
-        let own = listing.intact();
-        let pick =
-            usize::try_from(pick >> 32).ok().and_then(|pick| own.iter().nth(pick.checked_rem(own.len())?));
-        let Some(batch) = pick.copied() else { return };
-        let intact: Vec<_> =
-            self.hosts.iter().filter_map(|host| Some(host.disk.listing()?.intact())).collect();
-        let has_copies = |batch| intact.iter().filter(|batches| batches.contains(&batch)).count() > INTACT;
-        let may_decay = listing.companions(batch).into_iter().all(has_copies);
-        // Damage next to state of Raft is a known failure, which would end most runs early.
-        let may_decay = may_decay && (!listing.is_mixed(batch) || self.scenario.seed.is_multiple_of(4));
-        let host = self.host(node);
-        if may_decay && host.process.is_some() && host.disk.decay(batch) {
-            let is_mixed = host.disk.listing().is_some_and(|listing| listing.is_mixed(batch));
-            self.effects.count(id, FaultKind::Decay);
-            self.checkers.has_decayed(self.roster.id(node), is_mixed);
-            if restarts {
-                // A checkpoint is only a cache. Without it, the start reads the damaged segment.
-                self.end_process(node, Cut::Killed);
-                self.host(node).disk.lose_checkpoint();
-                let (other, timeout) =
-                    (node % self.scenario.shape.nodes + 1, self.scenario.shape.election_max);
-                let left = ends - self.now / MILLISECOND;
-                if is_with_neighbor && left > 3 * timeout && self.host(other).process.is_some() {
-                    // The node asks to be rebuilt before the metadata shows that another one has failed.
-                    self.end_process(other, Cut::Killed);
-                    self.start_within(other, left / 2, left);
-                }
-                self.start_within(node, 50, 300);
-            }
+        let restarts = random.chance(1, 4);
+        if self.host(node).process.is_none() || !self.damage(node, pick) {
+            return;
         }
+        self.effects.count(id, FaultKind::Decay);
+        self.checkers.has_decayed(self.roster.id(node));
+        if restarts {
+            // A checkpoint is only a cache. Without it, the start reads the damaged segment.
+            self.end_process(node, Cut::Killed);
+            if pick & 8 == 0 {
+                self.host(node).disk.lose_checkpoint();
+            }
+            self.start_within(node, 50, 300);
+        }
+    }
+
+    /// Damages the batch that `pick` chooses, or the header of its write, unless too few intact copies would be left.
+    fn damage(&mut self, node: u64, pick: u64) -> bool {
+        let own = self.host(node).disk.listing().map(Listing::intact).unwrap_or_default();
+        let place_of_batch = usize::try_from(pick >> 32).ok().and_then(|pick| pick.checked_rem(own.len()));
+        let Some(batch) = place_of_batch.and_then(|place| own.iter().nth(place)) else { return false };
+        let owner = owner(self.identity(node));
+        let Some(decay) = self.host(node).disk.aim(&owner, *batch, pick.is_multiple_of(8)) else {
+            return false;
+        };
+        let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != place(node));
+        let intact: Vec<_> = others.filter_map(|(_, host)| Some(host.disk.listing()?.intact())).collect();
+        let has_copies =
+            |batch| intact.iter().filter(|all| all.contains(batch)).count() >= self.copies_to_keep();
+        let may_decay = decay.lost.iter().all(has_copies);
+        if may_decay {
+            self.host(node).disk.decay(decay);
+        }
+        may_decay
+    }
+
+    /// Returns the number of hosts on which a batch stays intact: two if another fault may take one of them away.
+    fn copies_to_keep(&self) -> usize {
+        let takes_a_copy = |kind: FaultKind| {
+            kind != FaultKind::Decay && (kind.damages() || kind.is_request() || kind.is_operation())
+        };
+        1 + usize::from(self.scenario.faults.iter().any(|window| takes_a_copy(window.fault.kind())))
+    }
+
+    /// Raises the rate of the scrub of a node that has started, if records decay in this run.
+    pub(super) fn hasten_scrub(&mut self, node: u64) {
+        if self.scenario.faults.iter().any(|window| window.fault == Fault::Decay) {
+            let request = Request::scrub_rate(SCRUB_RATE);
+            self.feed(node, Input::Request { id: RequestId::default(), from: Caller::Operator, request });
+        }
+    }
+
+    /// Passes the next task of a node to its store.
+    pub(super) fn begin_upkeep(&mut self, node: u64) {
+        let host = self.host(node);
+        let Some(task) = host.process.as_mut().and_then(Process::poll_upkeep) else { return };
+        let (process, result) = (host.started, host.disk.upkeep(&task));
+        let at = self.now + self.scenario.shape.write_micros.1 * MICROSECOND;
+        self.queue.push(at, Event::UpkeepDone { node, process, done: Box::new((task, result)) });
+    }
+
+    pub(super) fn end_upkeep(&mut self, node: u64, (task, result): (Upkeep, UpkeepResult)) {
+        if matches!(&result, UpkeepResult::Scrubbed(found) if !found.damaged.is_empty()) {
+            reachable!(self.marks, ScrubFoundDamage);
+        }
+        if self.host(node).disk.has_replaced_a_hole() {
+            reachable!(self.marks, SegmentReplaced);
+        }
+        let owner = owner(self.identity(node));
+        self.host(node).disk.end_upkeep(&owner, &task, &result);
+        self.deliver(node, Input::upkeep_done(owner.node, result));
+    }
+
+    /// Describes a store that a full read still finds damaged, although other nodes have all its lost batches.
+    pub(super) fn unrepaired(&self, present: &BTreeSet<u64>) -> Option<String> {
+        let hosts =
+            (1..).map(|host| self.roster.id(host)).zip(&self.hosts).filter(|(id, _)| present.contains(id));
+        let listings: Vec<_> = hosts.filter_map(|(id, host)| Some((id, host.disk.listing()?))).collect();
+        let mut damaged =
+            listings.iter().filter(|(id, own)| own.has_decayed() && !self.checkers.suspects(*id));
+        let (node, own) = damaged.find(|(_, own)| {
+            let intact: BTreeSet<_> = listings.iter().flat_map(|(_, other)| other.intact()).collect();
+            own.lost().all(|batch| intact.contains(&batch))
+        })?;
+        Some(format!(
+            "the store of node {node} is still damaged, and has lost {:?}",
+            Vec::from_iter(own.lost())
+        ))
     }
 }

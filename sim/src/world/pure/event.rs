@@ -3,6 +3,7 @@
 use rivven_cluster::client::Failure;
 use rivven_cluster::id::WriteId;
 use rivven_cluster::node::{Caller, Input, Message, Reply, Request};
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::swim::{CallId, Question};
 
 use crate::world::names::Address;
@@ -24,6 +25,8 @@ pub(super) enum Event {
     Input { node: u64, process: u64, input: Input },
     /// The store of a node may have been idle for long enough to do its maintenance.
     Tidy { node: u64, process: u64 },
+    /// The store of a node has completed a task of the scrub or the repair.
+    UpkeepDone { node: u64, process: u64, done: Box<(Upkeep, UpkeepResult)> },
     /// A node checks whether its disk has room again.
     Room { node: u64, process: u64 },
     /// A gossip datagram arrives.
@@ -86,6 +89,7 @@ impl Event {
             | Event::WriteDone { node, process, .. }
             | Event::Input { node, process, .. }
             | Event::Executed { node, process, .. }
+            | Event::UpkeepDone { node, process, .. }
             | Event::Tidy { node, process }
             | Event::Room { node, process }
             | Event::Wall { node, process }

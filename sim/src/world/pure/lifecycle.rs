@@ -142,6 +142,7 @@ impl<A: Application> World<A> {
         self.connect(node, peers);
         self.tell_wall(node, number);
         self.check_room(node, number);
+        self.hasten_scrub(node);
         self.drain(node);
         self.expose(node);
     }
@@ -203,9 +204,6 @@ impl<A: Application> World<A> {
     /// Restarts a node that has halted, unless it was removed.
     #[expect(clippy::wildcard_enum_match_arm, reason = "a restart is the remedy for all others")]
     pub(super) fn has_halted(&mut self, node: u64, halt: &Halt) {
-        if matches!(halt, Halt::ReadFailed { .. }) && self.host(node).disk.verify_at_next_start() {
-            self.checkers.suspect(self.roster.id(node));
-        }
         self.end_process(node, Cut::Killed);
         match halt {
             Halt::Removed => self.roster.retire(node),

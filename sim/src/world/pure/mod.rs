@@ -165,8 +165,7 @@ impl<A: Application> World<A> {
         let network_faults = NetworkFaults::new(seed.child("weather", 0), shape.nodes, low..high);
         let gossip_faults = NetworkFaults::new(seed.child("gossip weather", 0), shape.nodes, low..high);
         let hosts = (1..=shape.nodes + 1).map(|_| Host::new(shape.store)).collect();
-        let checkers =
-            Checkers::of(&scenario, &app, options.ignored).excusing_known_failures(!options.is_strict);
+        let checkers = Checkers::of(&scenario, &app, options.ignored);
         let network_faults = network_faults.without_copies_for_clients();
         let mut world = World {
             clients: Vec::new(),
@@ -352,7 +351,6 @@ impl<A: Application> World<A> {
             hash: self.trace.hash(),
             undecided: self.undecided,
             forgiven: self.checkers.has_forgiven(),
-            known_failure: self.checkers.known_failure(),
             violation: self.checkers.violation().cloned(),
         }
     }
@@ -400,6 +398,7 @@ impl<A: Application> World<A> {
             Event::WriteDone { node, id, .. } => self.write_is_done(node, id),
             Event::Input { node, input, .. } => self.input_arrives(node, input),
             Event::Tidy { node, process } => self.tidy(node, process),
+            Event::UpkeepDone { node, done, .. } => self.end_upkeep(node, *done),
             Event::Room { node, process } => self.check_room(node, process),
             Event::Datagram { from, to, bytes } => self.datagram_arrives(from, to, bytes),
             Event::Asked { node, asker, question } => self.question_arrives(node, asker, question),

@@ -97,6 +97,7 @@ impl<A: Application> World<A> {
                 self.tell_result_later(node, result);
             }
         }
+        self.begin_upkeep(node);
         let host = &mut self.hosts[place(node)];
         let Some(process) = &mut host.process else { return };
         process.settled(host.clock.local(self.now));

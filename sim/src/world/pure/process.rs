@@ -11,6 +11,7 @@ use rivven_cluster::machine::Machine;
 use rivven_cluster::node::{
     BackgroundJob, Config, Durable, Halt, Image, Input, Node, Output, Peer, Request, StartError,
 };
+use rivven_cluster::partition::upkeep::Upkeep;
 use rivven_cluster::raft::{Indexes, Membership, SoftState};
 use rivven_cluster::rng::Seed;
 use rivven_cluster::state_machine::{Frozen, StateMachine};
@@ -393,6 +394,11 @@ impl<M: StateMachine> Process<M> {
             }
             Program::Released(released) => released.1.results.pop_front().map(|result| (result, false)),
         }
+    }
+
+    /// Takes the next task for the store.
+    pub(super) fn poll_upkeep(&mut self) -> Option<Upkeep> {
+        self.work(Node::poll_upkeep)
     }
 
     /// Calls the node and counts its work. Does nothing if it runs an earlier release.

@@ -3,10 +3,11 @@
 use core::time::Duration;
 use std::sync::{Arc, Mutex};
 
-use rivven_cluster::driver::{Completion, Disk, PendingInput, StorageError};
+use rivven_cluster::driver::{Completion, Disk, PendingInput, PendingUpkeep, StorageError};
 use rivven_cluster::id::{ReadId, WriteId};
 use rivven_cluster::node::{BackgroundJob, WriteBatch};
 use rivven_cluster::partition::log::Read;
+use rivven_cluster::partition::upkeep::Upkeep;
 use rivven_cluster::raft::Snapshot;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::Frozen;
@@ -126,8 +127,8 @@ impl Disk for SimDisk {
         })
     }
 
-    fn verify_at_next_start(&mut self) {
-        self.work(NodeDisk::verify_at_next_start);
+    fn upkeep(&mut self, task: Upkeep) -> PendingUpkeep {
+        Box::pin(core::future::ready(self.work(|disk| disk.upkeep(&task))))
     }
 
     async fn close(&mut self) {

@@ -105,8 +105,7 @@ where
         let node_faults = Arc::new(Mutex::new(NodeFaults::default()));
         let trace = Trace::new(options.trace, options.picture).off_if(options.is_untraced);
         let trace = Arc::new(Mutex::new(trace));
-        let checkers =
-            Checkers::of(scenario, &app, options.ignored).excusing_known_failures(!options.is_strict);
+        let checkers = Checkers::of(scenario, &app, options.ignored);
         let checkers = Arc::new(Mutex::new(checkers));
         let wires = Wires::new(Arc::clone(&network_faults), Arc::clone(&node_faults), Arc::clone(&trace));
         lock(&wires.names).are_slow = shape.slow_names;
@@ -435,7 +434,6 @@ where
             hash: trace.hash(),
             undecided: self.undecided,
             forgiven: checkers.has_forgiven(),
-            known_failure: checkers.known_failure(),
             violation: checkers.violation().cloned(),
         };
     }

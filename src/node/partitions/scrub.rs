@@ -1,0 +1,97 @@
+//! The pace of the scrub, which reads the whole store again and again in order to find decay before a reader does.
+//!
+//! The store decides what a step reads. The node pauses after each step in proportion to its bytes.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::node::Integrity;
+use crate::partition::upkeep::Scrubbed;
+use crate::time::Instant;
+
+/// Default rate, in bytes per second.
+const RATE: u64 = 8 * 1024 * 1024;
+/// Time from the start of a node to the first step. The disk is busy with catching up meanwhile.
+const DELAY: Duration = Duration::from_secs(10);
+/// Number of bytes that a pass counts for at least, so that a small store is not read all the time.
+const PASS_BYTES_MIN: u64 = 256 * 1024 * 1024;
+/// Pause between steps that look at suspected damage. They ignore the rate.
+const URGENT_PAUSE: Duration = Duration::from_secs(1);
+
+/// The schedule and the progress of the scrub.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Scrub {
+    /// Time of the next step.
+    pub(super) due: Option<Instant>,
+    /// Time before which no urgent step follows.
+    rests_until: Instant,
+    /// Bytes per second. With 0, only suspected damage is looked at.
+    rate: u64,
+    bytes: u64,
+    bytes_of_pass: u64,
+    remaining_bytes: u64,
+    passes: u64,
+}
+
+impl Scrub {
+    pub(super) fn start(now: Instant) -> Scrub {
+        Scrub { due: Some(now + DELAY), rate: RATE, ..Scrub::default() }
+    }
+
+    /// Changes the rate, and ends the present pause.
+    pub(super) fn set_rate(&mut self, now: Instant, rate: u64) {
+        (self.rate, self.due) = (rate, (rate > 0).then_some(now));
+    }
+
+    /// Brings the next step forward, because the store suspects damage.
+    pub(super) fn hurry(&mut self, now: Instant) {
+        let soon = now.max(self.rests_until);
+        self.due = Some(self.due.map_or(soon, |due| due.min(soon)));
+    }
+
+    /// Schedules the step after one with this result. `None` means that the store has declined it.
+    pub(super) fn end_step(&mut self, now: Instant, step: Option<&Scrubbed>) {
+        let mut charged = step.map_or(PASS_BYTES_MIN, |step| step.bytes);
+        if let Some(step) = step {
+            self.bytes = self.bytes.saturating_add(step.bytes);
+            self.bytes_of_pass = self.bytes_of_pass.saturating_add(step.bytes);
+            self.remaining_bytes = step.remaining_bytes;
+            if step.ends_pass {
+                charged += PASS_BYTES_MIN.saturating_sub(core::mem::take(&mut self.bytes_of_pass));
+                self.passes += 1;
+            }
+        }
+        // A read may have failed during the step.
+        let is_urgent = self.due.is_some() || step.is_some_and(|step| step.has_suspects);
+        let pause = charged.saturating_mul(1_000_000).checked_div(self.rate).map(Duration::from_micros);
+        (self.due, self.rests_until) = (pause.map(|pause| now + pause), now + URGENT_PAUSE);
+        if is_urgent {
+            self.hurry(now);
+        }
+    }
+
+    /// Returns the progress, without anything about repairs.
+    pub(super) fn progress(&self) -> Integrity {
+        let Scrub { rate: scrub_rate, bytes: scrubbed_bytes, remaining_bytes, passes, .. } = *self;
+        Integrity { scrub_rate, scrubbed_bytes, remaining_bytes, passes, ..Integrity::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_follow_the_rate_except_for_suspected_damage() {
+        let step = Scrubbed { bytes: 2 * RATE, ..Scrubbed::default() };
+        let pause = |rate, step: &Scrubbed| {
+            let mut scrub = Scrub { rate, ..Scrub::default() };
+            scrub.end_step(Instant::ORIGIN, Some(step));
+            scrub.due.map(|due| due.saturating_since(Instant::ORIGIN).as_secs())
+        };
+        assert_eq!([RATE, RATE / 4, 0].map(|rate| pause(rate, &step)), [Some(2), Some(8), None]);
+        assert_eq!(pause(RATE, &Scrubbed { ends_pass: true, ..step.clone() }), Some(32));
+        assert_eq!(pause(0, &Scrubbed { has_suspects: true, ..step }), Some(1));
+    }
+}

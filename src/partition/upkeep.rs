@@ -1,0 +1,130 @@
+//! The work that a node asks of its store in order to find and repair damaged records.
+//!
+//! ```text
+//!   node ── Node::poll_upkeep ───► driver ── Storage::upkeep ──► store
+//!        ◄─ Input::upkeep_done ──        ◄─ UpkeepResult ─────
+//! ```
+//!
+//! A node has one task in progress at a time. The task must run after all earlier writes, and before all later ones.
+//! [The guide](crate::guide::damage) describes the scrub and the repair.
+
+use core::ops::Range;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::replica::io::Batch;
+use crate::id::{Offset, PartitionId};
+
+/// A task for a store. Answer one that you do not know with [`UpkeepResult::Declined`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub enum Upkeep {
+    /// Verify the next few megabytes of the store. Begin with the places where reads have failed.
+    Scrub,
+    /// Durably replace those of these batches that the store cannot read.
+    Repair {
+        /// Partition of the batches.
+        partition: PartitionId,
+        /// Consecutive batches of another replica. Their checksums and leader epochs were checked.
+        batches: Vec<Batch>,
+    },
+}
+
+/// The result of an [`Upkeep`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub enum UpkeepResult {
+    /// The store has verified a part of its data.
+    Scrubbed(Scrubbed),
+    /// The store can read all batches of the task now, and had to replace this many.
+    Repaired(u64),
+    /// The store does not support the task, or cannot do it now. The node asks again later.
+    Declined,
+}
+
+/// What one step of a scrub has found.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Scrubbed {
+    /// Bytes that were read. The node pauses in proportion to them.
+    pub bytes: u64,
+    /// Bytes that are left of this pass over the store.
+    pub remaining_bytes: u64,
+    /// Whether this step has completed a pass.
+    pub ends_pass: bool,
+    /// Offsets of the records that are unreadable.
+    pub damaged: Vec<(PartitionId, Range<Offset>)>,
+    /// Whether the store knows of other places that may be damaged, so that the next step is urgent.
+    pub has_suspects: bool,
+    /// Whether the store needs a snapshot before it can discard a damaged file.
+    pub wants_snapshot: bool,
+}
+
+/// Disjoint ranges of offsets in the logs of partitions.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Ranges(BTreeMap<(PartitionId, Offset), Offset>);
+
+impl Ranges {
+    /// Adds a range, in place of what it overlaps. Adjacent ranges stay separate.
+    pub(crate) fn insert(&mut self, partition: PartitionId, offsets: Range<Offset>) {
+        self.remove(partition, offsets.clone());
+        if !offsets.is_empty() {
+            self.0.insert((partition, offsets.start), offsets.end);
+        }
+    }
+
+    /// Removes these offsets.
+    pub(crate) fn remove(&mut self, partition: PartitionId, Range { start, end }: Range<Offset>) {
+        while start < end
+            && let Some(found) = self.last_before(partition, end).filter(|found| start < found.end)
+        {
+            self.0.remove(&(partition, found.start));
+            let parts = [found.start..start, end..found.end].into_iter().filter(|part| !part.is_empty());
+            self.0.extend(parts.map(|part| ((partition, part.start), part.end)));
+        }
+    }
+
+    fn last_before(&self, partition: PartitionId, end: Offset) -> Option<Range<Offset>> {
+        let ((_, start), end) = self.0.range((partition, Offset::default())..(partition, end)).next_back()?;
+        Some(*start..*end)
+    }
+
+    /// Returns whether a range has one of these offsets.
+    pub(crate) fn overlaps(&self, partition: PartitionId, offsets: Range<Offset>) -> bool {
+        self.last_before(partition, offsets.end).is_some_and(|found| offsets.start < found.end)
+    }
+
+    /// Iterates over the ranges that begin at `from` or later.
+    pub(crate) fn iter_from(
+        &self,
+        from: Option<(PartitionId, Offset)>,
+    ) -> impl Iterator<Item = (PartitionId, Range<Offset>)> {
+        let later = from.map_or_else(|| self.0.range(..), |from| self.0.range(from..));
+        later.map(|((partition, start), end)| (*partition, *start..*end))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::TopicId;
+
+    #[test]
+    fn removal_splits_ranges_and_leaves_other_partitions_alone() {
+        let [first, second] = [0, 1].map(|number| PartitionId { topic: TopicId::new(1), number });
+        let (mut ranges, between) = (Ranges::default(), |start, end| Offset::new(start)..Offset::new(end));
+        for (partition, start, end) in [(first, 0, 10), (second, 0, 4), (second, 4, 6), (second, 6, 20)] {
+            ranges.insert(partition, between(start, end));
+        }
+        ranges.remove(second, between(2, 8));
+        ranges.remove(second, between(10, 12));
+        let left = [(first, 0, 10), (second, 0, 2), (second, 8, 10), (second, 12, 20)];
+        assert!(ranges.iter_from(None).eq(left.map(|(id, start, end)| (id, between(start, end)))));
+        assert!(ranges.overlaps(second, between(7, 9)) && !ranges.overlaps(second, between(2, 8)));
+    }
+}
