@@ -1,17 +1,23 @@
-//! A member with a damaged disk: its files are set aside, and it joins again and recovers all data.
+//! Members with damaged disks. Records are repaired in place. A store whose Raft state is damaged is quarantined, and its
+//! node joins again.
 
 #![expect(clippy::disallowed_methods, reason = "files are damaged")]
 
 use std::collections::BTreeMap;
+use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use rivven_cluster::driver::{Owner, SegmentStorage, SystemFolder};
 use rivven_cluster::formation::{FormationState, Refusal};
 use rivven_cluster::id::{ClusterName, NodeId, PeerName};
 use rivven_cluster::kv::KeyValue;
-use rivven_cluster::node::{Caller, Config, Reply, Request, Status};
+use rivven_cluster::node::{Caller, Config, Integrity, Partitioning, Reply, Request, Status};
+use rivven_cluster::partition::records::Record;
 use rivven_cluster::quic::{
-    Authority, Client, ClientConfig, Credentials, Environment, Identity, NodeBuilder, RunningNode,
+    Authority, Client, ClientConfig, Consumer, Credentials, Environment, Identity, NewTopic, NodeBuilder,
+    PartitionManager, PartitionSettings, Producer, ProducerSettings, RouteBy, RunningNode, StartAt,
 };
 use tokio::time::{Instant, sleep};
 
@@ -28,15 +34,20 @@ struct Cluster {
     authority: Authority,
     folder: tempfile::TempDir,
     nodes: BTreeMap<u64, RunningNode>,
+    configure: fn(&mut Config),
 }
 
 impl Cluster {
     fn found() -> Cluster {
+        Cluster::found_with(|_| ())
+    }
+
+    fn found_with(configure: fn(&mut Config)) -> Cluster {
         let name = |_| free_address().to_string().parse().expect("an address");
         let names = (1..=3).map(|node| (node, name(node))).collect();
         let authority = Authority::generate("repair").expect("entropy");
         let folder = tempfile::tempdir().expect("a folder");
-        let mut cluster = Cluster { names, authority, folder, nodes: BTreeMap::new() };
+        let mut cluster = Cluster { names, authority, folder, nodes: BTreeMap::new(), configure };
         (1..=3).for_each(|node| cluster.launch(node));
         cluster
     }
@@ -48,11 +59,12 @@ impl Cluster {
 
     fn launch(&mut self, node: u64) {
         let id = NodeId::new(node).expect("not 0");
-        let config = Config::new(
+        let mut config = Config::new(
             id,
             self.names[&node].clone(),
             self.names.iter().filter(|(peer, _)| **peer != node).map(|(_, name)| name.clone()).collect(),
         );
+        (self.configure)(&mut config);
         let bind = self.names[&node].as_str().parse().expect("an IP address");
         let data_dir = self.data(node);
         let credentials = self.credentials(Caller::Node(id));
@@ -74,6 +86,21 @@ impl Cluster {
         let seams = Environment::system("127.0.0.1:0".parse().expect("an address")).expect("a socket");
         let config = ClientConfig { addresses: self.names.values().cloned().collect(), timeout: PATIENCE };
         Client::open(&seams, &self.credentials(Caller::Client), config).expect("a client")
+    }
+
+    /// Scrubs a node at full speed until it has repaired this many batches, and knows of no other damage.
+    async fn until_repaired(&self, node: u64, batches: u64) {
+        let (began, client) = (Instant::now(), self.client());
+        self.nodes[&node].handle.request(Caller::Operator, Request::scrub_rate(1 << 30)).await;
+        loop {
+            let health = client.health(&self.names[&node]).await.expect("it runs").expect("this version");
+            let Integrity { repaired_batches, damaged_batches, passes, .. } = health.integrity;
+            if (repaired_batches, damaged_batches) == (batches, 0) && passes > 0 {
+                return;
+            }
+            assert!(began.elapsed() < PATIENCE, "node {node}: {health:?}");
+            sleep(Duration::from_millis(20)).await;
+        }
     }
 
     async fn until(&self, node: u64, wanted: impl Fn(&Status) -> bool) -> Status {
@@ -164,5 +191,68 @@ async fn corrupt_nodes_do_not_bootstrap_and_report_why_they_wait() {
     for node in 1..=3 {
         let status = cluster.until(node, |status| status.refusal == Some(Refusal::Damaged)).await;
         assert_eq!((status.formation, status.raft), (FormationState::Damaged, None));
+    }
+}
+
+fn value(offset: u64) -> String {
+    format!("the record at offset {offset:04}")
+}
+
+/// Overwrites the value of a record in the log of a running node.
+fn decay(folder: &Path, offset: u64) {
+    let (log, value) = (folder.join("log-0000000000000001"), value(offset));
+    let bytes = std::fs::read(&log).expect("the first segment");
+    let at = bytes.windows(value.len()).position(|found| found == value.as_bytes()).expect("it is stored");
+    let mut file = std::fs::File::options().write(true).open(log).expect("it can be written");
+    file.seek(SeekFrom::Start(at.try_into().expect("a small file"))).expect("a file");
+    file.write_all(b"????????").expect("a sound disk");
+}
+
+/// Each node loses one record that both others have, and two that only one other node has. The leader finds its damage by a
+/// consumer's reads, and the followers need their scrub.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_on_all_nodes_is_repaired_without_an_operator_or_an_election() {
+    let mut cluster = Cluster::found_with(|config| {
+        let mut partitioning = Partitioning::default();
+        partitioning.replicas.tail_bytes = 0;
+        config.partitioning = Some(partitioning);
+    });
+    let partitions = PartitionManager::open(cluster.client(), PartitionSettings::default());
+    let partitions = Arc::new(partitions.await.expect("it opens"));
+    partitions.wait_for_nodes(3).await;
+    let topic = NewTopic { min_in_sync: Some(3), ..NewTopic::new("orders", 1) };
+    partitions.create_topic(topic).await.expect("it is created");
+    let producer = Producer::new(partitions.clone(), "orders", ProducerSettings::default());
+    for offset in 0..10 {
+        producer.send(Record { key: None, value: value(offset).into() }).await.expect("it is written");
+    }
+    let leaders = async |cluster: &Cluster| {
+        let raft = cluster.until(1, |_| true).await.raft.expect("it is formed");
+        let route = partitions.route("orders", RouteBy::Partition(0)).expect("it is led");
+        (raft.term, raft.leader, route)
+    };
+    let before = leaders(&cluster).await;
+    for (node, offsets) in [(1, [0, 4, 6]), (2, [1, 4, 5]), (3, [2, 5, 6])] {
+        offsets.into_iter().for_each(|offset| decay(&cluster.data(node), offset));
+    }
+
+    let (mut consumer, mut values) =
+        (Consumer::new(partitions.clone(), "orders", 0, StartAt::Earliest), Vec::new());
+    while values.len() < 10 {
+        let next = tokio::time::timeout(PATIENCE, consumer.next()).await.expect("in time");
+        values.extend(next.expect("a replica has it").into_iter().map(|consumed| consumed.record.value));
+    }
+    assert_eq!(values, (0..10).map(value).collect::<Vec<_>>());
+    for node in 1..=3 {
+        cluster.until_repaired(node, 3).await;
+    }
+    assert_eq!(leaders(&cluster).await, before);
+    for node in 1..=3 {
+        cluster.stop(node).await;
+        let owner =
+            Owner { cluster: "repair".parse().expect("a name"), node: NodeId::new(node).expect("not 0") };
+        let folder = SystemFolder::claim(&cluster.data(node)).expect("the node has stopped");
+        SegmentStorage::open(folder, &owner, 0).expect("a full read finds no damage");
+        assert!(!names(&cluster.data(node)).iter().any(|name| name.starts_with("damaged")));
     }
 }

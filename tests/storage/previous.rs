@@ -12,6 +12,7 @@ use rivven_cluster::machine::Machine;
 use rivven_cluster::node::{Input, Node, Output};
 use rivven_cluster::partition::log::Read;
 use rivven_cluster::partition::records;
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 use rivven_cluster::raft::Role;
 use rivven_cluster::rng::Seed;
 use rivven_cluster::time::Instant;
@@ -115,6 +116,20 @@ fn corrupt_directory_of_an_earlier_build_is_kept_until_verification_is_requested
     storage.verify_at_next_start();
     drop(storage);
     assert!(matches!(resume(folder.path()), Err(StorageError::Damaged { .. })));
+}
+
+#[test]
+fn damaged_records_of_an_earlier_build_are_found_and_repaired() {
+    let (copy, folder) = (copied_from("tests/previous/three-writes", |_| ()), with_damaged(b"water"));
+    let (mut sound, mut storage) = (open(copy.path()).unwrap(), resume(folder.path()).unwrap());
+    let UpkeepResult::Scrubbed(found) = storage.upkeep(&Upkeep::Scrub).unwrap() else { panic!("declined") };
+    let [(partition, offsets)] = &found.damaged[..] else { panic!("{found:?}") };
+    let read = Read { partition: *partition, from: offsets.start, until: offsets.end, bytes: usize::MAX };
+    let batches = sound.read(&read).unwrap();
+    let repair = Upkeep::Repair { partition: *partition, batches: batches.clone() };
+    assert_eq!(storage.upkeep(&repair).unwrap(), UpkeepResult::Repaired(1));
+    drop(storage);
+    assert_eq!(resume(folder.path()).unwrap().read(&read).unwrap(), batches);
 }
 
 /// The write of the first record has the last hard state, which that build did not repeat.

@@ -143,6 +143,12 @@ impl SimFolder {
         SimFolder { disk: Arc::new(Mutex::new(BusyDisk::of(Files::of(image)))), ..SimFolder::default() }
     }
 
+    /// Creates a disk with the files that a process would find now, synced or not.
+    pub(crate) fn duplicate(&self) -> SimFolder {
+        let files = lock(&self.disk).now().clone();
+        SimFolder { disk: Arc::new(Mutex::new(BusyDisk::of(files))), ..SimFolder::default() }
+    }
+
     /// Replaces the contents.
     pub fn replace(&self, image: Image) {
         lock(&self.disk).replace(Files::of(image));

@@ -33,7 +33,7 @@ impl Decay {
             return Some(Decay { segment, at, is_hole, lost });
         }
         // Only the store knows which batches it has moved into that write. So a copy of it is damaged first.
-        let (copy, at, mut lost) = (SimFolder::of(folder.image()), start - 3, Vec::new());
+        let (copy, at, mut lost) = (folder.duplicate(), start - 3, Vec::new());
         let mut store = resume(&copy, owner).ok()?;
         copy.settle();
         copy.garble(&segment, at);
@@ -57,7 +57,7 @@ impl Decay {
 ///
 /// They may hide state of Raft, so a quarantine would be right. But no plan of faults expects one on several nodes.
 pub(super) fn close_fatal_holes(folder: &SimFolder, listing: &mut Listing, owner: &Owner) {
-    if !listing.holes.is_empty() && resume(&SimFolder::of(folder.image()), owner).is_err() {
+    if !listing.holes.is_empty() && resume(&folder.duplicate(), owner).is_err() {
         listing.holes.drain(..).for_each(|(segment, at)| folder.garble(&segment, at));
     }
 }

@@ -10,6 +10,7 @@ use rivven_cluster::driver::{
 use rivven_cluster::id::{BootId, Offset};
 use rivven_cluster::node::WriteBatch;
 use rivven_cluster::partition::log::{Change, Read, What};
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 
 use super::{SEGMENT_BYTES, batch, compact, filled, open, partition, remove_all_but_the_first};
 use crate::support::entry;
@@ -93,7 +94,7 @@ fn the_checkpoint_keeps_its_format() {
     fs::remove_file(folder.path().join("checkpoint")).unwrap();
     drop(resume(folder.path()).unwrap());
     let hash = xxhash_rust::xxh3::xxh3_64(&fs::read(folder.path().join("checkpoint")).unwrap());
-    assert_eq!(hash, 17_696_888_465_779_762_266, "raise the format of the checkpoint");
+    assert_eq!(hash, 3_431_608_928_982_089_757, "raise the format of the checkpoint");
 }
 
 #[test]
@@ -131,10 +132,7 @@ fn uncorrectable_damage_loses_one_write_and_pins_no_segment() {
     assert!(!folder.path().join("log-0000000000000002").exists());
     store.verify_at_next_start();
     drop(store);
-    assert!(
-        matches!(resume(folder.path()), Err(StorageError::Damaged { .. })),
-        "so the cluster can repair it"
-    );
+    assert!(is_damaged(folder.path()), "a verification finds the placeholder");
 }
 
 /// Returns a write of one batch of partition 0.
@@ -198,21 +196,93 @@ fn the_checkpoint_advances_past_a_damaged_payload() {
     assert_eq!((store.recover().unwrap().entries.len(), lost(&mut store)), (3, vec![1]));
 }
 
+/// Makes the damaged write look like one of an earlier version: its seal becomes the high watermark of some partition.
+fn unseal(folder: tempfile::TempDir) -> tempfile::TempDir {
+    let (path, records) = (folder.path().join("log-0000000000000001"), batch(1).records);
+    let mut bytes = fs::read(&path).unwrap();
+    let payload = bytes.windows(100).position(|found| *found == records[..100]).unwrap();
+    let number = bytes[..payload - 9].windows(4).rposition(|found| found == [0xff; 4]).unwrap();
+    bytes[number] ^= 0x0f;
+    fs::write(path, bytes).unwrap();
+    folder
+}
+
 #[test]
-fn entries_beside_a_damaged_payload_fail_a_start_until_a_snapshot_covers_them() {
+fn unsealed_entries_beside_a_damaged_payload_fail_a_start_until_a_snapshot_covers_them() {
     let folder = long_log(2);
     damage(folder.path(), 0xff);
+    let folder = unseal(folder);
     assert!(is_damaged(folder.path()), "from the checkpoint");
     fs::remove_file(folder.path().join("checkpoint")).unwrap();
     assert!(is_damaged(folder.path()), "without one");
     assert!(is_damaged(folder.path()), "from the checkpoint of that start");
-    assert!(is_damaged(short_log(|write| write.entries = vec![entry(5, 2)]).path()));
+    assert!(is_damaged(unseal(short_log(|write| write.entries = vec![entry(5, 2)])).path()));
+    assert!(!is_damaged(unseal(short_log(|_| ())).path()));
 }
 
 #[test]
-fn a_vote_beside_a_damaged_payload_is_read_from_the_next_write() {
-    let folder = short_log(|write| write.hard_state = Some(hard_state(3, 3)));
-    assert_eq!(resume(folder.path()).unwrap().0.recover().unwrap().hard_state, hard_state(3, 3));
+fn seal_confirms_the_vote_and_the_entries_beside_a_damaged_payload() {
+    let folder =
+        short_log(|write| (write.hard_state, write.entries) = (Some(hard_state(3, 3)), vec![entry(5, 2)]));
+    let found = resume(folder.path()).unwrap().0.recover().unwrap();
+    assert_eq!((found.hard_state, found.entries.last()), (hard_state(3, 3), Some(&entry(5, 2))));
+}
+
+/// Scrubs to the end of a pass, and repairs what that finds. Returns the number of repaired batches.
+fn scrub(store: &mut impl Storage) -> u64 {
+    let mut repaired = 0;
+    loop {
+        let UpkeepResult::Scrubbed(found) = store.upkeep(&Upkeep::Scrub).unwrap() else { panic!("declined") };
+        for (partition, offsets) in found.damaged {
+            let batches = (offsets.start.value()..offsets.end.value()).map(batch).collect();
+            let result = store.upkeep(&Upkeep::Repair { partition, batches }).unwrap();
+            let UpkeepResult::Repaired(count) = result else { panic!("{result:?}") };
+            repaired += count;
+        }
+        if found.ends_pass {
+            return repaired;
+        }
+    }
+}
+
+#[test]
+fn scrub_finds_a_damaged_payload_and_its_repair_is_durable() {
+    let folder = long_log(2);
+    let sound = open(folder.path()).recover().unwrap();
+    damage(folder.path(), 0xff);
+    let (mut store, _) = resume(folder.path()).unwrap();
+    assert_eq!([scrub(&mut store), scrub(&mut store)], [1, 0]);
+    drop(store);
+    let mut store = open(folder.path());
+    assert_eq!((store.recover().unwrap(), lost(&mut store)), (sound, Vec::new()));
+}
+
+#[test]
+fn scrub_writes_a_flipped_bit_back() {
+    let folder = long_log(COUNT);
+    damage(folder.path(), 0b100);
+    assert_eq!(scrub(&mut resume(folder.path()).unwrap().0), 0);
+    assert_eq!(open(folder.path()).corrected_bits(), 0);
+}
+
+#[test]
+fn segment_that_is_destroyed_under_a_running_store_is_replaced_by_a_gap() {
+    let folder = long_log(30);
+    let sound = open(folder.path()).recover().unwrap();
+    let (mut store, _) = resume(folder.path()).unwrap();
+    let path = folder.path().join("log-0000000000000003");
+    fs::write(&path, vec![0x5a; fs::read(&path).unwrap().len()]).unwrap();
+    assert!(scrub(&mut store) > 0);
+    scrub(&mut store);
+    while store.tidy().unwrap() {}
+    drop(store);
+    let gap = fs::read(folder.path().join("log-0000000000000003.gap")).unwrap();
+    assert!(!path.exists());
+    assert_eq!(lost(&mut resume(folder.path()).unwrap().0), [0; 0]);
+    fs::remove_file(folder.path().join("checkpoint")).unwrap();
+    assert_eq!(lost(&mut resume(folder.path()).unwrap().0), [0; 0], "without a checkpoint");
+    assert_eq!(open(folder.path()).recover().unwrap(), sound);
+    assert_eq!(xxhash_rust::xxh3::xxh3_64(&gap), 0, "the format of a gap has changed");
 }
 
 #[test]
