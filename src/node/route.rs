@@ -281,6 +281,8 @@ impl<S: StateMachine> Node<S> {
             Message::Meet { address } => state.gossiping.handle(cx, swim::Input::Met { id: from, address }),
             Message::Dismissed { node } if node == cx.config.id => state.join.handle_removal_notice(cx, from),
             Message::Notice { .. } | Message::Dismissed { .. } => {}
+            // Proposals are numbered from 1. With 0, an earlier build asks for permission to discard its store.
+            Message::Forward { call, .. } if call.number == 0 => {}
             Message::Forward { call, term, proposal } => self.forwarded_to_us(from, call, term, proposal),
             Message::Forwards { term, wanted } => {
                 for (call, proposal) in wanted {
