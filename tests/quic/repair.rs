@@ -216,6 +216,7 @@ async fn damage_on_all_nodes_is_repaired_without_an_operator_or_an_election() {
         let mut partitioning = Partitioning::default();
         partitioning.replicas.tail_bytes = 0;
         config.partitioning = Some(partitioning);
+        config.timing.election_timeout = Duration::from_secs(1)..Duration::from_secs(2);
     });
     let partitions = PartitionManager::open(cluster.client(), PartitionSettings::default());
     let partitions = Arc::new(partitions.await.expect("it opens"));

@@ -54,7 +54,7 @@ pub struct Disk {
     pub durable: Durable,
     /// Whether nothing is stored, so that only the time and the memory of the node count.
     pub forgets: bool,
-    records: Logs<Bytes>,
+    pub records: Logs<Bytes>,
     /// First offsets of the batches that cannot be read.
     pub damaged: Vec<(PartitionId, Offset)>,
     writing: Option<WriteBatch>,
