@@ -205,7 +205,7 @@ fn regression(name: &str) -> Scenario {
 fn assert_repairs(scenario: &Scenario) {
     let report = rivven_sim::world::run(scenario, Options::default());
     assert_eq!((report.violation, report.forgiven), (None, false));
-    assert!(report.marks.count(rivven_sim::observe::coverage::Mark::RecordsRepaired) > 0);
+    assert!(report.marks.of(rivven_sim::observe::coverage::Mark::RecordsRepaired) > 0);
 }
 
 #[test]
