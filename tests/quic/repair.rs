@@ -1,7 +1,7 @@
 //! Members with damaged disks. Records are repaired in place. A store whose Raft state is damaged is quarantined, and its
 //! node joins again.
 
-#![expect(clippy::disallowed_methods, reason = "files are damaged")]
+#![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "files are damaged")]
 
 use std::collections::BTreeMap;
 use std::io::{Seek, SeekFrom, Write};

@@ -724,11 +724,7 @@ impl Checkers {
                 let verdict = self.databases.lacks_state(node, *gap);
                 self.note(verdict);
             }
-            Output::Event(Event::RecordsRepaired { .. })
-                if !self.suspects(node) && !self.decayed.contains(&node) =>
-            {
-                self.broken(Rule::Repair, format!("node {node} replaces records on a sound disk"));
-            }
+            Output::Event(Event::RecordsRepaired { .. }) => self.has_repaired(node),
             Output::SaveSnapshot(snapshot) => self.promises.save(node, snapshot.at),
             Output::BuildSnapshot
             | Output::Read { .. }
@@ -737,6 +733,12 @@ impl Checkers {
             | Output::HangUp(_)
             | Output::Reply { .. }
             | Output::Event(_) => {}
+        }
+    }
+
+    fn has_repaired(&mut self, node: u64) {
+        if !self.suspects(node) && !self.decayed.contains(&node) {
+            self.broken(Rule::Repair, format!("node {node} replaces records on a sound disk"));
         }
     }
 

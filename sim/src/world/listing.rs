@@ -1,11 +1,12 @@
 //! The batches of records that a store has, kept beside it. Once some have decayed, a full read can no longer list them.
 
 use core::ops::Range;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rivven_cluster::id::{Offset, PartitionId};
 use rivven_cluster::node::{Durable, WriteBatch};
 use rivven_cluster::partition::log::{Change, Logs, What};
+use rivven_cluster::partition::replica::io::Batch;
 
 use super::disk::has_forgotten;
 use crate::storage::resumed::{check_producers, has_extents, with_listed};
@@ -18,6 +19,8 @@ pub(super) struct Listing {
     last: Vec<Change>,
     /// Batches that have decayed, and are not repaired.
     decayed: BTreeSet<(PartitionId, Offset)>,
+    /// Contents of batches before they decayed.
+    pub(super) originals: BTreeMap<(PartitionId, Offset), Batch>,
     /// Whether anything has decayed since the store was last found to be sound.
     is_damaged: bool,
     /// Segment and offset of damage outside of payloads.

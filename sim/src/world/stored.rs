@@ -296,6 +296,11 @@ impl<M: Medium> Stored for StoredDisk<M> {
     }
 
     fn decay(&mut self, decay: Decay) {
+        for &(partition, from) in &decay.lost {
+            let batches =
+                self.read(&Read { partition, from, until: from.next(), bytes: 0 }).unwrap_or_default();
+            self.listing.originals.extend(batches.into_iter().map(|batch| ((partition, batch.first), batch)));
+        }
         if let Some(folder) = self.medium.folder() {
             decay.strike(folder, &mut self.listing);
         }

@@ -199,7 +199,7 @@ fn unobserved_world_runs_identically() {
 
 fn regression(name: &str) -> Scenario {
     let path = format!("{}/tests/simulator/regressions/{name}.json", env!("CARGO_MANIFEST_DIR"));
-    Scenario::parse(&std::fs::read_to_string(path).unwrap()).unwrap()
+    Scenario::parse(&std::fs::read_to_string(path).expect("a file")).expect("a scenario")
 }
 
 fn assert_repairs(scenario: &Scenario) {

@@ -282,7 +282,11 @@ fn segment_that_is_destroyed_under_a_running_store_is_replaced_by_a_gap() {
     fs::remove_file(folder.path().join("checkpoint")).unwrap();
     assert_eq!(lost(&mut resume(folder.path()).unwrap().0), [0; 0], "without a checkpoint");
     assert_eq!(open(folder.path()).recover().unwrap(), sound);
-    assert_eq!(xxhash_rust::xxh3::xxh3_64(&gap), 11_375_715_312_167_271_194, "the format of a gap has changed");
+    assert_eq!(
+        xxhash_rust::xxh3::xxh3_64(&gap),
+        11_375_715_312_167_271_194,
+        "the format of a gap has changed"
+    );
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rivven_cluster::id::RequestId;
+use rivven_cluster::id::{Offset, PartitionId, RequestId};
 use rivven_cluster::node::{Caller, Input, Request};
 use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
 
@@ -100,7 +100,27 @@ impl<A: Application> World<A> {
         }
         let owner = owner(self.identity(node));
         self.host(node).disk.end_upkeep(&owner, &task, &result);
+        for task in self.last_copies(node) {
+            let disk = &mut self.host(node).disk;
+            let restored = disk.upkeep(&task);
+            disk.end_upkeep(&owner, &task, &restored);
+        }
         self.deliver(node, Input::upkeep_done(owner.node, result));
+    }
+
+    /// Returns the tasks that undo the decay of batches which no host has intact any more.
+    ///
+    /// The fault leaves a copy of each batch, but the operator may then reduce a partition to its damaged replicas.
+    fn last_copies(&self, node: u64) -> Vec<Upkeep> {
+        let Some(own) = self.hosts[place(node)].disk.listing().filter(|own| own.has_decayed()) else {
+            return Vec::new();
+        };
+        let intact: BTreeSet<_> =
+            self.hosts.iter().filter_map(|host| host.disk.listing()).flat_map(Listing::intact).collect();
+        let restore = |key: (PartitionId, Offset)| {
+            Some(Upkeep::Repair { partition: key.0, batches: vec![own.originals.get(&key)?.clone()] })
+        };
+        own.lost().filter(|batch| !intact.contains(batch)).filter_map(restore).collect()
     }
 
     /// Describes a store that a full read still finds damaged, although other nodes have all its lost batches.
