@@ -19,6 +19,14 @@ impl Request {
     pub(crate) fn metadata(command: Command) -> Request {
         Request::Propose(Proposal::Metadata(Box::new(command)))
     }
+
+    /// Creates a request that limits the [scrub](crate::guide::damage#scrub) of a node until it restarts.
+    ///
+    /// The default is 8 MiB per second, and 0 disables the scrub. Only operators and nodes may send the request.
+    #[must_use]
+    pub fn scrub_rate(bytes_per_second: u64) -> Request {
+        NodeRequest::ScrubRate(bytes_per_second).into()
+    }
 }
 
 impl<S: StateMachine> Node<S> {
@@ -26,7 +34,9 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn handle_node_request(&mut self, id: RequestId, from: Caller, request: Option<NodeRequest>) {
         let reply = match request {
             None => self.answer_with(&()),
-            Some(NodeRequest::Snapshot | NodeRequest::Enroll(_)) if from == Caller::Client => {
+            Some(NodeRequest::Snapshot | NodeRequest::Enroll(_) | NodeRequest::ScrubRate(_))
+                if from == Caller::Client =>
+            {
                 self.cx.reject(Rejection::Forbidden)
             }
             Some(NodeRequest::Export(..)) if from != Caller::Operator => self.cx.reject(Rejection::Forbidden),
@@ -38,8 +48,13 @@ impl<S: StateMachine> Node<S> {
                 | NodeRequest::NotRun
                 | NodeRequest::Tended(_)
                 | NodeRequest::Served(_)
-                | NodeRequest::DatabaseFailed,
+                | NodeRequest::DatabaseFailed
+                | NodeRequest::UpkeepDone(_),
             ) => self.cx.reject(Rejection::Forbidden),
+            Some(NodeRequest::ScrubRate(rate)) => {
+                self.state.repair.set_scrub_rate(self.cx.now, rate);
+                self.answer_with(&())
+            }
             Some(request) if self.cx.raft.is_none() && request != NodeRequest::Machine => {
                 self.cx.reject(Rejection::NotFormed)
             }
@@ -80,6 +95,7 @@ impl<S: StateMachine> Node<S> {
             problems: self.state.diagnosis.problems().to_vec(),
             write_time: self.state.diagnosis.write_time(&self.cx),
             pending_joins: pending_joins(&self.cx),
+            integrity: self.state.repair.integrity(),
         }
     }
 
@@ -92,7 +108,7 @@ impl<S: StateMachine> Node<S> {
         let hangs = self.cx.is_stalled().then_some(NotReady::DiskHung);
         match hangs.or_else(|| self.state.snapshots.refusal()).or(lacks) {
             Some(reason) => Err(reason),
-            None => self.state.readiness.check(&self.cx, &self.state.repair, self.accepts_only_deletions()),
+            None => self.state.readiness.check(&self.cx, self.accepts_only_deletions()),
         }
     }
 

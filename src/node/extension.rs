@@ -45,6 +45,7 @@ use super::exported::{ExportRequest, ExportResult};
 use super::{CallId, Message, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta};
 use crate::enrollment::Order;
 use crate::id::{LogIndex, NodeId, Term};
+use crate::partition::upkeep::UpkeepResult;
 use crate::raft::{Content, Entry, Membership, Position};
 use crate::session::{ClusterTime, Note};
 use crate::state_machine::stored::Report;
@@ -82,6 +83,10 @@ pub(crate) enum NodeRequest {
     Export(u64, ExportRequest),
     /// The result of a job for the export with this ID, and the answer to its client.
     Exported(u64, ExportResult),
+    /// An input of the driver: the result of the store's task.
+    UpkeepDone(UpkeepResult),
+    /// Limit the scrub to this many bytes per second.
+    ScrubRate(u64),
 }
 
 impl NodeRequest {

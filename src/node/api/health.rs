@@ -42,6 +42,27 @@ pub struct Health {
     pub write_time: Duration,
     /// The joins and replacements that are not complete, as far as this node has applied the log.
     pub pending_joins: Vec<PendingJoin>,
+    /// The progress of the scrub, and the damaged and repaired records.
+    pub integrity: Integrity,
+}
+
+/// What a node has [verified and repaired](crate::guide::damage) since it started.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Integrity {
+    /// The limit of the scrub in bytes per second, or 0 if it is disabled.
+    pub scrub_rate: u64,
+    /// The bytes that the scrub has read.
+    pub scrubbed_bytes: u64,
+    /// The bytes that are left of its present pass over the store.
+    pub remaining_bytes: u64,
+    /// The number of passes that it has completed.
+    pub passes: u64,
+    /// The batches of records that are damaged and not repaired yet. Adjacent batches that have lost their headers count as
+    /// one.
+    pub damaged_batches: u64,
+    /// The batches that were replaced by the copy of another replica.
+    pub repaired_batches: u64,
 }
 
 impl Health {
@@ -68,7 +89,7 @@ impl Health {
         let fields = fields.with(&self.state_bytes_fetched).with(&self.state_bytes_sent);
         let with_text = |problem: &Problem| Fields::default().with(problem).with(&problem.to_string());
         let problems: Vec<Fields> = self.problems.iter().map(with_text).collect();
-        fields.with(&problems).with(&self.write_time).with(&self.pending_joins)
+        fields.with(&problems).with(&self.write_time).with(&self.pending_joins).with(&self.integrity)
     }
 
     #[cfg(any(test, feature = "quic-core"))]
@@ -87,6 +108,7 @@ impl Health {
             problems: problems.into_iter().filter_map(problem).collect(),
             write_time: fields.field(9).unwrap_or_default(),
             pending_joins: fields.field(10).unwrap_or_default(),
+            integrity: fields.field(11).unwrap_or_default(),
         })
     }
 }
@@ -108,6 +130,7 @@ mod tests {
             problems: vec![Problem::DiskSlow(Duration::from_secs(1))],
             write_time: Duration::from_secs(1),
             pending_joins: Vec::new(),
+            integrity: Integrity { damaged_batches: 4, ..Integrity::default() },
         };
         assert_eq!(Health::from_fields(&health.to_fields()), Some(health));
         let (reason, text) = (Err::<(), u32>(200), Err::<(), &str>("it is busy"));

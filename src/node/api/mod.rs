@@ -7,7 +7,7 @@ mod problem;
 mod request;
 mod status;
 
-pub use self::health::Health;
+pub use self::health::{Health, Integrity};
 pub use self::io::{Event, Input, Output, Peer, WriteBatch};
 pub use self::message::{CallId, Lane, Life, Message, Notice, SnapshotMessage, SnapshotMeta};
 pub use self::problem::Problem;

@@ -91,6 +91,8 @@ impl<S: StateMachine> Node<S> {
             | NodeRequest::Enroll(_)
             | NodeRequest::Export(..)
             | NodeRequest::RoomIsBack
+            | NodeRequest::UpkeepDone(_)
+            | NodeRequest::ScrubRate(_)
             | NodeRequest::Executed { .. }
             | NodeRequest::Audited(_)
             | NodeRequest::Applied(_) => self.cx.refuse_request(id, Rejection::Forbidden),
