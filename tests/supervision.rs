@@ -222,6 +222,7 @@ const CAUSES: &[(&str, &str, &str)] = &[
     ("RivvenPartitionsWithoutLeader", "rivven_partitions_leaderless", "2x60"),
     ("RivvenPartitionsRejectWrites", "rivven_partitions_below_min_in_sync", "1x60"),
     ("RivvenDiskDamaged", "rivven_damage_found_total", "1x60"),
+    ("RivvenRecordsNotRepaired", "rivven_damaged_batches", "1x60"),
     ("RivvenDiskFull", "rivven_disk_full", "1x60"),
     ("RivvenCertificateExpires", "rivven_certificate_expires_timestamp_seconds", "7200x60"),
     ("RivvenDataLost", "rivven_alarms_total", "0+1x60"),

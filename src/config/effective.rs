@@ -48,11 +48,16 @@ fn quote(text: &str) -> String {
 }
 
 impl Settings {
-    /// Returns an equivalent YAML file that spells out the defaults, as `rivven-cluster check` prints it.
+    /// Returns an equivalent YAML file that spells out the defaults.
     ///
     /// Paths appear as they were resolved against the directory of the original file.
     #[must_use]
     pub fn effective(&self) -> String {
+        self.effective_with(None)
+    }
+
+    /// Does the same, with the scrub rate of the file, which is not among the settings.
+    pub(super) fn effective_with(&self, scrub_rate: Option<u64>) -> String {
         let mut lines = Lines::default();
         lines.section("cluster", |lines| {
             lines.line("node_id", &self.node_id);
@@ -78,7 +83,10 @@ impl Settings {
                 .iter()
                 .for_each(|gossip| lines.section("gossip", |lines| write_gossip(gossip, lines)));
             if let Some(partitioning) = &self.partitioning {
-                lines.section("partitioning", |lines| write_partitioning(partitioning, lines));
+                lines.section("partitioning", |lines| {
+                    write_partitioning(partitioning, lines);
+                    scrub_rate.iter().for_each(|rate| lines.line("scrub_bytes_per_s", rate));
+                });
             }
             lines.section("limits", |lines| {
                 limits::list(&self.connections, &self.limits, |key, value| lines.line(key, value))

@@ -18,6 +18,7 @@ use crate::driver::{Handle, Observer};
 use crate::enrollment::{Answer, JoinRefusal};
 use crate::node::{Caller, Reply, Request, extension};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
+use crate::partition::upkeep::SCRUB_RATE;
 use crate::quic::{
     Authority, Client, CredentialFiles, Credentials, CredentialsError, RaftNode, RaftNodeError,
 };
@@ -124,6 +125,12 @@ impl RaftNode {
 }
 
 impl NodeFile {
+    /// Returns an equivalent file that spells out the defaults, as `rivven-cluster check` prints it.
+    #[must_use]
+    pub fn effective(&self) -> String {
+        self.settings.effective_with(Some(self.scrub_rate.unwrap_or(SCRUB_RATE)))
+    }
+
     /// Reads and validates a configuration file. Relative paths in it are resolved against its directory.
     ///
     /// # Errors

@@ -181,7 +181,7 @@ pub(super) fn change(text: &str, changes: &[Setting]) -> Option<String> {
 
 /// Returns an equivalent file in which every key has a line of its own.
 pub(super) fn spelled_out(text: &str) -> Option<String> {
-    Some(Settings::parse(text, Path::new("")).ok()?.effective())
+    Some(Settings::parse(text, Path::new("")).ok()?.effective_with(super::partitioning::scrub_rate(text)))
 }
 
 /// Applies the settings of a member, and warns of those that this release or the layout of the file does not allow.

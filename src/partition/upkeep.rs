@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 use super::replica::io::Batch;
 use crate::id::{Offset, PartitionId};
 
+/// Default limit of the scrub, in bytes per second.
+pub(crate) const SCRUB_RATE: u64 = 8 * 1024 * 1024;
+
 /// A task for a store. Answer one that you do not know with [`UpkeepResult::Declined`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]

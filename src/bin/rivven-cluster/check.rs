@@ -37,7 +37,7 @@ type Finding = (String, Result<String, String>);
 pub async fn check(options: &Options) -> Result<(), Failure> {
     let file = NodeFile::read(&options.config)?;
     let credentials = file.settings.credentials(&file.path, &file.runnable.tls.files())?;
-    print!("{}", file.settings.effective());
+    print!("{}", file.effective());
     let mut problems = 0;
     for (what, found) in check_host(&file, &credentials).into_iter().chain(check_names(&file).await) {
         match found {

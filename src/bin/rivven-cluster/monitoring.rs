@@ -90,7 +90,13 @@ const ALERTS: &[Alert] = &[
         "RivvenDiskDamaged",
         ("rivven_damage_found_total > 0", "0s"),
         "The disk has corrupted or lost records.",
-        "Drain the node, and replace its disk. Its log names the records.",
+        "The node repairs them from another replica. Check the disk, and replace it if this recurs.",
+    ),
+    critical(
+        "RivvenRecordsNotRepaired",
+        ("rivven_damaged_batches > 0", "5m"),
+        "No replica has supplied the records that are damaged on this node.",
+        "Start the other replicas. If none has them, the node's log names the lost offsets.",
     ),
     critical(
         "RivvenDiskFull",

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rivven_cluster::driver::StartReport;
 use rivven_cluster::formation::{FormationState, VoterSet};
 use rivven_cluster::id::{LogIndex, NodeId};
-use rivven_cluster::node::{GossipMember, Health, LinkState, MachineStatus, NotReady, Status};
+use rivven_cluster::node::{GossipMember, Health, Integrity, LinkState, MachineStatus, NotReady, Status};
 use rivven_cluster::quic::{Client, ClientConfig, Environment};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
@@ -115,6 +115,12 @@ fn readiness(status: &Status, health: &Result<Option<Health>, String>) -> Result
 fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
     if let Some(health) = health {
         println!("disk       the last write took {} ms", health.write_time.as_millis());
+        let Integrity { scrub_rate, passes, remaining_bytes, repaired_batches, .. } = health.integrity;
+        if scrub_rate > 0 {
+            println!(
+                "scrub      {passes} passes, {remaining_bytes} bytes left in this one, {repaired_batches} batches repaired"
+            );
+        }
         for alarm in health.alarms().into_iter().chain(health.problems.iter().map(ToString::to_string)) {
             println!("           ATTENTION: {alarm}");
         }

@@ -57,7 +57,7 @@ impl<F: Folder> SegmentStorage<F> {
                 waiting.entry(stretch.segment).or_default().push((partition, stretch));
             }
         }
-        for full in self.full.iter().copied().chain([self.current.fill()]) {
+        for full in self.full.iter().copied().filter(|full| !full.is_gap()).chain([self.current.fill()]) {
             let (loaded, mut lost) = (self.load(&full)?, None);
             for (partition, stretch) in waiting.remove(&full.number).unwrap_or_default() {
                 loaded.read(partition, &stretch, &mut |partition, batch| {

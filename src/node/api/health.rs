@@ -66,7 +66,7 @@ pub struct Integrity {
 }
 
 impl Health {
-    /// Describes the conditions of the state that need an operator.
+    /// Describes the conditions of the state and the records that need an operator.
     #[must_use]
     pub fn alarms(&self) -> Vec<String> {
         let bytes = self.is_state_near_limit.then_some(self.state_bytes);
@@ -79,7 +79,13 @@ impl Health {
                  has logged the reason"
             )
         });
-        large.into_iter().chain(unreadable).collect()
+        let damaged = (self.integrity.damaged_batches > 0).then(|| {
+            let count = self.integrity.damaged_batches;
+            format!(
+                "{count} batches of records are damaged, and no replica has supplied them yet; check the disk"
+            )
+        });
+        large.into_iter().chain(unreadable).chain(damaged).collect()
     }
 
     pub(crate) fn to_fields(&self) -> Fields {

@@ -7,11 +7,9 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::node::Integrity;
-use crate::partition::upkeep::Scrubbed;
+use crate::partition::upkeep::{SCRUB_RATE, Scrubbed};
 use crate::time::Instant;
 
-/// Default rate, in bytes per second.
-const RATE: u64 = 8 * 1024 * 1024;
 /// Time from the start of a node to the first step. The disk is busy with catching up meanwhile.
 const DELAY: Duration = Duration::from_secs(10);
 /// Number of bytes that a pass counts for at least, so that a small store is not read all the time.
@@ -36,7 +34,7 @@ pub(super) struct Scrub {
 
 impl Scrub {
     pub(super) fn start(now: Instant) -> Scrub {
-        Scrub { due: Some(now + DELAY), rate: RATE, ..Scrub::default() }
+        Scrub { due: Some(now + DELAY), rate: SCRUB_RATE, ..Scrub::default() }
     }
 
     /// Changes the rate, and ends the present pause.
@@ -84,14 +82,14 @@ mod tests {
 
     #[test]
     fn pauses_follow_the_rate_except_for_suspected_damage() {
-        let step = Scrubbed { bytes: 2 * RATE, ..Scrubbed::default() };
+        let step = Scrubbed { bytes: 2 * SCRUB_RATE, ..Scrubbed::default() };
         let pause = |rate, step: &Scrubbed| {
             let mut scrub = Scrub { rate, ..Scrub::default() };
             scrub.end_step(Instant::ORIGIN, Some(step));
             scrub.due.map(|due| due.saturating_since(Instant::ORIGIN).as_secs())
         };
-        assert_eq!([RATE, RATE / 4, 0].map(|rate| pause(rate, &step)), [Some(2), Some(8), None]);
-        assert_eq!(pause(RATE, &Scrubbed { ends_pass: true, ..step.clone() }), Some(32));
+        assert_eq!([SCRUB_RATE, SCRUB_RATE / 4, 0].map(|rate| pause(rate, &step)), [Some(2), Some(8), None]);
+        assert_eq!(pause(SCRUB_RATE, &Scrubbed { ends_pass: true, ..step.clone() }), Some(32));
         assert_eq!(pause(0, &Scrubbed { has_suspects: true, ..step }), Some(1));
     }
 }
