@@ -17,17 +17,13 @@ use std::io;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::SegmentStorage;
 use super::content::{Fault, read_file};
-use super::current::Full;
-use super::spares::{is_full, segment_name};
+use super::spares::{GAP_SUFFIX, segment_name};
 use crate::driver::folder::{Bytes as FileBytes, Folder};
 use crate::id::{Offset, PartitionId};
 use crate::partition::log::What;
 use crate::wire::codec;
 
-/// End of the name of a gap. It begins like the name of its segment, so that every version quarantines it.
-pub(super) const SUFFIX: &str = ".gap";
 const UNFINISHED: &str = "new-gap";
 
 /// What a replay needs to know of a segment that is gone.
@@ -38,7 +34,7 @@ pub(super) struct Gap {
     /// Highest index of a Raft entry in the segment.
     pub(super) highest: u64,
     /// End of the last batch of each log that is live in an earlier segment. Anything after it was truncated or moved.
-    kept: BTreeMap<PartitionId, Offset>,
+    pub(super) kept: BTreeMap<PartitionId, Offset>,
 }
 
 impl Gap {
@@ -56,7 +52,8 @@ impl Gap {
         let is_sound = |(sum, body): &(&[u8; 8], &[u8])| **sum == checksum(body, number, owner);
         let gap =
             bytes.split_first_chunk().filter(is_sound).and_then(|(_, body)| codec::decode_state(body).ok());
-        gap.map(Some).ok_or_else(|| Fault::Body(format!("the checksum of its {SUFFIX} file does not match")))
+        gap.map(Some)
+            .ok_or_else(|| Fault::Body(format!("the checksum of its {GAP_SUFFIX} file does not match")))
     }
 
     /// Returns the change that removes from a log what no longer counts.
@@ -64,68 +61,12 @@ impl Gap {
         self.kept.get(&partition).map_or(What::Remove, |end| What::Truncate(*end))
     }
 
-    fn save<F: Folder>(&self, folder: &F, number: u64, owner: u64) -> io::Result<()> {
+    pub(super) fn save<F: Folder>(&self, folder: &F, number: u64, owner: u64) -> io::Result<()> {
         let body = codec::encode(self);
         let mut file = folder.create(UNFINISHED)?;
         file.write(0, &[&checksum(&body, number, owner)[..], &body].concat())?;
         file.sync()?;
         folder.rename(UNFINISHED, &name(number))
-    }
-}
-
-impl<F: Folder> SegmentStorage<F> {
-    /// Takes the next step towards replacing the first segment with holes: empties it, or writes its gap.
-    pub(super) fn replace_holes(&mut self) -> io::Result<()> {
-        while let Some(number) = self.scrub.next_to_replace().filter(|_| self.mover.is_idle()) {
-            if self.needs_snapshot(number) || number == self.current.segment.number {
-                break;
-            }
-            if self.index.is_in_use(number) {
-                // The moved batches must not use up the reserve.
-                if self.restock(0)? {
-                    self.begin_to_empty(number);
-                }
-                break;
-            }
-            match self.write_gap(number) {
-                Err(error) if is_full(&error) => break,
-                written => written?,
-            }
-            self.folder.sync()?;
-            self.discard(number)?;
-            self.folder.sync()?;
-        }
-        Ok(())
-    }
-
-    /// Returns whether the segments up to this one have entries that no snapshot covers.
-    pub(super) fn needs_snapshot(&self, number: u64) -> bool {
-        let all = self.full.iter().copied().chain([self.current.fill()]);
-        all.take_while(|full| full.number <= number).any(|full| full.highest > self.state.start())
-    }
-
-    fn write_gap(&mut self, number: u64) -> io::Result<()> {
-        let place = self.full.partition_point(|full| full.number < number);
-        let earlier = self.index.all_stretches().filter(|(_, stretch)| stretch.segment < number);
-        let gap = Gap {
-            previous_end: self.segment(number - 1).map_or(0, |previous| previous.end),
-            highest: self.full[place].highest,
-            kept: earlier.map(|(partition, stretch)| (partition, stretch.end)).collect(),
-        };
-        gap.save(&self.folder, number, self.owner)?;
-        self.full[place] = Full::gap(number, gap.highest);
-        Ok(())
-    }
-
-    /// Removes the file of a damaged segment instead of using it again. Keeps it if it has records that were not repaired.
-    pub(super) fn discard(&mut self, number: u64) -> io::Result<()> {
-        self.forget_segment(number);
-        let removed = if self.mover.has_found_damage(number) {
-            set_aside(&self.folder, number)
-        } else {
-            self.folder.remove(&segment_name(number))
-        };
-        removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
     }
 }
 
@@ -136,7 +77,7 @@ pub(super) fn set_aside<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
 }
 
 pub(super) fn name(number: u64) -> String {
-    segment_name(number) + SUFFIX
+    segment_name(number) + GAP_SUFFIX
 }
 
 fn checksum(body: &[u8], number: u64, owner: u64) -> [u8; 8] {

@@ -10,7 +10,6 @@
 //! | a hole: anything else | The same for the batches in the hole. Then a [gap](super::gap) replaces the segment. |
 
 use core::ops::Range;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
 use super::SegmentStorage;
@@ -29,50 +28,6 @@ use crate::partition::upkeep::{Scrubbed, UpkeepResult};
 
 /// Maximum number of damaged ranges in the result of a step. The next pass finds the others.
 const DAMAGED_MAX: usize = 4096;
-
-/// Progress of the scrub, and the segments that it has found to be damaged.
-#[derive(Debug, Default)]
-pub(super) struct Scrub {
-    /// Segments that are left of this pass.
-    pass: VecDeque<u64>,
-    /// Segments that are read before them.
-    suspects: BTreeSet<u64>,
-    /// Segments that were suspects during this pass. Reads that keep failing must not stall it.
-    suspected: BTreeSet<u64>,
-    /// Segments with holes, and whether the repair of their batches has had its time.
-    holes: BTreeMap<u64, bool>,
-}
-
-impl Scrub {
-    /// Has a segment read next.
-    pub(super) fn suspect(&mut self, segment: u64) {
-        if self.suspected.insert(segment) {
-            self.suspects.insert(segment);
-        }
-    }
-
-    pub(super) fn has_holes(&self, segment: u64) -> bool {
-        self.holes.contains_key(&segment)
-    }
-
-    /// Returns the first segment that a gap is to replace.
-    pub(super) fn next_to_replace(&self) -> Option<u64> {
-        self.holes.iter().find(|(_, is_due)| **is_due).map(|(segment, _)| *segment)
-    }
-
-    /// Forgets a segment that was released.
-    pub(super) fn forget(&mut self, segment: u64) {
-        self.suspects.remove(&segment);
-        self.holes.remove(&segment);
-    }
-
-    /// Notes holes in a segment. Its lost batches have one more step to be repaired before placeholders stand for them.
-    fn note_holes(&mut self, segment: u64, has_lost_batches: bool) {
-        let is_due = !has_lost_batches || self.has_holes(segment);
-        self.holes.insert(segment, is_due);
-        self.suspects.extend((!is_due).then_some(segment));
-    }
-}
 
 impl<F: Folder> SegmentStorage<F> {
     /// Verifies the next segment. The error is that of a write.

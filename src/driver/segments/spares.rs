@@ -261,11 +261,13 @@ pub(super) fn segment_name(number: u64) -> String {
     format!("log-{number:016x}")
 }
 
+/// End of the name of a gap. It begins like the name of its segment, so that every version quarantines it.
+pub(super) const GAP_SUFFIX: &str = ".gap";
+
 /// Returns the numbers of the segments and [gaps](super::gap) among these files, in ascending order.
 pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
-    let number = |name: &String| {
-        u64::from_str_radix(name.strip_prefix("log-")?.trim_end_matches(super::gap::SUFFIX), 16).ok()
-    };
+    let number =
+        |name: &String| u64::from_str_radix(name.strip_prefix("log-")?.trim_end_matches(GAP_SUFFIX), 16).ok();
     let mut numbers: Vec<u64> = names.iter().filter_map(number).collect();
     numbers.sort_unstable();
     numbers.dedup();
