@@ -206,6 +206,15 @@ pub enum JoinRefusal {
         "the join of node {0} was cancelled, or that node has started already: run `join` again to get another ID"
     )]
     KeyUsed(NodeId),
+    /// The node was admitted under this ID with other options, and the cluster is below feature level 5.
+    #[error(
+        "node {0} was admitted with another address or predecessor, and correcting that needs feature level 5: run \
+         `node features --raise` or `member cancel {0}`, and then `join` again"
+    )]
+    NotCorrectable(NodeId),
+    /// The cluster has never had the node that is to be replaced.
+    #[error("the cluster has no node {0} to replace: see `member list`")]
+    NoSuchNode(NodeId),
 }
 
 /// Returns the ID of the token with this key.

@@ -193,6 +193,9 @@ impl NodeFolder {
                     "these options give no valid configuration: check the ports and the rack".to_owned(),
                 )
             })?;
+        if !self.file().exists() {
+            self.keep_former_files("", None).map_err(|error| self.failed(error))?;
+        }
         let mut written = Vec::new();
         for (name, caller) in
             [("node", Caller::Node(node)), ("operator", Caller::Operator), ("client", Caller::Client)]

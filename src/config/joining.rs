@@ -120,8 +120,8 @@ impl NodeFolder {
         self.check_token(&config.token)?;
         template::check_address(&config.address).map_err(FolderError::Invalid)?;
         let before = fs::read(self.file()).ok();
-        let mut config = config.clone();
-        let key = match self.plan(&config).await? {
+        let (mut config, named) = (config.clone(), config.replaces);
+        let key = match self.plan(&config, options).await? {
             Plan::Nothing(joined) => return Ok(joined),
             Plan::Enroll(former) => {
                 config.replaces = config.replaces.or(former);
@@ -133,6 +133,13 @@ impl NodeFolder {
             }
         };
         let mut admitted = self.apply(&config, key.clone()).await;
+        // A cluster that was restored from a backup may not know the former node of this directory.
+        if named.is_none()
+            && matches!(admitted, Err(FolderError::Join(JoinError::Refused(JoinRefusal::NoSuchNode(_)))))
+        {
+            config.replaces = None;
+            admitted = self.apply(&config, key.clone()).await;
+        }
         if key.is_some()
             && matches!(admitted, Err(FolderError::Join(JoinError::Refused(JoinRefusal::KeyUsed(_)))))
         {
@@ -170,7 +177,7 @@ impl NodeFolder {
         })
     }
 
-    async fn plan(&self, config: &JoinConfig) -> Result<Plan, FolderError> {
+    async fn plan(&self, config: &JoinConfig, options: &NodeOptions) -> Result<Plan, FolderError> {
         let (node, data) = match self.inspect()? {
             (FolderState::Empty, _) => return self.plan_without_file(config),
             (FolderState::DataLost(former) | FolderState::Removed(former), _) => {
@@ -195,7 +202,7 @@ impl NodeFolder {
             Ok(members) if has(&members, node) || members.removed.contains(&node) => {
                 return Ok(Plan::Enroll(Some(node)));
             }
-            Ok(_) if !has_joined => return Ok(Plan::Repeat(node)),
+            _ if !has_joined => return Ok(Plan::Repeat(node)),
             Ok(members) if members.leader.is_some() && data == DataState::Member => {
                 return Err(self.occupied(format!(
                     "holds node {node} with the data of a cluster that these members do not belong to: check their \
@@ -203,14 +210,13 @@ impl NodeFolder {
                 )));
             }
             Ok(_) => Joined::Unconfirmed(node, "it is not a member yet; `status` shows why".to_owned()),
-            Err(_) if !has_joined && self.conflict(config, None)?.is_some() => return Ok(Plan::Repeat(node)),
             Err(reason) => Joined::Unconfirmed(node, reason),
         };
         let members = match config.replaces {
             Some(_) => self.ask_for_members(&config.members).await.ok(),
             None => None,
         };
-        match self.conflict(config, members.as_ref())? {
+        match self.conflict(config, options, members.as_ref())? {
             Some(conflict) => Err(self.occupied(format!("already holds node {node}{conflict}"))),
             None => Ok(Plan::Nothing(joined)),
         }
@@ -234,6 +240,7 @@ impl NodeFolder {
     fn conflict(
         &self,
         config: &JoinConfig,
+        options: &NodeOptions,
         members: Option<&Members>,
     ) -> Result<Option<String>, FolderError> {
         let NodeFile { settings, runnable, .. } = NodeFile::read(&self.file())?;
@@ -246,6 +253,8 @@ impl NodeFolder {
             ))
         } else if self.rack.is_some() && self.rack != settings.rack {
             Some(format!(", in another rack: change rack in {FILE}, and restart it"))
+        } else if options.metrics_address.is_some_and(|address| Some(address) != settings.metrics_address) {
+            Some(format!(", with other metrics: change metrics_address in {FILE}, and restart it"))
         } else if self.is_learner && settings.votes {
             Some(", which has joined as a voter: use `member demote`".to_owned())
         } else {
@@ -273,10 +282,11 @@ impl NodeFolder {
         config: &JoinConfig,
         key: Option<String>,
     ) -> Result<(String, Option<Inspection>, Welcome), FolderError> {
-        let key = key.map_or_else(generate_key, Ok)?;
-        let lock = self.lock()?;
-        self.write(NEXT_KEY, &key).map_err(|error| self.failed(error))?;
-        drop(lock);
+        let create = || {
+            let (key, _lock) = (generate_key()?, self.lock()?);
+            self.write(NEXT_KEY, &key).map(|()| key).map_err(|error| self.failed(error))
+        };
+        let key = key.map_or_else(create, Ok)?;
         let (began, mut config) = (Instant::now(), config.clone());
         let environment = || Environment::for_client().map_err(JoinError::Socket);
         let earlier = NodeFile::read(&self.file())
@@ -326,8 +336,8 @@ impl NodeFolder {
         peers.dedup();
         let former = inspection.and_then(|found| found.former.as_ref());
         let rack = self.rack.as_deref().or(former.and_then(|former| former.rack.as_deref()));
-        let mut changes =
-            template::placement(rack, self.is_learner || former.is_some_and(|former| !former.votes));
+        let is_learner = self.is_learner || former.is_some_and(|former| !former.votes);
+        let mut changes = template::placement(rack, is_learner);
         let text = match fs::read(self.file()) {
             Ok(earlier) => {
                 let settings = NodeFile::read(&self.file())?.settings;
@@ -338,6 +348,10 @@ impl NodeFolder {
                     &peers,
                     options,
                 ));
+                // Only an inspection tells whether the former node was still a learner.
+                if inspection.is_some() && !is_learner && !settings.votes {
+                    changes.push(template::setting(Some("raft"), "learner", &false));
+                }
                 let text = decode(&earlier).unwrap_or_default();
                 template::change(&text, &changes).or_else(|| {
                     tracing::warn!("{FILE} was regenerated; your previous version is in {FILE}.earlier");
@@ -355,8 +369,9 @@ impl NodeFolder {
                 "cannot make a valid {FILE} from these options and the cluster's settings"
             ))
         };
-        let inherited = inspection.map_or(&[][..], |found| &found.settings);
-        Ok(template::inherit(&text.ok_or_else(invalid)?, inherited))
+        let mut inherited = template::basic(&welcome.settings);
+        inherited.extend(inspection.iter().flat_map(|found| found.settings.clone()));
+        Ok(template::inherit(&text.ok_or_else(invalid)?, &inherited))
     }
 
     /// Writes the files of an admitted node. Returns the directories that have received those of a former one.
@@ -391,7 +406,7 @@ impl NodeFolder {
     }
 
     /// Copies the key, the certificates and the file of the former node, unless a copy of that key exists.
-    fn keep_former_files(&self, key: &str, former: Option<NodeId>) -> io::Result<Option<PathBuf>> {
+    pub(super) fn keep_former_files(&self, key: &str, former: Option<NodeId>) -> io::Result<Option<PathBuf>> {
         let Some(old) = fs::read(self.path().join("node.key")).ok().filter(|old| old != key.as_bytes())
         else {
             return Ok(None);

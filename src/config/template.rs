@@ -17,6 +17,8 @@ const INHERITED: [(&str, &[&str]); 4] = [
     ("partitioning", &["weight"]),
     ("limits", &[]),
 ];
+/// Keys of `limits` that must be equal on all nodes.
+const EQUAL: [&str; 2] = ["command_bytes_max", "snapshot_state_bytes_max"];
 const TLS: &str = "{ ca: ca.pem, cert: node.pem, key: node.key }";
 /// A file with all sections and no optional key.
 const DEFAULTS: &str =
@@ -50,8 +52,18 @@ pub(super) fn shared(settings: &Settings) -> SharedSettings {
     let own = inherited(settings);
     let budget: Vec<Setting> = missing(DEFAULTS, own.iter().filter(|it| is_budget(it)));
     let defaults = change(DEFAULTS, &budget).unwrap_or_default();
-    let changed = [budget, missing(&defaults, own.iter())].concat();
+    // The file of a joining node may have other values for these.
+    let equal = own.iter().filter(|it| EQUAL.contains(&it.key.as_str())).cloned().collect();
+    let changed = [budget, missing(&defaults, own.iter()), equal].concat();
     SharedSettings { raft, gossips: settings.gossip.is_some(), partitioning, changed }
+}
+
+/// Returns the settings that the members of all releases pass on.
+pub(super) fn basic(shared: &SharedSettings) -> Vec<Setting> {
+    let sections = [("raft", Some(&shared.raft)), ("partitioning", shared.partitioning.as_ref())];
+    let keys =
+        sections.into_iter().flat_map(|(name, keys)| keys.into_iter().flatten().map(move |it| (name, it)));
+    keys.map(|(section, (key, value))| setting(Some(section), key, value)).collect()
 }
 
 fn inherited(settings: &Settings) -> Vec<Setting> {

@@ -74,7 +74,7 @@ pub enum Refusal {
     },
     /// The cluster has removed this node. The ID of a removed node cannot be reused.
     #[error(
-        "node {peer} reports that this node was removed from the cluster: give this node a new id and an empty data directory"
+        "node {peer} reports that this node was removed from the cluster: run `join` again, or give this node a new id and an empty data directory"
     )]
     WasRemoved {
         /// ID of the member that reported this.

@@ -92,7 +92,7 @@ impl<S: StateMachine> Node<S> {
             is_state_near_limit: self.state.audits.is_near_limit(&self.cx),
             state_bytes_fetched: fetching.map(|(_, bytes)| bytes),
             state_bytes_sent: self.cx.state_bytes_sent,
-            problems: self.state.diagnosis.problems().to_vec(),
+            problems: self.state.diagnosis.problems(&self.cx),
             write_time: self.state.diagnosis.write_time(&self.cx),
             pending_joins: pending_joins(&self.cx),
             integrity: self.state.repair.integrity(),
@@ -102,6 +102,9 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn readiness(&self) -> Result<(), NotReady> {
         if let Some(halt) = &self.halted {
             return Err(NotReady::Halted(halt.clone()));
+        }
+        if self.state.leaving.since.is_some() {
+            return Err(NotReady::ShuttingDown);
         }
         let fetching = self.state.fetch.progress().filter(|_| self.cx.raft.is_some());
         let lacks = fetching.map(|(gap, bytes)| NotReady::FetchingState { gap, bytes });

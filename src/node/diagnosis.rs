@@ -57,8 +57,13 @@ struct Symptoms {
 }
 
 impl Diagnosis {
-    pub(super) fn problems(&self) -> &[Problem] {
-        &self.problems
+    /// Returns the problems of the last review, except those with a node that was removed since.
+    pub(super) fn problems(&self, cx: &Context) -> Vec<Problem> {
+        self.problems
+            .iter()
+            .filter(|it| it.peer().is_none_or(|node| !cx.was_removed(node)))
+            .cloned()
+            .collect()
     }
 
     /// Returns the duration of the last write, or of the one in progress if that has taken longer.

@@ -158,6 +158,19 @@ fn join_verifies_its_address_can_be_corrected_and_cancelled_and_inherits_setting
             .contains("to move it")
     );
     assert!(first.exec("member cancel 3").expect_err("a member").contains("`member remove`"));
+
+    // The successor of a promoted learner votes, and has the settings of the cluster.
+    let _third = joined(lab.host(3, 13), &join, 4);
+    until("the promotion", || first.exec("member promote 3").ok());
+    first.has_voters(&[1, 3, 4]);
+    second.stop("-KILL");
+    let path = second.volume().join("rivven/node.yaml");
+    let text = fs::read_to_string(&path).expect("a file");
+    fs::write(path, text.replace("lease_reads: false", "lease_reads: true")).expect("a writable folder");
+    fs::remove_dir_all(second.volume().join("rivven/data")).expect("it has data");
+    assert!(second.exec(&join).expect("a valid token").contains("It replaces node 3,"));
+    let settings = second.exec("check").expect("it can run");
+    assert!(settings.contains("learner: false") && settings.contains("lease_reads: false"), "{settings}");
 }
 
 #[test]

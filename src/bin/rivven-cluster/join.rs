@@ -36,8 +36,8 @@ fn placed(folder: NodeFolder, rack: Option<&String>, is_learner: bool) -> NodeFo
 }
 
 impl Target {
-    fn open(&self, is_learner: bool) -> Result<(NodeFolder, NodeOptions), Failure> {
-        if let Some(address) = self.metrics {
+    fn open(&self, is_learner: bool, runs_here: bool) -> Result<(NodeFolder, NodeOptions), Failure> {
+        if let Some(address) = self.metrics.filter(|_| runs_here) {
             check::is_local(address).map_err(|problem| Failure(format!("--metrics {address}: {problem}")))?;
         }
         let folder = placed(NodeFolder::open(&self.folder)?, self.rack.as_ref(), is_learner);
@@ -124,7 +124,8 @@ pub fn reachable(text: &str) -> Result<PeerName, String> {
 }
 
 pub async fn init(options: &InitOptions) -> Result<(), Failure> {
-    let (InitOptions { cluster, address, target }, (folder, node)) = (options, options.target.open(false)?);
+    let (InitOptions { cluster, address, target }, (folder, node)) =
+        (options, options.target.open(false, true)?);
     let token = folder.found(cluster, address, &node)?;
     check::warn(&folder.file()).await;
     println!("this is node 1 of cluster {cluster}. Start it:\n\n  {}\n", run_command(&folder));
@@ -144,7 +145,7 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
         Some(path) => read_token(path)?,
         None => options.token.as_deref().unwrap_or_default().parse()?,
     };
-    let (folder, node) = options.target.open(options.learner)?;
+    let (folder, node) = options.target.open(options.learner, !options.no_verify)?;
     let earlier = || Some(NodeFile::read(&folder.file()).ok()?.runnable.advertise_address);
     let address =
         options.address.clone().or_else(earlier).or_else(|| options.members.iter().find_map(own_address));
@@ -154,6 +155,9 @@ pub async fn join(options: &JoinOptions) -> Result<(), Failure> {
     (config.replaces, config.timeout) = (options.replace.map(access::id).transpose()?, options.timeout);
     config.verifies_address = !options.no_verify;
     let joined = folder.ensure_member(&config, &node).await?;
+    if config.verifies_address {
+        check::warn(&folder.file()).await;
+    }
     println!(
         "this is node {}, at {}. Start it:\n\n  {}\n",
         joined.node(),
@@ -180,7 +184,7 @@ fn describe(joined: &Joined) -> Vec<String> {
                 }
             };
             let silent = silent_voters.iter().filter(|_| replaces.is_none()).map(|voter| {
-                format!("Voter {voter} does not answer. If this node is its replacement, first run `join` again with --replace {voter}.")
+                format!("Voter {voter} does not answer. If this node is its replacement, run `join` again with --replace {voter} before it starts, or `member remove {voter}` afterwards.")
             });
             let kept =
                 kept.iter().map(|path| format!("Files of the former node are kept in {}.", path.display()));
@@ -238,7 +242,7 @@ impl Unattended {
             };
             match outcome {
                 Ok(joined) => {
-                    describe(&joined).iter().for_each(|line| tracing::info!("{line}"));
+                    describe(&joined).iter().for_each(|line| tracing::warn!("{line}"));
                     return Ok(());
                 }
                 Err(obstacle) if obstacle.0 != reported => {
@@ -248,6 +252,13 @@ impl Unattended {
                 Err(_) => {}
             }
             sleep(PAUSE).await;
+        }
+        let stored = NodeFile::read(path).ok().map(|file| file.runnable.advertise_address);
+        if let Some(stored) = stored.filter(|stored| stored != address) {
+            tracing::warn!(
+                "the node keeps its address {stored}; to use {address}, change advertise_address in {}",
+                path.display()
+            );
         }
         // Not an error: after `init`, the file may hold a token of the previous cluster until this node can create a new one.
         if let Ok(Err(mismatch)) = read_token(token_file).map(|token| folder.check_token(&token)) {

@@ -114,7 +114,9 @@ fn readiness(status: &Status, health: &Result<Option<Health>, String>) -> Result
 
 fn print_health(ready: &Result<(), NotReady>, health: Option<&Health>) {
     if let Some(health) = health {
-        println!("disk       the last write took {} ms", health.write_time.as_millis());
+        if !health.write_time.is_zero() {
+            println!("disk       the last write took {} ms", health.write_time.as_millis());
+        }
         let Integrity { scrub_rate, passes, remaining_bytes, repaired_batches, .. } = health.integrity;
         if scrub_rate > 0 {
             println!(

@@ -116,6 +116,9 @@ pub enum NotReady {
     /// The node has replicas, and the controller has not unfenced it yet.
     #[error("the node is fenced until the controller has received its heartbeats for a while")]
     AwaitsUnfencing,
+    /// The node has begun a graceful shutdown.
+    #[error("the node is shutting down")]
+    ShuttingDown,
 }
 
 /// Number of unapplied committed entries that [`Status::check_ready`] tolerates. A busy node always has some.

@@ -1,14 +1,14 @@
 //! The health of a whole cluster, and whether it can spare a node.
 
 use core::time::Duration;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::id::{NodeId, PeerName};
-use crate::node::{MemberStatus, Members, Part, PendingJoin, Problem};
+use crate::node::{LinkState, MemberStatus, Members, Part, PendingJoin, Problem};
 use crate::partition::metadata::Metadata;
 use crate::quic::{Client, ClientError};
 
@@ -61,10 +61,10 @@ pub enum StopObstacle {
     /// A joint membership change is in progress.
     #[error("a membership change is in progress")]
     MembershipChanges,
-    /// The other voters that are ready are no quorum.
-    #[error("only {ready} of the other voters are ready, and a quorum needs {needed}")]
+    /// The other voters that are ready, and connected to one of them, are no quorum.
+    #[error("only {ready} of the other voters are ready and reach each other, and a quorum needs {needed}")]
     Quorum {
-        /// Number of other voters that are ready.
+        /// Number of those voters.
         ready: usize,
         /// Size of a quorum.
         needed: usize,
@@ -82,6 +82,17 @@ pub enum StopObstacle {
         partition: u32,
     },
 }
+
+/// What a member knows besides its own health.
+#[derive(Default)]
+struct View {
+    pending_joins: Vec<PendingJoin>,
+    /// The nodes to which it has a connection.
+    reached: BTreeSet<NodeId>,
+}
+
+/// The members that are ready, each with the nodes to which it has a connection.
+type Ready = BTreeMap<NodeId, BTreeSet<NodeId>>;
 
 impl ClusterHealth {
     /// Returns whether there is a leader, all members are ready and report nothing, and all replicas are in sync.
@@ -117,15 +128,16 @@ impl Client {
         let metadata = if listed.leader.is_some() { self.metadata().await.ok() } else { None };
         let metadata = metadata.map(|(_, metadata)| metadata);
         let leader = listed.leader.filter(|_| metadata.is_some());
-        let (mut members, mut pending_joins) = (Vec::new(), Vec::new());
-        for (member, joins) in answers {
+        let (mut members, mut pending_joins, mut ready) = (Vec::new(), Vec::new(), Ready::new());
+        for (member, view) in answers {
             if Some(member.node) == listed.leader {
-                pending_joins = joins;
+                pending_joins = view.pending_joins;
+            }
+            if member.not_ready.is_none() {
+                ready.insert(member.node, view.reached);
             }
             members.push(member);
         }
-        let ready =
-            members.iter().filter(|member| member.not_ready.is_none()).map(|member| member.node).collect();
         for member in &mut members {
             member.stop_obstacle = stop_obstacle(member.node, &ready, &listed, metadata.as_ref());
         }
@@ -135,21 +147,21 @@ impl Client {
         Ok(ClusterHealth { leader, members, pending_joins, leaderless, under_replicated })
     }
 
-    async fn examine(&self, member: MemberStatus) -> (MemberHealth, Vec<PendingJoin>) {
+    async fn examine(&self, member: MemberStatus) -> (MemberHealth, View) {
         let MemberStatus { node, part, address, .. } = member;
         let (not_ready, problems, alarms, stop_obstacle) = Default::default();
         let mut found = MemberHealth { node, part, address, not_ready, problems, alarms, stop_obstacle };
         let reason = match timeout(ANSWER_TIMEOUT, self.ask_for_health(&mut found)).await {
-            Ok(Ok(joins)) => return (found, joins),
+            Ok(Ok(view)) => return (found, view),
             Ok(Err(ClientError::Unavailable(reason) | ClientError::Unknown(reason))) => reason,
             Ok(Err(error)) => error.to_string(),
             Err(_) => "no answer in time".to_owned(),
         };
         found.not_ready = Some(format!("it does not answer ({reason})"));
-        (found, Vec::new())
+        (found, View::default())
     }
 
-    async fn ask_for_health(&self, found: &mut MemberHealth) -> Result<Vec<PendingJoin>, ClientError> {
+    async fn ask_for_health(&self, found: &mut MemberHealth) -> Result<View, ClientError> {
         let unavailable = |reason: String| ClientError::Unavailable(reason);
         let address =
             found.address.clone().ok_or_else(|| unavailable("its address is unknown".to_owned()))?;
@@ -157,6 +169,8 @@ impl Client {
         if status.node != found.node {
             return Err(unavailable(format!("node {} has its address", status.node)));
         }
+        let up = status.peers.iter().filter(|peer| matches!(peer.state, LinkState::Up { .. }));
+        let reached = up.filter_map(|peer| peer.node).collect();
         found.alarms.extend(status.refusal.iter().map(ToString::to_string));
         if let Ok(Some(machine)) = self.state_machine_status(&address).await {
             found.alarms.extend(machine.difference.iter().map(ToString::to_string));
@@ -165,18 +179,26 @@ impl Client {
             #[expect(deprecated, reason = "a node of an earlier release reports nothing better")]
             let ready = status.check_ready();
             found.not_ready = ready.err().map(|reason| reason.to_string());
-            return Ok(Vec::new());
+            return Ok(View { pending_joins: Vec::new(), reached });
         };
         found.alarms.extend(health.alarms());
         (found.not_ready, found.problems) =
             (health.ready.err().map(|reason| reason.to_string()), health.problems);
-        Ok(health.pending_joins)
+        Ok(View { pending_joins: health.pending_joins, reached })
     }
+}
+
+/// Returns, for each of these nodes that is ready, how many of them it could replicate to, including itself.
+fn reach<'a>(nodes: &'a [NodeId], ready: &'a Ready) -> impl Iterator<Item = usize> + 'a {
+    let reaches =
+        |from: &NodeId, to: &NodeId| ready.get(from).is_some_and(|all| from == to || all.contains(to));
+    let count = move |one| nodes.iter().filter(|other| reaches(one, other) && reaches(other, one)).count();
+    nodes.iter().filter(|node| ready.contains_key(node)).map(count)
 }
 
 fn stop_obstacle(
     node: NodeId,
-    ready: &BTreeSet<NodeId>,
+    ready: &Ready,
     members: &Members,
     metadata: Option<&Metadata>,
 ) -> Option<StopObstacle> {
@@ -184,19 +206,33 @@ fn stop_obstacle(
     if members.is_joint {
         return Some(StopObstacle::MembershipChanges);
     }
-    let remains = |other: &NodeId| *other != node && ready.contains(other);
-    let voters =
-        || members.members.iter().filter(|member| member.part == Part::Voter).map(|member| member.node);
-    let (ready, needed) = (voters().filter(remains).count(), voters().count() / 2 + 1);
-    if ready < needed && voters().any(|voter| voter == node) {
-        return Some(StopObstacle::Quorum { ready, needed });
+    let others =
+        |nodes: &[NodeId]| -> Vec<NodeId> { nodes.iter().copied().filter(|it| *it != node).collect() };
+    let voters = members.members.iter().filter(|member| member.part == Part::Voter);
+    let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
+    // Raft finds the voter that reaches a quorum, but the controller may choose any replica in the ISR.
+    let (most, needed) = (reach(&others(&voters), ready).max().unwrap_or(0), voters.len() / 2 + 1);
+    if most < needed && voters.contains(&node) {
+        return Some(StopObstacle::Quorum { ready: most, needed });
     }
     let mut endangered = metadata.partitions_of(node).filter_map(|id| {
         let (record, topic) = (metadata.partition(id)?, &metadata.topic(id.topic)?.spec);
-        let is_too_few = record.in_sync.iter().filter(|other| remains(other)).count()
-            < record.min_in_sync(topic.min_in_sync);
-        is_too_few.then_some((&topic.name, id.number))
+        let least = reach(&others(&record.in_sync), ready).min().unwrap_or(0);
+        (least < record.min_in_sync(topic.min_in_sync)).then_some((&topic.name, id.number))
     });
     let (topic, partition) = endangered.next()?;
     Some(StopObstacle::Partitions { count: endangered.count() + 1, topic: topic.clone(), partition })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_count_only_if_they_are_ready_and_connected_in_both_directions() {
+        let [a, b, c, d] = [1, 2, 3, 4].map(|id| NodeId::new(id).unwrap());
+        let ready = Ready::from([(a, [b, c, d].into()), (b, [a, c].into()), (c, [a].into())]);
+        assert!(reach(&[a, b, c, d], &ready).eq([3, 2, 2]));
+        assert!(reach(&[b, c], &ready).eq([1, 1]));
+    }
 }

@@ -85,9 +85,9 @@ pub(super) async fn inspect(
     Ok(Inspection { probed, former, silent, settings })
 }
 
-/// Finds the member whose address is the same, except that one of the two is a name and the other an IP address.
+/// Finds the member whose address is the same in another spelling: a name for an IP address, or a name with its domain.
 ///
-/// Two names are never compared: with stale DNS records, those of different hosts can have the same address.
+/// Other names are never compared: with stale DNS records, those of different hosts can have the same address.
 async fn member_at(
     address: &PeerName,
     resolved: &[SocketAddr],
@@ -96,8 +96,13 @@ async fn member_at(
 ) -> Option<NodeId> {
     let mut lookups = JoinSet::new();
     for member in &members.members {
-        let may_match =
-            |other: &PeerName| other.has_name() != address.has_name() && other.port() == address.port();
+        let extends =
+            |long: &PeerName, short: &PeerName| long.host().starts_with(&format!("{}.", short.host()));
+        let may_match = |other: &PeerName| {
+            let is_alias =
+                other.has_name() != address.has_name() || extends(other, address) || extends(address, other);
+            is_alias && other.port() == address.port()
+        };
         if let Some(other) = member.address.clone().filter(may_match) {
             let (client, node) = (client.clone(), member.node);
             lookups.spawn(async move { (node, client.resolve(&other).await.unwrap_or_default()) });

@@ -125,7 +125,9 @@ fn result_of(outcome: &Outcome) -> &'static str {
             JoinRefusal::StillAnswers(_)
             | JoinRefusal::Full
             | JoinRefusal::FeatureLevel
-            | JoinRefusal::KeyUsed(_),
+            | JoinRefusal::KeyUsed(_)
+            | JoinRefusal::NotCorrectable(_)
+            | JoinRefusal::NoSuchNode(_),
         ) => "refused",
     }
 }

@@ -113,8 +113,22 @@ fn formers(cx: &Context, newcomer: &Newcomer) -> BTreeSet<NodeId> {
 }
 
 fn preview(cx: &Context, newcomer: &Newcomer) -> Result<Answer, JoinRefusal> {
-    check_newcomer(cx, newcomer)?;
-    let former = formers(cx, newcomer).last().map(|node| Former {
+    let (earlier, enrollment) = (check_newcomer(cx, newcomer)?, cx.cluster_state.enrollment());
+    let (formers, named) = (formers(cx, newcomer), newcomer.replaces.filter(|named| Some(*named) != earlier));
+    let has_known = |node: &NodeId| cx.membership().is_some_and(|members| members.has_known(*node));
+    if let Some(unknown) = named.filter(|named| !has_known(named) && Some(*named) > enrollment.last) {
+        return Err(JoinRefusal::NoSuchNode(unknown));
+    }
+    if let Some((node, open)) = enrollment.admission_of(newcomer)
+        && cx.metadata().feature_level() < AMENDMENTS
+    {
+        let is_added =
+            |named| cx.membership().is_some_and(|it| it.contains(named)) && !formers.contains(&named);
+        if open.newcomer.address != newcomer.address || named.is_some_and(is_added) {
+            return Err(JoinRefusal::NotCorrectable(*node));
+        }
+    }
+    let former = formers.last().map(|node| Former {
         node: *node,
         votes: cx.listed(*node).is_none_or(|listing| listing.votes),
         rack: cx.metadata().node(*node).and_then(|record| record.rack.clone()),

@@ -134,6 +134,9 @@ fn pending(cluster: &Cluster<KeyValue>) -> Vec<String> {
 #[test]
 fn admission_is_corrected_until_its_node_has_started() {
     let mut cluster = with_token();
+    let (address, replaces) = ("node7:9093".parse().unwrap(), Some(id(33)));
+    let preview = Order::Preview(Newcomer { token: TOKEN, key: [1; 32], address, replaces });
+    assert_eq!(order(&mut cluster, &preview), Answer::Refused(JoinRefusal::NoSuchNode(id(33))));
     assert_eq!(admit(&mut cluster, 1, 7), Ok(4));
     let former = lose_a_follower(&mut cluster);
     let expected = format!("node 4 at node{former}:9093, replacing node {former}, waits for its certificate");
