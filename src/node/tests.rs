@@ -96,8 +96,9 @@ pub(super) fn leader() -> Node<KeyValue> {
     elected(start(formed(), Instant::ORIGIN))
 }
 
-/// Has node 2 vote for a node that has just started.
+/// Has node 2 vote for a node that has just started. The cluster does not count as new, so it keeps its feature level.
 pub(super) fn elected(mut node: Node<KeyValue>) -> Node<KeyValue> {
+    node.cx.founded = None;
     settle(&mut node);
     while node.standing().unwrap().role == Role::Follower {
         node.handle_timeout(node.deadline().unwrap());

@@ -198,6 +198,9 @@ impl Pair {
     /// Starts both nodes, and waits for their first leader.
     fn start(reports_features: bool) -> Pair {
         let mut pair = Pair { nodes: [1, 2].map(member), now: Instant::ORIGIN, reports_features };
+        for node in &mut pair.nodes {
+            assert!(node.cx.founded.take().is_some(), "a cluster that has never had a leader is new");
+        }
         pair.pass(Duration::from_secs(5));
         pair
     }
