@@ -123,7 +123,7 @@ fn damaged_only_copy_is_backed_up_with_a_gap_and_restored_after_init() {
     nodes.run(2);
     nodes.until(&["node", "list"], 2, |listed| active(listed) == [2]);
     nodes.shown(&["topic", "create", "orders", "--partitions", "1"], 2);
-    for lines in ["before\n", "damaged 1\ndamaged 2\ndamaged 3\n", "after\n", "last\n"] {
+    for lines in ["before\n", "damaged 1\ndamaged 2\ndamaged 3\n", "after\n", "damaged 5\n", "last\n"] {
         fed(&["produce", "orders", "--config", &nodes.config(2)], lines);
     }
     nodes.kill(2);
@@ -150,7 +150,9 @@ fn damaged_only_copy_is_backed_up_with_a_gap_and_restored_after_init() {
         succeeds(&["init", "--cluster", "prod", "--address", &nodes.address(4), "--folder", &folder]);
         succeeds(&["restore", "--folder", &folder, "--from", &nodes.path(name), "--unsafe", "--yes"]);
         nodes.run_in(&folder, 4);
-        assert_eq!(nodes.shown(&["consume", "orders", "--from", "4"], 4), "after\nlast\n");
+        for (offset, record) in [("4", "after\n"), ("6", "last\n")] {
+            assert_eq!(nodes.shown(&["consume", "orders", "--from", offset, "--count", "1"], 4), record);
+        }
         assert!(fails(&["consume", "orders", "--config", &nodes.config(4)]).contains("offset 1"));
         nodes.kill(4);
     }

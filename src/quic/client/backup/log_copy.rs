@@ -21,8 +21,10 @@ use crate::time::WallSeconds;
 
 /// Time for which a read waits for records to be committed.
 const COMMIT_WAIT: Duration = Duration::from_millis(200);
-/// Maximum distance between two probes for the end of damaged records.
-const PROBE_DISTANCE_MAX: u64 = 256;
+/// Maximum number of damaged records that one step skips. Each is probed, because the next one may be intact.
+const PROBES_MAX: u64 = 1024;
+/// Time that the nodes get to repair the first damaged batch of a log.
+const REPAIR_WAIT: Duration = Duration::from_secs(3);
 
 /// The replicas of a partition in one leader epoch.
 pub(super) struct Replicas {
@@ -76,7 +78,7 @@ impl LogCopy {
         self.left.as_ref().is_some_and(Range::is_empty)
     }
 
-    /// Makes progress, and returns the changes of the copy. After an error, the copy is unchanged.
+    /// Makes progress, and returns the changes of the copy. After an error, the copy is unchanged or starts over.
     pub(super) async fn step(&mut self, replicas: &Replicas) -> Result<Vec<What>, String> {
         self.steps += 1;
         let Some(left) = self.left.clone().filter(|_| self.matches_in == Some(replicas.epoch)) else {
@@ -94,6 +96,10 @@ impl LogCopy {
         let (Some(first), Some(last)) = (batches.first().map(|batch| batch.first), batches.last()) else {
             return Err("the leader has sent other records".to_owned());
         };
+        if first < left.start && self.last.is_some() {
+            (self.last, self.matches_in) = (None, None);
+            return Err("a batch was repaired after a part of it was skipped".to_owned());
+        }
         let end = last.end();
         (self.left, self.last, self.time) = (Some(end..left.end), Some(last.epoch), self.time.max(last.time));
         // The first batch of a log may be partly trimmed.
@@ -125,20 +131,24 @@ impl LogCopy {
 
     /// Searches for the end of the damaged records at the start of `left`. Returns the batch that stands for them.
     async fn skip_damage(&mut self, replicas: &Replicas, left: Range<Offset>) -> Result<Batch, String> {
-        let (mut damaged, mut end, mut distance) =
-            (left.start, left.end.min(left.start.plus(u32::MAX.into())), 1);
-        let mut epoch = replicas.epoch;
-        while damaged.next() < end {
-            let probe = damaged.plus(distance.min((end.value() - damaged.value()) / 2));
-            match replicas.read(probe, 1).await? {
-                Found::Damaged => (damaged, distance) = (probe, PROBE_DISTANCE_MAX.min(2 * distance)),
+        let waited = self.failing_since.map(|since| since.elapsed()).unwrap_or_default();
+        if self.lost.is_empty() && waited < REPAIR_WAIT.min(replicas.client.patience() / 2) {
+            return Err("they are damaged".to_owned());
+        }
+        let (mut end, mut epoch) = (left.start.next(), replicas.epoch);
+        while end < left.end.min(left.start.plus(PROBES_MAX)) {
+            match replicas.read(end, 1).await? {
+                Found::Damaged => end = end.next(),
                 Found::Batches(batches) => {
-                    (end, epoch) = (probe, batches.first().map_or(epoch, |batch| batch.epoch))
+                    let sound = batches.first().filter(|batch| batch.first == end);
+                    epoch = sound.ok_or("they were repaired just now")?.epoch;
+                    break;
                 }
                 Found::OutOfRange => return Err("the leader does not have the records".to_owned()),
             }
         }
-        self.lost.push(left.start..end);
+        let earlier = self.lost.pop_if(|earlier| earlier.end == left.start);
+        self.lost.push(earlier.map_or(left.start, |earlier| earlier.start)..end);
         let count = u32::try_from(end.value() - left.start.value()).unwrap_or(u32::MAX);
         let (epoch, time) = (self.last.unwrap_or(epoch), WallSeconds::UNKNOWN);
         Ok(Batch { first: left.start, epoch, count, stamp: None, time, records: Bytes::new() })
@@ -158,12 +168,15 @@ impl Replicas {
     /// Reads from the leader, or from a follower if the leader's copy is damaged.
     async fn read(&self, from: Offset, bytes: u32) -> Result<Found, String> {
         let found = self.read_at(&self.leader, from, bytes).await?;
+        let mut failure = None;
         for follower in self.followers.iter().filter(|_| matches!(found, Found::Damaged)) {
-            if let sound @ Found::Batches(_) = self.read_at(follower, from, bytes).await? {
-                return Ok(sound);
+            match self.read_at(follower, from, bytes).await {
+                Ok(sound @ Found::Batches(_)) => return Ok(sound),
+                Ok(Found::Damaged | Found::OutOfRange) => {}
+                Err(error) => failure = Some(error),
             }
         }
-        Ok(found)
+        failure.map_or(Ok(found), Err)
     }
 
     async fn read_at(&self, address: &PeerName, from: Offset, bytes: u32) -> Result<Found, String> {
