@@ -77,9 +77,7 @@ fn members_join_transfer_leadership_leave_and_the_last_one_recovers() {
     nodes.until(4, |members| voters(members) == [1, 2, 3, 4]);
 
     // Only operators may change the membership.
-    let refused = rivven(&["transfer", "--to", "4", "--config", &nodes.config(1)]);
-    assert_eq!(refused.status.code(), Some(1));
-    assert!(text(&refused.stderr).contains("use an operator's"), "{}", text(&refused.stderr));
+    nodes.assert_needs_operator(&["transfer", "--to", "4"], 1);
     let moved = nodes.operate(&["transfer", "--to", "4"], 1);
     assert_eq!(text(&moved.stdout).trim(), "node 4 leads", "{}", text(&moved.stderr));
     let removed = nodes.operate(&["member", "remove", "3"], 1);

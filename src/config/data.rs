@@ -52,6 +52,9 @@ impl NodeFile {
     pub fn data_state(&self, cluster: &ClusterName) -> DataState {
         let (data, node) = (&self.runnable.data_dir, self.settings.node_id);
         let folder = match (has_store(data), SystemFolder::look(data)) {
+            (Err(error), _) if error.kind() == io::ErrorKind::NotADirectory => {
+                return DataState::Unusable("it is not a directory".to_owned());
+            }
             (Err(error), _) => return DataState::Unusable(format!("{}: {error}", data.display())),
             (_, Err(StorageError::InUse { .. })) => return DataState::InUse,
             _ if data.join(format!("{SET_ASIDE}{node}")).exists() => return DataState::Removed,

@@ -4,7 +4,9 @@
 //! Each line is in a span with the node's term. That span is nested in one with the node's ID, if the code that started
 //! the node created one.
 
-use crate::id::NodeId;
+use core::ops::Range;
+
+use crate::id::{NodeId, Offset, PartitionId};
 use crate::node::{Event, Node, NotReady};
 use crate::partition::metadata::{Delta, Metadata};
 use crate::state_machine::StateMachine;
@@ -21,12 +23,7 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
         Event::FormationRefused(refusal) => tracing::warn!("{refusal}"),
         Event::AddressConflict(conflict) => tracing::warn!("{conflict}"),
         Event::RecordsUnreadable { reason } => tracing::error!("{reason}"),
-        Event::RecordsRepaired { partition, offsets, from } => tracing::warn!(
-            "the damaged records {offsets:?} of partition {} of topic {} were repaired from node {from}",
-            partition.number,
-            partition.topic,
-            offsets = offsets.start.value()..offsets.end.value(),
-        ),
+        Event::RecordsRepaired { partition, offsets, from } => repair(*partition, offsets, *from),
         Event::ManySeemGone => {
             tracing::warn!("many nodes seem to have failed at once: they are fenced one at a time");
         }
@@ -84,6 +81,13 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
             tracing::debug!(?event);
         }
     }
+}
+
+fn repair(PartitionId { topic, number }: PartitionId, offsets: &Range<Offset>, from: NodeId) {
+    let offsets = offsets.start.value()..offsets.end.value();
+    tracing::warn!(
+        "the damaged records {offsets:?} of partition {number} of topic {topic} were repaired from node {from}"
+    );
 }
 
 fn delta(delta: Delta, metadata: &Metadata) {

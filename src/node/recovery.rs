@@ -41,7 +41,9 @@ use crate::formation;
 use crate::id::{BootId, LogIndex, NodeId, PeerName, Term, WriteId};
 use crate::ledger::ClusterState;
 use crate::partition::log::Logs;
-use crate::partition::metadata::{Copies, Holding, Metadata};
+#[cfg(feature = "driver-core")]
+use crate::partition::metadata::Copies;
+use crate::partition::metadata::{Holding, Metadata};
 use crate::raft::{BIRTH, Content, Entry, HardState, Membership, Position, Recovered, Snapshot};
 use crate::session::NO_RECORD;
 use crate::state_machine::stored::{Replica, Upkeep};
@@ -60,7 +62,7 @@ const SECONDS_LEAPT: u64 = 1 << 20;
 /// Prefix of the last entry that a forced recovery writes. The index at which the log continues follows it. Versions
 /// that do not know this mark ignore the entry.
 const MARK: &[u8] = b"goes on at";
-/// Prefix of the entry before the mark, if the node has replicas that the metadata does not name. [`Copies`] follow it.
+/// Prefix of the entry before the mark, if the node has replicas that the metadata does not name. Their list follows it.
 const COPIES: &[u8] = b"has copies";
 
 /// The durable state from which a node starts. The default value represents an empty disk.

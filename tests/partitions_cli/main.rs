@@ -132,8 +132,7 @@ fn partitions_fail_over_after_kills_and_rebalance_on_join_and_drain() {
     nodes.shown(&["topic", "create", "orders", "--partitions", "64"], 1);
     let other = rivven(&["topic", "create", "orders", "--partitions", "7", "--config", &nodes.config(1)]);
     assert!(text(&other.stderr).contains("partitions: 64 instead of 7"), "{}", text(&other.stderr));
-    let refused = rivven(&["node", "drain", "1", "--config", &nodes.config(1)]);
-    assert!(text(&refused.stderr).contains("use an operator's"), "{}", text(&refused.stderr));
+    nodes.assert_needs_operator(&["node", "drain", "1"], 1);
 
     // Each line becomes a record, which can be read through any node.
     let produce = ["produce", "orders", "--key-separator", ":", "--config", &nodes.config(1)];

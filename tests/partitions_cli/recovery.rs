@@ -74,9 +74,7 @@ fn survivor_serves_its_partitions_resets_the_rest_and_replicates_to_new_nodes() 
     // Two partitions had their only replica on other nodes.
     nodes.until(&["topic", "describe", "scattered"], 3, |topic| leaderless(topic) == Some(2));
     let elect = ["topic", "elect", "scattered", "--unsafe", "--yes"];
-    let client = nodes.folder.path().join("client").display().to_string();
-    let refused = rivven(&[&elect[..], &["--config", &nodes.config(3), "--operator", &client]].concat());
-    assert!(text(&refused.stderr).contains("use an operator's"), "{}", text(&refused.stderr));
+    nodes.assert_needs_operator(&elect, 3);
     let elected = nodes.operate(&elect, 3);
     assert_eq!(text(&elected.stdout).matches("LOST").count(), 2, "{}", text(&elected.stdout));
     assert!(elected.status.success(), "{}", text(&elected.stderr));

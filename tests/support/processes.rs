@@ -104,6 +104,15 @@ impl Nodes {
         process.wait().expect("it ends");
     }
 
+    /// Checks that a command is refused for a client's certificate.
+    #[allow(dead_code, reason = "not every test program uses this")]
+    pub fn assert_needs_operator(&self, arguments: &[&str], node: u64) {
+        let client = self.folder.path().join("client").display().to_string();
+        let refused = rivven(&[arguments, &["--config", &self.config(node), "--operator", &client]].concat());
+        assert_eq!(refused.status.code(), Some(1));
+        assert!(text(&refused.stderr).contains("use an operator's"), "{}", text(&refused.stderr));
+    }
+
     /// Runs a command with an operator's certificate and a node's configuration file.
     pub fn operate(&self, arguments: &[&str], node: u64) -> Output {
         let operator = self.folder.path().join("operator").display().to_string();

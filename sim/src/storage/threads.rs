@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn all_coverage_marks_are_hit_and_invariants_hold() {
         let mut marks = Coverage::default();
-        for seed in 1..=150 {
+        for seed in 1..=400 {
             let outcome = play(seed, false);
             assert_eq!(outcome.violation, None, "seed {seed}");
             marks.add(&outcome.marks);

@@ -57,11 +57,13 @@ const CALLERS: [u64; 5] = [1, 16, 64, 256, 1000];
 const CONSUMERS: [u64; 3] = [1, 16, 64];
 /// Configuration that enables partitioning.
 const PARTITIONING: &str = "  partitioning: {}\n";
+/// Configuration of a memory budget of 1 GiB. Releases before 0.1.3 always have these sizes.
+const MEMORY: &str = "  memory_bytes: 1073741824\n";
 
 /// Configuration that disables the recorder.
 const NO_RECORDER: &str = "  recorder: {enabled: false}\n";
 
-/// Measure the throughput and latency of three nodes on this host.
+/// Measure the throughput and latency of three nodes on this host, with 1 GiB of memory each.
 ///
 /// Prints one row for each operation and number of clients; --op, --clients and --partitions select rows. The nodes'
 /// files are deleted afterwards.
@@ -149,10 +151,10 @@ pub async fn bench(options: &Options) -> Result<(), Failure> {
     if let Some(program) = &options.against {
         return compare::compare(program, &place, options).await;
     }
-    let mut cluster = Cluster::start(&place, PARTITIONING).await?;
+    let mut cluster = Cluster::start(&place, &format!("{PARTITIONING}{MEMORY}")).await?;
     let mut unrecorded = None;
     if options.recorder_cost {
-        unrecorded = Some(Cluster::start(&place, &format!("{PARTITIONING}{NO_RECORDER}")).await?);
+        unrecorded = Some(Cluster::start(&place, &format!("{PARTITIONING}{MEMORY}{NO_RECORDER}")).await?);
     }
     // The processes are stopped even after a failure.
     let result = measure(&cluster, unrecorded.as_ref(), options).await;
