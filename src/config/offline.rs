@@ -40,9 +40,10 @@ impl NodeFile {
     ///
     /// [`OfflineError`] if the node is running, if `out` exists, or if the database does not have the node's state.
     pub fn back_up(&self, mut machine: impl StateMachine, out: &Path) -> Result<Contents, OfflineError> {
-        let (folder, name) = place_of(out).map_err(BackupError::from)?;
         let (mut storage, owner) = self.look()?;
-        let written = back_up_with_database(&mut storage, &mut machine, &owner, &folder, name);
+        let written = place_of(out).and_then(|(folder, name)| {
+            back_up_with_database(&mut storage, &mut machine, &owner, &folder, name)
+        });
         Ok(written
             .map_err(|error| if let BackupError::Io(error) = error { at(out, &error) } else { error })?)
     }

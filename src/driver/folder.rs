@@ -151,6 +151,23 @@ impl SystemFolder {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
         SystemFolder { path: path.to_owned(), _lock: None, is_writable: true }
     }
+
+    /// Creates and locks one file instead of the directory. Returns `None` if another handle has locked it.
+    #[expect(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "this is the folder of the system"
+    )]
+    pub(super) fn locking(self, name: &str) -> io::Result<Option<SystemFolder>> {
+        let path = self.path.join(name);
+        let file = fs::File::options().write(true).create(true).truncate(false).open(&path)?;
+        // A file system without locks, such as a mounted bucket, can still store the file.
+        let is_free = !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
+        // Its last holder may have renamed or removed it in the meantime.
+        let inode = file.metadata()?.ino();
+        let is_there = fs::metadata(&path).is_ok_and(|found| found.ino() == inode);
+        Ok((is_free && is_there).then(|| SystemFolder { _lock: Some(Arc::new(file)), ..self }))
+    }
 }
 
 fn cannot_open(path: &Path, error: &io::Error) -> StorageError {

@@ -1,10 +1,13 @@
 //! Backups: a restored node has all the data, and incomplete or damaged backups are rejected.
 
+use std::io::Write as _;
 use std::path::Path;
 
 use crate::support::{entry, formed, node};
 use bytes::Bytes;
-use rivven_cluster::driver::backup::{BACKUP_FORMAT, Backup, BackupError, Contents, back_up, write_file};
+use rivven_cluster::driver::backup::{
+    BACKUP_FORMAT, Backup, BackupError, BackupFile, Contents, back_up, write_file,
+};
 use rivven_cluster::driver::{
     Owner, ReadOnly, SegmentStorage, Storage, StorageError, SystemFolder, open_or_quarantine,
 };
@@ -242,6 +245,20 @@ fn backup_file_appears_only_when_it_is_complete() {
     assert_eq!((contents.last, names()), (LogIndex::new(4), 2));
     let refused = write_file(&mut open(&data), &owner(1), &out).unwrap_err();
     assert!(matches!(refused, BackupError::Exists(_)), "{refused}");
+}
+
+#[test]
+fn two_backups_never_write_the_same_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, out) = (folder.path().join("data"), folder.path().join("out"));
+    fill(&data);
+    std::fs::write(folder.path().join("out.unfinished"), "left by a killed backup").unwrap();
+    let mut first = BackupFile::create(&out).unwrap();
+    first.write_all(b"first").and_then(|()| first.flush()).unwrap();
+    assert!(matches!(BackupFile::create(&out), Err(BackupError::InProgress(_))));
+    assert!(matches!(write_file(&mut open(&data), &owner(1), &out), Err(BackupError::InProgress(_))));
+    first.finish().unwrap();
+    assert_eq!(std::fs::read(&out).unwrap(), b"first");
 }
 
 /// Commands that inspect a folder must not change it, and must not create a log where there is none.

@@ -42,6 +42,9 @@ pub enum BackupError {
     /// The output file already exists. Nothing was changed.
     #[error("{0} already exists: choose another file name")]
     Exists(String),
+    /// Another backup is writing the output file. Nothing was changed.
+    #[error("another backup is writing {0}: wait for it, or choose another file name")]
+    InProgress(String),
     /// The directory to restore into is not empty. Nothing was changed.
     #[error("{place} is not empty: it contains {name}; move the existing files away first")]
     NotEmpty {

@@ -38,11 +38,15 @@ pub fn write_file(storage: &mut impl Storage, owner: &Owner, path: &Path) -> Res
     back_up_to(storage, owner, &folder, name)
 }
 
-/// Returns the directory and the name of a file.
-pub(crate) fn place_of(path: &Path) -> io::Result<(SystemFolder, &str)> {
+/// Returns the directory and the name of a new backup. No other backup can use the name while the directory is open.
+pub(crate) fn place_of(path: &Path) -> Result<(SystemFolder, &str), BackupError> {
     let named = path.file_name().and_then(|name| Some((path.parent()?, name.to_str()?)));
-    let (folder, name) = named.ok_or(io::ErrorKind::InvalidFilename)?;
-    Ok((SystemFolder::of_others(folder), name))
+    let (folder, name) = named.ok_or(io::Error::from(io::ErrorKind::InvalidFilename))?;
+    if path.exists() {
+        return Err(BackupError::Exists(path.display().to_string()));
+    }
+    let folder = SystemFolder::of_others(folder).locking(&unfinished(name))?;
+    Ok((folder.ok_or_else(|| BackupError::InProgress(path.display().to_string()))?, name))
 }
 
 /// Writes a backup of `storage` to a new file in `folder`. The file gets its final name only when it is durable.
@@ -101,7 +105,7 @@ impl BackupFile {
     ///
     /// # Errors
     ///
-    /// [`BackupError`] if `path` already exists, or if the file cannot be created.
+    /// [`BackupError`] if `path` already exists or another backup is writing it, or if the file cannot be created.
     pub fn create(path: &Path) -> Result<BackupFile, BackupError> {
         let (folder, name) = place_of(path)?;
         BackupFile::create_in(folder, name)
