@@ -97,7 +97,7 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
         ["restore", "--folder", &first, "--from", &file, "--unsafe", "--yes", "--address", &nodes.address(4)];
     assert!(fails(&restore).contains("--authority"));
     let restore = [&restore[..], &["--authority", &authority]].concat();
-    assert!(succeeds(&restore).contains("48 complete, 0 incomplete, 0 missing"));
+    assert!(succeeds(&restore).contains("24 complete, 0 incomplete, 0 missing"));
     assert!(fails(&restore).contains("is not empty"));
     let (file, budget) = (format!("{first}/node.yaml"), "  memory_bytes: 268435456\n");
     fs::write(&file, fs::read_to_string(&file).expect("a file") + budget).expect("it is ours");
@@ -148,7 +148,12 @@ fn damaged_only_copy_is_backed_up_with_a_gap_and_restored_after_init() {
     for name in ["offline", "online"] {
         let folder = nodes.path(&format!("{name}-node"));
         succeeds(&["init", "--cluster", "prod", "--address", &nodes.address(4), "--folder", &folder]);
-        succeeds(&["restore", "--folder", &folder, "--from", &nodes.path(name), "--unsafe", "--yes"]);
+        let told =
+            succeeds(&["restore", "--folder", &folder, "--from", &nodes.path(name), "--unsafe", "--yes"]);
+        assert!(
+            name == "offline" || told.contains("LOST: the records of orders/0 at offsets 1 to 3"),
+            "{told}"
+        );
         nodes.run_in(&folder, 4);
         for (offset, record) in [("4", "after\n"), ("6", "last\n")] {
             assert_eq!(nodes.shown(&["consume", "orders", "--from", offset, "--count", "1"], 4), record);

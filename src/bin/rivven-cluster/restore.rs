@@ -56,8 +56,10 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
     let config =
         options.folder.as_ref().map_or_else(|| options.config.clone(), |folder| folder.join("node.yaml"));
     let at = |error: &dyn std::fmt::Display| Failure(format!("{}: {error}", options.from.display()));
-    let backup = Backup::read(BufReader::new(options.input().map_err(|error| at(&error))?))
-        .map_err(|error| at(&error))?;
+    let open = || {
+        Backup::read(BufReader::new(options.input().map_err(|error| at(&error))?)).map_err(|error| at(&error))
+    };
+    let backup = open()?;
     backup.check_database()?;
     let owner = backup.owner().clone();
     let existing = config.exists().then(|| NodeFile::read(&config)).transpose()?;
@@ -75,7 +77,14 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
     {
         check_vacant(&SystemFolder::look(data_dir)?)?;
     }
-    explain(&owner, &backup.survivor()?, ONLY_IF_ALL_ARE_LOST)?;
+    if options.from.is_file() && options.from != Path::new("-") {
+        let (recovery, gaps) = open()?.preview().map_err(|error| at(&error))?;
+        explain(&owner, &recovery, ONLY_IF_ALL_ARE_LOST)?;
+        gaps.iter().for_each(|gap| println!("LOST: {gap}"));
+    } else {
+        explain(&owner, &backup.survivor()?, ONLY_IF_ALL_ARE_LOST)?;
+        println!("A stream can be read only once, so the records that it lacks are reported at its end.");
+    }
     if !options.yes && !is_confirmed("cluster", owner.cluster.as_str())? {
         return Err(Failure("nothing was changed".to_owned()));
     }

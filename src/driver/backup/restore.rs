@@ -96,14 +96,25 @@ impl<R: Read> Backup<R> {
 
     /// Returns the forced recovery that a restore would perform, without changing anything.
     ///
-    /// The backup of a cluster lists its gaps at its end, so all of its partitions count as complete here. The restore logs a
-    /// warning for each gap.
+    /// The backup of a cluster lists its gaps at its end, so all of its partitions count as complete here.
+    /// [`preview`](Self::preview) knows them.
     ///
     /// # Errors
     ///
     /// [`StartError`] if the backup was not taken from a cluster member.
     pub fn survivor(&self) -> Result<ForcedRecovery, StartError> {
         self.survivor_with(self.is_of_cluster.then(|| Copies::complete(self.head.owner.node)))
+    }
+
+    /// Reads and checks the whole backup. Returns the recovery that a restore would perform, and the gaps that the backup of a
+    /// cluster lists.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if the backup is damaged or incomplete, or was not taken from a cluster member.
+    pub fn preview(mut self) -> Result<(ForcedRecovery, Vec<Gap>), BackupError> {
+        let (logs, copies) = self.read_rest(|_| Ok(()), |_| Ok(()))?;
+        Ok((self.survivor_with(copies)?, logs.gaps))
     }
 
     fn survivor_with(&self, copies: Option<Copies>) -> Result<ForcedRecovery, StartError> {
@@ -126,26 +137,49 @@ impl<R: Read> Backup<R> {
     pub fn restore(mut self, storage: &mut impl Storage) -> Result<Contents, BackupError> {
         self.survivor()?;
         self.check_database()?;
-        let metadata = self.is_of_cluster.then(|| self.durable().metadata()).transpose()?;
         storage.recover()?;
-        if let Some(replica) = self.replica.as_ref().filter(|_| !self.reader.format.has_database) {
+        let replica = self.replica.clone();
+        if let Some(replica) = replica.as_ref().filter(|_| !self.reader.format.has_database) {
             replica.reset().map_err(DatabaseError::Failed)?;
         }
+        let import = |part: &[u8]| {
+            let replica = replica.as_ref().ok_or(BackupError::NeedsDatabase)?;
+            Ok(replica.import(part).map_err(DatabaseError::Failed)?)
+        };
+        let (logs, copies) = self.read_rest(|batch| Ok(storage.write(batch)?), import)?;
+        logs.gaps.iter().for_each(|gap| tracing::warn!("the backup lacks {gap}"));
+        let ForcedRecovery { batch, last, .. } = self.survivor_with(copies)?;
+        if let Some(snapshot) = &batch.snapshot {
+            storage.save(snapshot)?;
+        }
+        let standing = Some(self.head.standing.clone());
+        storage.write(&WriteBatch { id: WriteId::new(logs.parts + 1), standing, ..batch })?;
+        Ok(Contents {
+            owner: self.head.owner,
+            last,
+            partitions: logs.ends.len(),
+            record_bytes: logs.record_bytes,
+        })
+    }
+
+    /// Reads to the end of the backup, and passes on its records and the parts of its database.
+    fn read_rest(
+        &mut self,
+        mut write: impl FnMut(&WriteBatch) -> Result<(), BackupError>,
+        mut import: impl FnMut(&[u8]) -> Result<(), BackupError>,
+    ) -> Result<(RestoredLogs, Option<Copies>), BackupError> {
+        let metadata = self.is_of_cluster.then(|| self.durable().metadata()).transpose()?;
         let (mut logs, mut copies) = (RestoredLogs::default(), None);
         loop {
             match (self.reader.piece()?, &metadata) {
-                (Piece::Part(changes), _) => {
-                    storage.write(&logs.continue_with(changes, metadata.as_ref())?)?
-                }
-                (Piece::Database(part), _) => {
-                    let replica = self.replica.as_ref().ok_or(BackupError::NeedsDatabase)?;
-                    replica.import(&part).map_err(DatabaseError::Failed)?;
-                }
+                (Piece::Part(changes), _) => write(&logs.continue_with(changes, metadata.as_ref())?)?,
+                (Piece::Database(part), _) => import(&part)?,
                 (Piece::Copied(topics, gaps), Some(metadata)) => {
-                    copies = Some(logs.copies(&self.head.owner, metadata, &topics, &gaps));
+                    logs.gaps = gaps;
+                    copies = Some(logs.copies(&self.head.owner, metadata, &topics));
                 }
                 (Piece::End(count), _) if count == logs.parts && copies.is_some() == self.is_of_cluster => {
-                    break;
+                    return Ok((logs, copies));
                 }
                 (Piece::End(_), _) => {
                     return Err(BackupError::Damaged("some of its parts are missing".to_owned()));
@@ -162,18 +196,6 @@ impl<R: Read> Backup<R> {
                 }
             }
         }
-        let ForcedRecovery { batch, last, .. } = self.survivor_with(copies)?;
-        if let Some(snapshot) = &batch.snapshot {
-            storage.save(snapshot)?;
-        }
-        let standing = Some(self.head.standing.clone());
-        storage.write(&WriteBatch { id: WriteId::new(logs.parts + 1), standing, ..batch })?;
-        Ok(Contents {
-            owner: self.head.owner,
-            last,
-            partitions: logs.ends.len(),
-            record_bytes: logs.record_bytes,
-        })
     }
 }
 
@@ -183,6 +205,7 @@ struct RestoredLogs {
     ends: BTreeMap<PartitionId, Offset>,
     parts: u64,
     record_bytes: u64,
+    gaps: Vec<Gap>,
 }
 
 impl RestoredLogs {
@@ -222,13 +245,12 @@ impl RestoredLogs {
     }
 
     /// Returns what the restored node has of the partitions of its cluster.
-    fn copies(&self, owner: &Owner, metadata: &Metadata, topics: &BTreeSet<TopicId>, gaps: &[Gap]) -> Copies {
-        gaps.iter().for_each(|gap| tracing::warn!("the backup lacks {gap}"));
+    fn copies(&self, owner: &Owner, metadata: &Metadata, topics: &BTreeSet<TopicId>) -> Copies {
         let all = metadata.all_partitions().map(|(partition, _)| partition);
         Copies {
             node: owner.node,
             deleted: metadata.topics().map(|(id, _)| id).filter(|id| !topics.contains(id)).collect(),
-            partial: gaps.iter().filter(|gap| gap.end.is_none()).map(|gap| gap.partition).collect(),
+            partial: self.gaps.iter().filter(|gap| gap.end.is_none()).map(|gap| gap.partition).collect(),
             missing: all.filter(|partition| !self.ends.contains_key(partition)).collect(),
         }
     }
