@@ -316,6 +316,11 @@ impl Records {
             }
             let version = topic.map_or(u32::MAX, |topic| topic.version);
             self.judge_drop(node, id, version, replica)?;
+            // A leader reports its new start before it has written it, and may crash in between.
+            if now.leads.is_some() {
+                let trimmed = self.trimmed.entry(id).or_default();
+                *trimmed = now.start.max(*trimmed);
+            }
             self.judge_log(node, id, now)?;
         }
         self.retained.settled(node, metadata);

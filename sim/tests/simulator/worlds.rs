@@ -224,3 +224,9 @@ fn moves_and_followers_pass_damaged_records_of_their_leader() {
 fn clocks_that_are_ahead_and_then_behind_expire_nothing_early() {
     assert_eq!(rivven_sim::world::run(&regression("two-wrong-clocks"), Options::default()).violation, None);
 }
+
+/// The leader reports its new start to a consumer, and halts on a full disk before it has written it.
+#[test]
+fn consumer_may_skip_records_whose_deletion_is_not_durable() {
+    assert_eq!(rivven_sim::world::run(&regression("unwritten-trim"), Options::default()).violation, None);
+}
