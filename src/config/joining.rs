@@ -5,6 +5,7 @@
 //! | nothing | | a new node |
 //! | a node without its data | | a new node that replaces it |
 //! | a node | it was removed | a new node; the data is set aside |
+//! | a node | it runs at another address, as after a `restore` | a new node; the data is set aside |
 //! | a node that has not joined yet | it is a member | a new node that replaces it |
 //! | a node that has not joined yet | it is no member | the same key applies again, with the new options |
 //! | a member | it is a member | nothing changes |
@@ -180,6 +181,11 @@ impl NodeFolder {
     async fn plan(&self, config: &JoinConfig, options: &NodeOptions) -> Result<Plan, FolderError> {
         let (node, data) = match self.inspect()? {
             (FolderState::Empty, _) => return self.plan_without_file(config),
+            (FolderState::Ready(node) | FolderState::DataLost(node), data)
+                if data != DataState::InUse && self.runs_elsewhere(node, &config.members).await =>
+            {
+                return Ok(Plan::Enroll(None));
+            }
             (FolderState::DataLost(former) | FolderState::Removed(former), _) => {
                 return Ok(Plan::Enroll(Some(former)));
             }
@@ -265,15 +271,34 @@ impl NodeFolder {
     }
 
     async fn ask_for_members(&self, members: &[PeerName]) -> Result<Members, String> {
+        let (client, _) = self.client(members)?;
+        let members = client.members().await;
+        client.close();
+        members.map_err(|error| error.to_string())
+    }
+
+    /// Returns whether the node of this directory answers at another address than the one in its file.
+    async fn runs_elsewhere(&self, node: NodeId, members: &[PeerName]) -> bool {
+        let Ok((client, own)) = self.client(members) else { return false };
+        let listed = client.members().await.into_iter().flat_map(|found| found.members);
+        let address = listed.filter(|member| member.node == node).find_map(|member| member.address);
+        let answers = match address.filter(|address| *address != own) {
+            Some(address) => client.status(&address).await.is_ok_and(|status| status.node == node),
+            None => false,
+        };
+        client.close();
+        answers
+    }
+
+    /// Returns a client with the node's certificate, and the node's address.
+    fn client(&self, members: &[PeerName]) -> Result<(Client, PeerName), String> {
         let file = NodeFile::read(&self.file()).map_err(|error| error.to_string())?;
         let credentials = file.runnable.tls.files().read().map_err(|error| error.to_string())?;
         // The node's own view is what is in question.
         let remembered =
             file.addresses().into_iter().filter(|address| *address != file.runnable.advertise_address);
         let client = open_client(&credentials, members.iter().cloned().chain(remembered).collect())?;
-        let members = client.members().await;
-        client.close();
-        members.map_err(|error| error.to_string())
+        Ok((client, file.runnable.advertise_address))
     }
 
     /// Has the node inspected and admitted. Without a key, it generates one.

@@ -153,11 +153,7 @@ impl SystemFolder {
     }
 
     /// Creates and locks one file instead of the directory. Returns `None` if another handle has locked it.
-    #[expect(
-        clippy::disallowed_methods,
-        clippy::disallowed_types,
-        reason = "this is the folder of the system"
-    )]
+    #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
     pub(super) fn locking(self, name: &str) -> io::Result<Option<SystemFolder>> {
         let path = self.path.join(name);
         let file = fs::File::options().write(true).create(true).truncate(false).open(&path)?;

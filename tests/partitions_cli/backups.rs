@@ -105,14 +105,34 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
     assert!(nodes.lines("kept", 4) == kept);
     assert_eq!(nodes.shown(&["kv", "get", "tea"], 4).trim(), "green");
     assert!(!nodes.shown(&["topic", "list"], 4).contains("deleted"));
+    let health = rivven(&["health", "--config", &file]);
+    assert!(
+        !health.status.success() && text(&health.stdout).contains("24 with replicas out of sync or missing")
+    );
 
-    let token = succeeds(&["token", "create", "--config", &file]);
+    let token = succeeds(&["token", "create", "--uses", "2", "--config", &file]);
     let (member, own) = (nodes.address(4), nodes.address(2));
     succeeds(&["join", &member, "--token", token.trim(), "--address", &own, "--folder", &second]);
     let inherited = fs::read_to_string(format!("{second}/node.yaml")).expect("a file");
     assert!(inherited.contains(budget) && !inherited.contains("snapshot_bytes"), "{inherited}");
     nodes.run_in(&second, 2);
     nodes.until(&["status"], 4, |status| status["raft"]["voters"].as_array().map(Vec::len) == Some(2));
+
+    // The former host of the restored node still has its files.
+    let (former, own) = (nodes.path("former"), nodes.address(3));
+    fs::create_dir(&former).expect("it is ours");
+    for name in ["ca.pem", "node.pem", "node.key", "enrolled"] {
+        fs::copy(format!("{first}/{name}"), format!("{former}/{name}")).expect("a file");
+    }
+    let [gossip, own_gossip] = [4, 3].map(|number| format!("bind_port: {}", nodes.ports[&number] + 1000));
+    let moved =
+        fs::read_to_string(&file).expect("a file").replace(&member, &own).replace(&gossip, &own_gossip);
+    fs::write(format!("{former}/node.yaml"), moved).expect("it is ours");
+    let joined =
+        succeeds(&["join", &member, "--token", token.trim(), "--address", &own, "--folder", &former]);
+    assert!(joined.contains("It replaces no member"), "{joined}");
+    nodes.run_in(&former, 3);
+    nodes.until(&["status"], 4, |status| status["raft"]["voters"].as_array().map(Vec::len) == Some(3));
 }
 
 /// Node 2 is restored into the directory that `init` has made for node 1, with a new CA.
@@ -159,6 +179,9 @@ fn damaged_only_copy_is_backed_up_with_a_gap_and_restored_after_init() {
             assert_eq!(nodes.shown(&["consume", "orders", "--from", offset, "--count", "1"], 4), record);
         }
         assert!(fails(&["consume", "orders", "--config", &nodes.config(4)]).contains("offset 1"));
+        let trimmed = nodes.shown(&["topic", "trim", "orders", "--partition", "0", "--before", "6"], 4);
+        assert!(trimmed.contains("starts at offset 6"), "{trimmed}");
+        assert_eq!(nodes.lines("orders", 4), ["last"]);
         nodes.kill(4);
     }
 }

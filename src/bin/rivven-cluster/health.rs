@@ -134,7 +134,7 @@ fn print(report: &Report<'_>) {
         (Some(_), 0, 0) => {}
         (Some(_), leaderless, under_replicated) => {
             println!(
-                "partitions: {leaderless} without a leader, {under_replicated} with replicas out of sync"
+                "partitions: {leaderless} without a leader, {under_replicated} with replicas out of sync or missing"
             );
         }
     }

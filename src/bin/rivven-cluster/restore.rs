@@ -103,6 +103,11 @@ pub fn restore(options: &Options) -> Result<(), Failure> {
             "Its file is {}, and its address {address}. `token create` lets other hosts join it.",
             config.display()
         );
+    } else if !config.with_file_name("operator.pem").exists() {
+        println!(
+            "Only its data was restored. `token create` needs an operator certificate (--operator), and the CA key. To set \
+             up the whole node, empty the data directory and repeat this with --authority."
+        );
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `topic`: creates, configures, lists, describes, extends and deletes topics, and elects leaders.
+//! `topic`: creates, configures, lists, describes, extends, trims and deletes topics, and elects leaders.
 
 mod elect;
 
@@ -21,7 +21,7 @@ use crate::Failure;
 use crate::access::{Access, ids};
 use crate::output::print_json;
 
-/// Create, configure, list, describe, extend and delete topics.
+/// Create, configure, list, describe, extend, trim and delete topics.
 #[derive(clap::Args)]
 pub struct Options {
     #[command(subcommand)]
@@ -96,6 +96,19 @@ enum Action {
         /// Number of partitions to add.
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         by: u32,
+    },
+    /// Delete the records of a partition before an offset, in whole batches.
+    Trim {
+        #[command(flatten)]
+        access: Access,
+        /// Name of the topic.
+        name: String,
+        /// Number of the partition.
+        #[arg(long)]
+        partition: u32,
+        /// Offset of the first record to keep.
+        #[arg(long, value_name = "OFFSET")]
+        before: u64,
     },
     /// Delete a topic.
     Delete {
@@ -226,6 +239,7 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
             println!("topic {name} has {by} more partitions");
             client.close();
         }
+        Action::Trim { access, name, partition, before } => trim(access, name, *partition, *before).await?,
         Action::Delete { access, name } => {
             let (client, manager) = access.partitions().await?;
             manager.delete_topic(name).await?;
@@ -234,6 +248,19 @@ pub async fn topic(options: &Options) -> Result<(), Failure> {
         }
         Action::Elect(options) => elect::elect(options).await?,
     }
+    Ok(())
+}
+
+async fn trim(access: &Access, name: &str, partition: u32, before: u64) -> Result<(), Failure> {
+    let (client, manager) = access.partitions().await?;
+    let count = manager.partitions(name)?;
+    if partition >= count {
+        return Err(Failure(format!("topic {name} has no partition {partition}, only 0 to {}", count - 1)));
+    }
+    let mut consumer = Consumer::new(Arc::new(manager), name, partition, StartAt::Earliest);
+    let start = consumer.delete_before(Offset::new(before)).await?;
+    println!("partition {partition} of topic {name} starts at offset {start}");
+    client.close();
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::id::{NodeId, PeerName};
 use crate::node::{LinkState, MemberStatus, Members, Part, PendingJoin, Problem};
-use crate::partition::metadata::Metadata;
+use crate::partition::metadata::{Metadata, Topic};
 use crate::quic::{Client, ClientError};
 
 /// Time after which a member counts as not answering.
@@ -27,7 +27,7 @@ pub struct ClusterHealth {
     pub pending_joins: Vec<PendingJoin>,
     /// The number of partitions without a leader.
     pub leaderless: usize,
-    /// The number of partitions with a replica outside the ISR.
+    /// The number of partitions with a replica outside the ISR, or with fewer replicas than their topic specifies.
     pub under_replicated: usize,
 }
 
@@ -141,8 +141,8 @@ impl Client {
         for member in &mut members {
             member.stop_obstacle = stop_obstacle(member.node, &ready, &listed, metadata.as_ref());
         }
-        let partitions = metadata.iter().flat_map(Metadata::all_partitions);
-        let under_replicated = partitions.filter(|(_, it)| it.in_sync.len() < it.replicas.len()).count();
+        let topics = metadata.iter().flat_map(Metadata::topics);
+        let under_replicated = topics.map(|(_, topic)| count_under_replicated(topic)).sum();
         let leaderless = metadata.as_ref().map_or(0, Metadata::leaderless_count);
         Ok(ClusterHealth { leader, members, pending_joins, leaderless, under_replicated })
     }
@@ -186,6 +186,11 @@ impl Client {
             (health.ready.err().map(|reason| reason.to_string()), health.problems);
         Ok(View { pending_joins: health.pending_joins, reached })
     }
+}
+
+fn count_under_replicated(topic: &Topic) -> usize {
+    let wanted = usize::from(topic.spec.replicas);
+    topic.partitions.iter().filter(|it| it.in_sync.len() < it.replicas.len().max(wanted)).count()
 }
 
 /// Returns, for each of these nodes that is ready, how many of them it could replicate to, including itself.

@@ -18,6 +18,7 @@ use crate::id::NodeId;
 use crate::knobs::Knob;
 use crate::node::context::Context;
 use crate::node::extension;
+use crate::node::features::is_raising_first_level;
 use crate::node::{Caller, Rejection, Reply};
 use crate::raft::{self, MEMBERS_MAX};
 use crate::session::Note;
@@ -65,7 +66,7 @@ pub(in crate::node) fn answer_enrollment(
         Order::Preview(newcomer) if cx.leader().is_some() => preview(cx, &newcomer),
         Order::Preview(_) => return cx.reject(cx.not_leader()),
         _ if !cx.leads() => return cx.reject(cx.not_leader()),
-        _ if !cx.has_applied_decisions() => Ok(Answer::Pending),
+        _ if !cx.has_applied_decisions() || is_raising_first_level(cx) => Ok(Answer::Pending),
         _ if cx.metadata().feature_level() < ENROLLMENT => Err(JoinRefusal::FeatureLevel),
         Order::Tokens => {
             let now = cx.cluster_time().elapsed();
