@@ -135,6 +135,18 @@ fn backup_survives_changes_of_its_cluster_and_is_restored_as_a_node_that_others_
     nodes.until(&["status"], 4, |status| status["raft"]["voters"].as_array().map(Vec::len) == Some(3));
 }
 
+/// A new node is ready before it has raised the feature level that tokens need.
+#[test]
+fn token_is_created_as_soon_as_a_new_cluster_is_ready() {
+    let mut nodes = Nodes::prepare("");
+    let folder = nodes.path("first");
+    succeeds(&["init", "--cluster", "prod", "--address", &nodes.address(1), "--folder", &folder]);
+    nodes.run_in(&folder, 1);
+    assert!(
+        succeeds(&["token", "create", "--config", &format!("{folder}/node.yaml")]).starts_with("rivven1-")
+    );
+}
+
 /// Node 2 is restored into the directory that `init` has made for node 1, with a new CA.
 #[test]
 fn damaged_only_copy_is_backed_up_with_a_gap_and_restored_after_init() {

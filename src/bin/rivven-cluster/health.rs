@@ -13,7 +13,7 @@ use crate::output::print_json;
 
 /// Show the health of all members, and which of them can be stopped now.
 ///
-/// Exits with 0 if the cluster has a leader, all members are ready and report no problem, and all replicas are in sync.
+/// Exits with 0 if the cluster has a leader, all members are ready and report no problem, and no replica is missing or out of sync.
 /// With --can-stop, the exit code answers that question instead.
 #[derive(clap::Args)]
 pub struct Options {

@@ -95,7 +95,7 @@ struct View {
 type Ready = BTreeMap<NodeId, BTreeSet<NodeId>>;
 
 impl ClusterHealth {
-    /// Returns whether there is a leader, all members are ready and report nothing, and all replicas are in sync.
+    /// Returns whether there is a leader, all members are ready and report nothing, and no replica is missing or out of sync.
     #[must_use]
     pub fn is_healthy(&self) -> bool {
         let is_well =
