@@ -12,6 +12,7 @@
 //! Only the `cluster` section is read, so an application can keep its own top-level sections in the same file. A
 //! [`ConfigError`] names the key, its line and the problem.
 
+mod client_file;
 mod data;
 mod edit;
 mod effective;
@@ -46,6 +47,7 @@ use crate::quic::ConnectionLimits;
 use crate::raft::Timing;
 use crate::swim;
 
+pub use self::client_file::ClientFile;
 pub use self::data::DataState;
 pub use self::file::{NodeFile, NodeFileError, RENEWAL_INTERVAL};
 pub use self::folder::{FolderError, FolderState, NodeFolder};

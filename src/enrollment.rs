@@ -23,6 +23,9 @@ const OPEN_MAX: usize = 64;
 /// How long an admission stays open, and how long an expired token is remembered in order to report why it is invalid.
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// Number of bytes of its public key that identify a token.
+const ID_BYTES: usize = 4;
+
 /// An Ed25519 public key.
 pub(crate) type PublicKey = [u8; 32];
 /// The truncated SHA-256 hash of a CA's public key.
@@ -94,6 +97,8 @@ pub(crate) enum Order {
     Uncertified,
     /// Asks the node of the same process whether the token is valid, and which member the joining node would replace.
     Preview(Newcomer),
+    /// Like `Admit`, with the token's signature of [`Newcomer::statement`]. Follows [`Answer::NeedsProof`].
+    AdmitProved(Newcomer, Vec<u8>),
 }
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -106,6 +111,8 @@ pub(crate) enum Answer {
     Tokens(Vec<TokenStatus>),
     Uncertified(Vec<(NodeId, Admission)>),
     Preview(Option<Former>),
+    /// The leader does not take a member's word that the newcomer has the token. Needs feature level 5.
+    NeedsProof,
 }
 
 /// A member that a joining node would replace, with the properties that it inherits.
@@ -219,12 +226,39 @@ pub enum JoinRefusal {
 
 /// Returns the ID of the token with this key.
 pub(crate) fn token_id(key: &PublicKey) -> String {
-    key[..4].iter().map(|byte| format!("{byte:02x}")).collect()
+    key[..ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Returns an ID for messages. A longer text may be a whole token, with its secret.
+pub(crate) fn shown_id(id: &str) -> String {
+    if id.len() <= 2 * ID_BYTES { id.escape_debug().to_string() } else { "(not an ID)".to_owned() }
 }
 
 impl Token {
     fn is_valid(&self, now: Duration) -> bool {
         !self.is_revoked && self.uses_left > 0 && now < self.expires
+    }
+}
+
+impl Newcomer {
+    /// Returns what the joining node signs with the token. The signature admits no other key, address or predecessor.
+    #[cfg(feature = "quic-core")]
+    pub(crate) fn statement(&self) -> Vec<u8> {
+        crate::wire::codec::encode(&("rivven-cluster admission", self))
+    }
+
+    /// Checks that a holder of the token has signed the statement. Only the QUIC transport can join by token.
+    pub(crate) fn is_proved_by(&self, signature: &[u8]) -> bool {
+        cfg_select! {
+            feature = "quic-core" => {
+                let key = ring::signature::UnparsedPublicKey::new(&ring::signature::ED25519, self.token);
+                key.verify(&self.statement(), signature).is_ok()
+            }
+            _ => {
+                let _ = signature;
+                false
+            }
+        }
     }
 }
 
@@ -246,7 +280,7 @@ impl Enrollment {
                 named
                     .map(|(_, token)| !token.is_revoked)
                     .max()
-                    .ok_or_else(|| JoinRefusal::Unknown(id.clone()))
+                    .ok_or_else(|| JoinRefusal::Unknown(shown_id(id)))
             }
             Change::Admit(node, newcomer)
                 if Some(*node) <= self.last || self.admission_of(newcomer).is_some() =>

@@ -32,11 +32,13 @@
 //! * From feature level 5, a system key stays attached to its session when it is overwritten. Otherwise, a plain write
 //!   to the key of a lock would admit the next waiter while the holder still relies on its lease.
 
+mod authorizer;
 mod beside;
 mod key;
 mod last_changes;
 mod oversized;
 mod range;
+pub(crate) mod system;
 mod transaction;
 
 use core::ops::Bound;
@@ -56,6 +58,7 @@ pub use self::transaction::{
     Changes, DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Page, Query, Refusal,
     SCANNED_BYTES_MAX, SCANNED_MAX, Scan, Test, Transacted, Transaction, decode_answer, looks_like_a_query,
 };
+use crate::access::Authorizer;
 use crate::history::{CHANGE_BYTES_MAX, Change, History};
 use crate::id::LogIndex;
 use crate::knobs::Knob;
@@ -681,6 +684,10 @@ impl StateMachine for KeyValue {
         };
         self.trim_history();
         answer
+    }
+
+    fn authorizer(&self) -> Authorizer {
+        authorizer::authorizer()
     }
 
     fn session_ended(&mut self, context: &Context, session: LogIndex) {

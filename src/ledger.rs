@@ -4,11 +4,12 @@
 //! state machine. A snapshot contains the cluster state, followed by the state of the state machine:
 //!
 //! ```text
-//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ [cluster ID] │ state machine
+//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ [ID, access] │ state machine
 //! ```
 //!
 //! The active [name and version](crate::state_machine::RulesInForce) of the state machine are present once the log has
-//! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any or has an ID.
+//! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any, or if the next
+//! part follows. That has the ID of the cluster, the access policy and the owners of sessions, from feature level 5 on.
 
 mod effect;
 mod rehearsal;
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::effect::Effect;
 pub(crate) use self::rehearsal::Rehearsal;
+use crate::access::Policy;
 use crate::directory::Directory;
 use crate::enrollment::Enrollment;
 use crate::id::{ClusterId, LogIndex, NodeId, PeerName};
@@ -50,6 +52,7 @@ pub struct ClusterState {
     rules: Option<RulesInForce>,
     enrollment: Enrollment,
     id: Option<ClusterId>,
+    policy: Policy,
 }
 
 impl ClusterState {
@@ -87,6 +90,12 @@ impl ClusterState {
     #[must_use]
     pub fn id(&self) -> Option<ClusterId> {
         self.id
+    }
+
+    /// Returns the restrictions and revocations.
+    #[must_use]
+    pub fn policy(&self) -> &Policy {
+        &self.policy
     }
 
     pub(crate) fn session_table(&self) -> &Sessions {
@@ -154,6 +163,8 @@ impl ClusterState {
                 self.enrollment.apply(time.elapsed(), change);
             } else if let Call::Note(Note::Identify(id)) = wanted {
                 self.id.get_or_insert(*id);
+            } else if let Call::Note(Note::Access(change)) = wanted {
+                self.policy.apply(change);
             }
             call(context_of(wanted, at.index, (level, version_of(rules.as_ref())), time), wanted)
         };
@@ -211,9 +222,14 @@ impl ClusterState {
     #[must_use]
     pub fn snapshot(&self, state: &[u8]) -> Bytes {
         let rules = self.rules.as_ref();
-        write(rules, &self.sessions, &self.directory, &self.metadata, (&self.enrollment, self.id), |bytes| {
-            bytes.extend_from_slice(state)
-        })
+        write(
+            rules,
+            &self.sessions,
+            &self.directory,
+            &self.metadata,
+            (&self.enrollment, self.id, &self.policy),
+            |bytes| bytes.extend_from_slice(state),
+        )
     }
 
     /// Works as [`ClusterState::snapshot`] for the current state, but encodes it when the returned function is called.
@@ -222,9 +238,10 @@ impl ClusterState {
         let (sessions, directory, rules) =
             (self.sessions.clone(), self.directory.clone(), self.rules.clone());
         let (metadata, enrollment, id) = (self.metadata.share(), self.enrollment.clone(), self.id);
+        let policy = self.policy.clone();
         move |state| {
             let metadata = metadata.into_writable();
-            write(rules.as_ref(), &sessions, &directory, &metadata, (&enrollment, id), |bytes| {
+            write(rules.as_ref(), &sessions, &directory, &metadata, (&enrollment, id, &policy), |bytes| {
                 state.append_to(bytes)
             })
         }
@@ -243,11 +260,11 @@ impl ClusterState {
         let (enrollment, length) =
             rest.map(codec::decode_prefix).transpose().map_err(wrong)?.unwrap_or_default();
         let rest = Some(&ledger[used + length..]).filter(|rest| !rest.is_empty());
-        let id = rest.map(codec::decode).transpose().map_err(wrong)?;
-        Ok((
-            ClusterState { sessions: Sessions::of_table(table), directory, metadata, rules, enrollment, id },
-            state,
-        ))
+        let (id, policy, owners) =
+            rest.map(codec::decode_state).transpose().map_err(wrong)?.unwrap_or_default();
+        let mut sessions = Sessions::of_table(table);
+        sessions.owners = owners;
+        Ok((ClusterState { sessions, directory, metadata, rules, enrollment, id, policy }, state))
     }
 
     /// Returns the state of the state machine in a snapshot, without decoding the rest.
@@ -300,8 +317,8 @@ fn activate(rules: &mut Option<RulesInForce>, call: Call<'_>) -> bool {
 
 fn context_of(call: Call<'_>, index: LogIndex, (level, version): (u16, u16), time: ClusterTime) -> Context {
     let mut context = context_at(index, level, version, time);
-    if let Call::Execute(session, _) = call {
-        context.session = session;
+    if let Call::Execute(session, caller, _) = call {
+        (context.session, context.caller) = (session, caller.copied());
     }
     context
 }
@@ -323,7 +340,7 @@ fn write(
     sessions: &Sessions,
     directory: &Directory,
     metadata: &impl Serialize,
-    (enrollment, id): (&Enrollment, Option<ClusterId>),
+    (enrollment, id, policy): (&Enrollment, Option<ClusterId>, &Policy),
     append_state: impl FnOnce(&mut Vec<u8>),
 ) -> Bytes {
     let mut bytes = vec![0; LENGTH_BYTES];
@@ -331,10 +348,11 @@ fn write(
         codec::encode_into(rules, &mut bytes);
     }
     codec::encode_into(&(sessions.table(), directory, metadata), &mut bytes);
-    if *enrollment != Enrollment::default() || id.is_some() {
+    if id.is_some() || !policy.is_empty() || !sessions.owners.is_empty() {
+        codec::encode_into(&(enrollment, id, policy, &sessions.owners), &mut bytes);
+    } else if *enrollment != Enrollment::default() {
         codec::encode_into(enrollment, &mut bytes);
     }
-    id.iter().for_each(|id| codec::encode_into(id, &mut bytes));
     let length = u64::try_from(bytes.len() - LENGTH_BYTES).unwrap_or(u64::MAX);
     let length = if rules.is_some() { length | HAS_RULES } else { length };
     bytes[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());

@@ -73,6 +73,7 @@
 compile_error!("rivven-cluster needs a target with 64-bit pointers: its limits do not fit into less");
 
 mod about;
+pub mod access;
 pub mod client;
 #[cfg(feature = "config")]
 pub mod config;

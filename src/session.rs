@@ -56,9 +56,12 @@
 //!
 //! * A client can end its session by sending an empty command with the sequence number [`Ticket::END`].
 //! * A keep-alive also acknowledges responses, so that the session discards them.
+//!
+//! From feature level 5, an entry names its caller, and a session belongs to the caller that opened it.
 
 mod lookahead;
 mod note;
+mod stamp;
 
 use core::time::Duration;
 use std::borrow::Cow;
@@ -70,6 +73,8 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::lookahead::Lookahead;
 pub(crate) use self::note::Note;
+pub(crate) use self::stamp::Stamp;
+use crate::access::Principal;
 use crate::directory::Listing;
 use crate::id::{LogIndex, NodeId};
 use crate::knobs::Knob;
@@ -180,6 +185,15 @@ enum Record<'a> {
     Time(ClusterTime),
     /// A control entry, which is not passed to the state machine as a command. Needs feature level [`SESSIONS_END`].
     Note(ClusterTime, Note),
+    // The next first byte is that of a `Stamp`, which a record follows.
+}
+
+impl Record<'_> {
+    /// Decodes an entry.
+    fn read(entry: &[u8]) -> Option<(Option<Stamp>, Record<'_>)> {
+        let (stamp, record) = Stamp::split(entry);
+        Some((stamp, codec::decode_borrowed(record).ok()?))
+    }
 }
 
 impl Proposal {
@@ -205,7 +219,7 @@ impl Proposal {
     /// Encodes the entry that a leader appends at `time`.
     #[must_use]
     pub fn seal(&self, time: ClusterTime) -> Bytes {
-        self.seal_into(&mut BytesMut::new(), time)
+        self.seal_into(&mut BytesMut::new(), time, None)
     }
 
     /// Returns the memory that [`Proposal::seal_into`] needs, in bytes. A change of the metadata may need more.
@@ -215,7 +229,8 @@ impl Proposal {
 
     /// Works as [`Proposal::seal`], but uses the free memory of `buffer`, which has no content. Entries from one buffer
     /// share its memory.
-    pub(crate) fn seal_into(&self, buffer: &mut BytesMut, time: ClusterTime) -> Bytes {
+    pub(crate) fn seal_into(&self, buffer: &mut BytesMut, time: ClusterTime, stamp: Option<&Stamp>) -> Bytes {
+        stamp.inspect(|stamp| stamp.append_to(buffer));
         let record = match self {
             Proposal::Command(command) => Record::Command(time, command),
             Proposal::Once { ticket, command } => Record::Once(time, *ticket, command),
@@ -246,7 +261,7 @@ pub(crate) fn seal_time(time: ClusterTime) -> Bytes {
 /// Returns the cluster time of a log entry, or `None` if the entry cannot be decoded.
 #[must_use]
 pub fn time_in(entry: &[u8]) -> Option<ClusterTime> {
-    Some(match codec::decode_borrowed(entry).ok()? {
+    Some(match Record::read(entry)?.1 {
         Record::Command(time, _)
         | Record::Once(time, ..)
         | Record::Open(time, _)
@@ -269,7 +284,7 @@ const CLUSTER_KINDS: [u8; 2] = [3, 4];
 /// Returns the ticket and the state machine command in a log entry, or `None` if it contains no command.
 #[must_use]
 pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
-    match codec::decode_borrowed(entry).ok()? {
+    match Record::read(entry)?.1 {
         Record::Command(_, command) => Some((None, command)),
         Record::Once(_, ticket, command) => Some((Some(ticket), command)),
         Record::Open(..) | Record::List(..) | Record::Metadata(..) | Record::Time(_) | Record::Note(..) => {
@@ -278,22 +293,29 @@ pub fn command_in(entry: &[u8]) -> Option<(Option<Ticket>, &[u8])> {
     }
 }
 
+/// Returns the caller that has proposed a log entry, or `None` if the entry does not record one.
+#[must_use]
+pub fn caller_in(entry: &[u8]) -> Option<Principal> {
+    Stamp::split(entry).0.map(|stamp| stamp.caller)
+}
+
 /// Replaces the command in an entry and keeps its envelope. Returns an entry without a command unchanged, and `None` if
 /// the bytes are not an entry.
 #[must_use]
 #[doc(hidden)]
 pub fn reseal(entry: &[u8], rewrite: impl FnOnce(&[u8]) -> Bytes) -> Option<Bytes> {
-    let rewritten = match codec::decode_borrowed(entry).ok()? {
+    let (_, record) = Stamp::split(entry);
+    let rewritten = match codec::decode_borrowed(record).ok()? {
         Record::Command(time, command) => codec::encode(&Record::Command(time, &rewrite(command))),
         Record::Once(time, ticket, command) => codec::encode(&Record::Once(time, ticket, &rewrite(command))),
         Record::Open(..) | Record::List(..) | Record::Metadata(..) | Record::Time(_) | Record::Note(..) => {
             return Some(Bytes::copy_from_slice(entry));
         }
     };
-    Some(rewritten.into())
+    Some([&entry[..entry.len() - record.len()], &rewritten].concat().into())
 }
 
-/// Maximum length of an encoded entry without its command, in bytes.
+/// Length of an encoded entry without its command, in bytes, unless its caller has a long name.
 const ENVELOPE_BYTES: usize = 48;
 /// A byte that no encoded proposal starts with.
 pub const NO_RECORD: u8 = 0xfa;
@@ -345,8 +367,8 @@ pub struct Ordered {
 pub(crate) enum Call<'a> {
     /// A session has ended.
     Ended(LogIndex),
-    /// A command must be applied, in this session if there is one.
-    Execute(Option<LogIndex>, &'a [u8]),
+    /// A command must be applied, with its session and its caller if it has them.
+    Execute(Option<LogIndex>, Option<&'a Principal>, &'a [u8]),
     /// The entry is a control entry.
     Note(&'a Note),
 }
@@ -355,7 +377,7 @@ pub(crate) enum Call<'a> {
 pub(crate) fn commands_only<T>(execute: impl FnOnce(&[u8]) -> Bytes) -> impl FnMut(T, Call<'_>) -> Bytes {
     let mut execute = Some(execute);
     move |_, call| match (call, execute.take()) {
-        (Call::Execute(_, command), Some(execute)) => execute(command),
+        (Call::Execute(.., command), Some(execute)) => execute(command),
         (Call::Execute(..), None) => unreachable!("an entry has one command"),
         (Call::Ended(_) | Call::Note(_), unused) => {
             execute = unused;
@@ -372,6 +394,8 @@ pub struct Sessions {
     open: SharedMap<LogIndex, Arc<Session>>,
     /// IDs of the same sessions, ordered by expiry.
     by_end: SharedMap<(ClusterTime, LogIndex), ()>,
+    /// Callers that opened the sessions, as far as the log has recorded them.
+    pub(crate) owners: SharedMap<LogIndex, Principal>,
 }
 
 /// A cached response, with the position of its command.
@@ -413,6 +437,18 @@ impl Sessions {
         self.by_end.iter().next().map(|((ends, _), ())| *ends)
     }
 
+    /// Returns whether a caller may use a session.
+    fn allows(&self, stamp: &Stamp, ticket: &Ticket) -> bool {
+        stamp.may_use(self.owners.get(&ticket.session))
+    }
+
+    /// Returns whether a session is known to belong to another caller.
+    ///
+    /// One without an owner may be the caller's own. To a restricted client, it looks expired, so that it opens another.
+    pub(crate) fn is_foreign(&self, stamp: &Stamp, ticket: &Ticket) -> bool {
+        self.owners.get(&ticket.session).is_some_and(|owner| !stamp.may_use(Some(owner)))
+    }
+
     /// Applies the log entry at `at` with the semantics of feature level 1.
     ///
     /// Calls `execute` if the entry has a new command for the state machine, or `order` if it has a metadata command.
@@ -435,7 +471,7 @@ impl Sessions {
         mut call: impl FnMut(ClusterTime, Call<'_>) -> Bytes,
         order: impl FnOnce(&metadata::Command) -> (Result<Outcome, Refusal>, Vec<Delta>),
     ) -> Applied {
-        let Ok(record) = codec::decode_borrowed(entry) else { return Applied::Malformed };
+        let Some((stamp, record)) = Record::read(entry) else { return Applied::Malformed };
         let (Record::Command(time, _)
         | Record::Once(time, ..)
         | Record::Open(time, _)
@@ -444,13 +480,19 @@ impl Sessions {
         | Record::Time(time)
         | Record::Note(time, _)) = record;
         self.pass(time, level, &mut call);
-        let now = self.time;
+        let (now, caller) = (self.time, stamp.as_ref().map(|stamp| &stamp.caller));
         match record {
-            Record::Command(_, command) => {
-                Applied::Answered { at, answer: call(now, Call::Execute(None, command)), is_new: true }
+            Record::Command(_, command) => Applied::Answered {
+                at,
+                answer: call(now, Call::Execute(None, caller, command)),
+                is_new: true,
+            },
+            // The leader could not check this if it had not applied the opening of the session yet.
+            Record::Once(_, ticket, _) if stamp.is_some_and(|stamp| !self.allows(&stamp, &ticket)) => {
+                Applied::Expired
             }
-            Record::Once(_, ticket, command) => self.once(at, ticket, level, command, &mut call),
-            Record::Open(_, lifetime) => self.open(at.index, lifetime, level, &mut call),
+            Record::Once(_, ticket, command) => self.once(at, (ticket, caller), level, command, &mut call),
+            Record::Open(_, lifetime) => self.open((at.index, caller), lifetime, level, &mut call),
             Record::List(_, node, listing) => Applied::Listed(node, listing),
             Record::Metadata(_, command) => {
                 let command = command.into_owned();
@@ -468,7 +510,7 @@ impl Sessions {
     fn once(
         &mut self,
         at: Position,
-        ticket: Ticket,
+        (ticket, caller): (Ticket, Option<&Principal>),
         level: u16,
         command: &[u8],
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
@@ -499,14 +541,14 @@ impl Sessions {
         if let Some(StoredAnswer { at, answer }) = session.answers.get(&ticket.number) {
             return Applied::Answered { at: *at, answer: answer.clone(), is_new: false };
         }
-        let answer = call(now, Call::Execute(Some(ticket.session), command));
+        let answer = call(now, Call::Execute(Some(ticket.session), caller, command));
         session.remember(ticket.number, at, answer.clone());
         Applied::Answered { at, answer, is_new: true }
     }
 
     fn open(
         &mut self,
-        id: LogIndex,
+        (id, owner): (LogIndex, Option<&Principal>),
         lifetime: u64,
         level: u16,
         call: &mut impl FnMut(ClusterTime, Call<'_>) -> Bytes,
@@ -522,6 +564,9 @@ impl Sessions {
         self.by_end.insert((ends, id), ());
         let session = Session { lifetime, ends, oldest: 0, answers: BTreeMap::new(), bytes: 0 };
         self.open.insert(id, Arc::new(session));
+        if let Some(owner) = owner {
+            self.owners.insert(id, *owner);
+        }
         Applied::Opened(id)
     }
 
@@ -553,6 +598,7 @@ impl Sessions {
     ) {
         self.by_end.remove(&(ends, id));
         self.open.remove(&id);
+        self.owners.remove(&id);
         if level >= LEASES {
             call(self.time, Call::Ended(id));
         }
@@ -573,7 +619,7 @@ impl Sessions {
     /// Restores the sessions from the part that is stored in a snapshot.
     pub(crate) fn of_table((time, open): (ClusterTime, SharedMap<LogIndex, Arc<Session>>)) -> Sessions {
         let by_end = open.iter().map(|(id, session)| ((session.ends, *id), ())).collect();
-        Sessions { time, open, by_end }
+        Sessions { time, open, by_end, owners: SharedMap::default() }
     }
 }
 

@@ -29,6 +29,7 @@ pub use self::apply_error::ApplyError;
 pub use self::decoder::{Decoded, Decoder};
 pub(crate) use self::panics::catch_panic;
 pub use self::stored::{Database, DatabaseError, DatabaseResult, JournalChange, StateGap, Stored, View};
+use crate::access::{Authorizer, Principal};
 use crate::id::LogIndex;
 pub use crate::rules::{OtherRules, Rules, RulesInForce};
 #[doc(inline)]
@@ -36,7 +37,7 @@ pub use crate::typed::{Replicated, SnapshotFormat, Typed};
 #[doc(no_inline)]
 pub use crate::{history::History, shared_map::SharedMap};
 
-/// The log index, time, session and version with which a command is applied. They are the same on every node.
+/// The log index, time, caller, session and version with which a command is applied. They are the same on every node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct Context {
@@ -52,12 +53,15 @@ pub struct Context {
     ///
     /// It is always 1 if the state machine has no name.
     pub version: u16,
+    /// The authenticated sender of the command. It is `None` in calls that are not commands, and until the cluster has
+    /// reached feature level 5 ([`ACCESS_CONTROL`](crate::access::ACCESS_CONTROL)).
+    pub caller: Option<Principal>,
 }
 
 impl Default for Context {
     fn default() -> Context {
         let (index, time, session) = (LogIndex::default(), Duration::ZERO, None);
-        Context { index, time, session, feature_level: 0, version: 1 }
+        Context { index, time, session, feature_level: 0, version: 1, caller: None }
     }
 }
 
@@ -84,11 +88,19 @@ pub struct QueryContext {
     pub version: u16,
     /// If the query has [waited](StateMachine::waits_for), the index up to which none of its keys has changed.
     pub seen: Option<LogIndex>,
+    /// The authenticated sender of the query. A node always sets it.
+    pub caller: Option<Principal>,
 }
 
 impl Default for QueryContext {
     fn default() -> QueryContext {
-        QueryContext { index: LogIndex::default(), time: Duration::ZERO, version: 1, seen: None }
+        QueryContext {
+            index: LogIndex::default(),
+            time: Duration::ZERO,
+            version: 1,
+            seen: None,
+            caller: None,
+        }
     }
 }
 
@@ -155,7 +167,8 @@ const SHORT_COMMAND: usize = 1024;
 ///
 /// | To | Implement |
 /// |---|---|
-/// | see the session, the cluster time and the version | [`apply_in`], [`query_in`] |
+/// | see the caller, the session, the cluster time and the version | [`apply_in`], [`query_in`] |
+/// | serve restricted clients | [`authorizer`] |
 /// | halt the node after an I/O error | [`try_apply`] |
 /// | act at a certain time | [`next_deadline`], [`deadline_reached`] |
 /// | run a long query while commands are applied | [`freeze_query`] |
@@ -172,6 +185,7 @@ const SHORT_COMMAND: usize = 1024;
 ///
 /// [`apply_in`]: StateMachine::apply_in
 /// [`query_in`]: StateMachine::query_in
+/// [`authorizer`]: StateMachine::authorizer
 /// [`try_apply`]: StateMachine::try_apply
 /// [`next_deadline`]: StateMachine::next_deadline
 /// [`deadline_reached`]: StateMachine::deadline_reached
@@ -228,6 +242,14 @@ pub trait StateMachine {
     /// Returns [`ApplyError`] to halt this node. The node makes no further call, so the state may be inconsistent.
     fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
         Ok(self.apply_in(context, command))
+    }
+
+    /// Returns the check of the commands and queries of [restricted clients](crate::guide::access#permissions).
+    ///
+    /// A node calls this only once. The default denies them all. A wrapper must forward this method.
+    #[must_use]
+    fn authorizer(&self) -> Authorizer {
+        Authorizer::default()
     }
 
     /// Returns the cluster time at which [`deadline_reached`](StateMachine::deadline_reached) is to be called next.
@@ -417,6 +439,12 @@ pub trait StateMachine {
     /// Returns the result of the next change in a flight recording. Only a replay implements this.
     #[doc(hidden)]
     fn recorded_change(&self) -> Option<Bytes> {
+        None
+    }
+
+    /// Returns the next verdict of the authorizer in a flight recording. Only a replay implements this.
+    #[doc(hidden)]
+    fn recorded_verdict(&self) -> Option<Result<(), String>> {
         None
     }
 

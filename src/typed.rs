@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::adapter::Typed;
 pub use self::format::SnapshotFormat;
+use crate::access::{Denial, Permissions};
 use crate::id::LogIndex;
 use crate::state_machine::{ApplyError, Context, QueryContext, RestoreError, Rules};
 
@@ -112,6 +113,26 @@ pub trait Replicated: Clone + DeserializeOwned + Serialize + Send + 'static {
     /// Returns [`ApplyError`] to halt this node, for a cause that other nodes may not have.
     fn try_apply(&mut self, context: &Context, command: Self::Command) -> Result<Self::Answer, ApplyError> {
         Ok(self.apply(context, command))
+    }
+
+    /// Checks that a [restricted client](crate::guide::access#your-own-state-machine) may send a command.
+    ///
+    /// The leader calls this on its own task before it appends the command, so it must be fast.
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`Denial`] for the client. The default denies every command.
+    fn authorize_command(permissions: &Permissions<'_>, _command: &Self::Command) -> Result<(), Denial> {
+        permissions.no_rules()
+    }
+
+    /// Checks that a restricted client may send a query, like [`authorize_command`](Replicated::authorize_command).
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`Denial`] for the client. The default denies every query.
+    fn authorize_query(permissions: &Permissions<'_>, _query: &Self::Query) -> Result<(), Denial> {
+        permissions.no_rules()
     }
 
     /// Returns the number of levels to which commands and queries may be nested while `version` is active.

@@ -14,6 +14,7 @@ use core::time::Duration;
 
 use super::nodes::Nodes;
 use super::outcome::{ClientError, too_large};
+use crate::access::Change;
 use crate::id::PeerName;
 use crate::node::extension::rejection::carried;
 use crate::node::{Rejection, Reply, Request};
@@ -134,6 +135,7 @@ impl Call {
             Request::Propose(Proposal::Once { .. } | Proposal::Open { .. } | Proposal::Metadata(_))
             | Request::AddMember { .. }
             | Request::ChangeMembers(_) => (true, false),
+            Request::QueryStale { .. } if Change::in_request(request).is_some() => (true, false),
             Request::Query { .. }
             | Request::QueryStale { .. }
             | Request::Status

@@ -179,6 +179,7 @@ impl Nodes {
             | Rejection::YoungerCluster { .. }
             | Rejection::DiskFull
             | Rejection::QueryPanicked(_)
+            | Rejection::Denied(_)
             | Rejection::NoSuccessor
             | Rejection::StillLeads => return false,
         }

@@ -134,6 +134,9 @@ impl PartitionCall {
         let failed = |error: ClientError| Unanswered::Failed(error.into());
         let (why, may_have_happened) = match outcome {
             Ok(Reply::Told(Ok(answer))) => return Some(Ok(answer)),
+            Ok(Reply::Told(Err(PartitionRequestError::Denied(reason)))) => {
+                return Some(Err(self.over(failed(Rejection::Denied(reason).into()))));
+            }
             Ok(Reply::Told(Err(error))) => match may_have_written(&error) {
                 Some(may_have_written) => (error.to_string(), may_have_written),
                 None => return Some(Err(self.over(Unanswered::Refused(error)))),
@@ -190,6 +193,7 @@ fn may_have_written(error: &PartitionRequestError) -> Option<bool> {
         | PartitionRequestError::StampWithoutAll
         | PartitionRequestError::TooLarge { .. }
         | PartitionRequestError::Malformed(_)
+        | PartitionRequestError::Denied(_)
         | PartitionRequestError::OutOfRange { .. } => None,
     }
 }

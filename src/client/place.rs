@@ -73,12 +73,8 @@ impl Queue {
             Queue::Barrier => "barrier",
             Queue::Service => "service",
         };
-        prefix_of(kind, name)
+        kv::system::queue(kind, name)
     }
-}
-
-fn prefix_of(kind: &str, name: &str) -> String {
-    format!("{RECIPE_PREFIX}{kind}/{}/{name}/", name.len())
 }
 
 /// The condition under which a participant of a queue may proceed.
@@ -192,7 +188,7 @@ impl Place {
         let mode = if queue == Queue::Lock { format!("-{}", rule.mode()) } else { String::new() };
         let key = Bytes::from(format!("{prefix}{:016x}-{number:x}{mode}", session.value()));
         let state = State::Reads(Scan::of(kv::Range::prefix(prefix.clone())));
-        let opened = Bytes::from(prefix_of("opened", name));
+        let opened = Bytes::from(kv::system::queue("opened", name));
         Place { prefix, key, rule, opened, token: None, last: None, entries: Vec::new(), state }
     }
 

@@ -17,7 +17,8 @@ use bytes::Bytes;
 
 use crate::id::{LogIndex, RequestId};
 use crate::knobs::Knob;
-use crate::node::{Caller, Input, Node, Reply, Signal, extension};
+use crate::node::extension::{self, NodeRequest};
+use crate::node::{Caller, Input, Node, Query, Reply, Signal};
 use crate::time::Instant;
 
 /// A callback that receives the reply to one request. It runs on the node's task, so it must not block.
@@ -42,6 +43,8 @@ pub struct HeldQueries {
     /// Number of prefixes of each length.
     lengths: BTreeMap<usize, usize>,
     last: u64,
+    /// The node, as the caller of the repetitions.
+    own: Option<Caller>,
     /// Queries that wait only for their turn, each with the index up to which it has missed no change.
     due: VecDeque<(WaitingQuery, LogIndex)>,
 }
@@ -49,7 +52,7 @@ pub struct HeldQueries {
 #[derive(Clone)]
 struct WaitingQuery {
     id: RequestId,
-    query: Bytes,
+    query: Query,
     prefix: Bytes,
     until: Instant,
 }
@@ -87,18 +90,18 @@ impl HeldQueries {
     /// Returns the inputs that repeat the next of these queries.
     pub fn take_due(&mut self) -> Vec<Input> {
         let turn = self.due.len().min(Knob::WatchesPerStep.or(ANSWERED_AT_ONCE));
-        let input = |(WaitingQuery { id, query, .. }, seen)| Input::Request {
-            id,
-            from: Caller::Client,
-            request: extension::query_again(seen, &query),
+        let input = |(WaitingQuery { id, query, .. }, seen)| {
+            let request = extension::with_data(&NodeRequest::Again(seen, *query.sender), &query.bytes);
+            Some(Input::Request { id, from: self.own?, request })
         };
-        self.due.drain(..turn).map(input).collect()
+        self.due.drain(..turn).filter_map(input).collect()
     }
 
     fn read_signals<S>(&mut self, node: &mut Node<S>, now: Instant) {
         while let Some(signal) = node.poll_signal() {
             match signal {
                 Signal::Waits { id, query, prefix } => {
+                    self.own = Some(Caller::Node(node.id()));
                     self.placeholders.insert(id);
                     self.hold(WaitingQuery { id, query, prefix, until: now + PATIENCE });
                 }

@@ -6,6 +6,7 @@
 
 use core::ops::Range;
 
+use super::audit::Audit;
 use crate::id::{NodeId, Offset, PartitionId};
 use crate::node::{Event, Node, NotReady};
 use crate::partition::metadata::{Delta, Metadata};
@@ -13,7 +14,7 @@ use crate::state_machine::StateMachine;
 use crate::swim;
 
 /// Logs an event of `node`.
-pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
+pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>, audit: &Audit) {
     let term = node.standing().map(|standing| standing.term.value());
     let _inside = tracing::error_span!("raft", term).entered();
     match event {
@@ -64,6 +65,7 @@ pub(super) fn event<S: StateMachine>(event: &Event, node: &Node<S>) {
         Event::QueryFailed { reason } => {
             tracing::error!(?reason, "a query was rejected, because the database failed")
         }
+        Event::MessageDenied { from } => audit.message_denied(*from),
         Event::Problem(problem) => tracing::warn!("{problem}"),
         Event::ProblemEnded(problem) => tracing::info!("resolved: {problem}"),
         Event::Halted { reason } => tracing::error!("the node has halted: {reason}"),

@@ -15,11 +15,13 @@
 //! simulator's tokio-based world run the same driver, with different implementations of these traits. To drive a node
 //! without tokio, see [the guide](crate::guide::driving).
 
+pub(crate) mod audit;
 pub mod backup;
 mod clock;
 mod disk;
 mod executor;
 mod folder;
+mod handle;
 mod held_queries;
 mod log;
 pub mod meter;
@@ -37,21 +39,25 @@ pub mod watch;
 use core::task::{Context, Poll};
 use core::time::Duration;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::{Instant as TokioInstant, sleep_until};
 
+use self::audit::Audit;
+use self::handle::reject;
+use crate::access::Policy;
 use crate::id::{NodeId, PeerName, RequestId};
 use crate::machine::Machine;
-use crate::node::{Caller, Halt, Input, Job, Lane, Message, Node, Output, Peer, Rejection, Reply, Request};
+use crate::node::{Halt, Input, Job, Lane, Message, Node, Output, Peer};
 use crate::state_machine::StateMachine;
 use crate::swim;
 use crate::time::Instant;
 
+pub use self::audit::AUDIT_TARGET;
 pub use self::clock::{Clock, TokioClock};
 pub use self::disk::{Completion, Disk, PendingInput, PendingUpkeep, ThreadDisk};
 pub use self::folder::{Bytes as FileBytes, Folder, SystemFolder};
+pub use self::handle::{Handle, Inbound, inbox};
 pub use self::held_queries::{HeldQueries, ReplyTo};
 pub use self::meter::Meter;
 pub use self::quarantine::{is_being_quarantined, open_or_quarantine, quarantine_store};
@@ -72,11 +78,6 @@ pub use ::redb;
 
 pub use self::watch::{Leadership, Watched, Watcher, watched};
 
-/// Capacity of a queue to the node's task. Senders wait while it is full.
-const INBOX_CAPACITY: usize = 1024;
-/// Maximum number of callers that wait for a slot in the queue. The rest wait for a permit first, which bounds the
-/// number of requests ahead of an input that shares the queue.
-const CALLERS_MAX: usize = 256;
 /// Maximum number of inputs that are passed to the node before it is drained.
 const INPUTS_PER_DRAIN: usize = 1024;
 /// Interval at which the node receives the wall-clock time.
@@ -97,7 +98,8 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 /// - **Delivery is not guaranteed.** Messages may be lost, duplicated or reordered, but must not be corrupted.
 /// - **Deliver inbound traffic through the [`Handle`].** Pass peer messages to [`Handle::input`] as [`Input::Message`],
 ///   and client requests to [`Handle::submit`].
-/// - **Authenticate senders.** The node trusts the node ID of each message and the [`Caller`] of each request.
+/// - **Authenticate senders.** The node trusts the node ID of each message and the caller of each request. Pass
+///   the name in a certificate with [`Handle::submit_as`].
 /// - **Dial the configured [`peers`](crate::node::Config::peers) at startup.** The node calls [`dial`](Transport::dial)
 ///   only for other addresses.
 pub trait Transport {
@@ -122,6 +124,12 @@ pub trait Transport {
     ///
     /// This is called only if the node has gossip enabled.
     fn gossip(&mut self, output: swim::Output);
+
+    /// Receives the access policy at the start, and whenever it changes.
+    ///
+    /// The node refuses the requests of a revoked sender itself, but does not know the certificates behind messages. So
+    /// close the connections that fail [`Policy::check_revocations`]. The default does nothing.
+    fn set_policy(&mut self, _policy: &Policy) {}
 
     /// Waits until the transport has failed permanently, for example because its socket broke, and returns the reason.
     ///
@@ -229,97 +237,6 @@ impl DriverError {
     }
 }
 
-/// A message to a node's task. A [`Handle`] sends these, and the [`Driver`] receives them.
-pub enum Inbound {
-    /// An input from the transport.
-    Input(Input),
-    /// A request from a caller, in this process or another one.
-    Request {
-        /// The authenticated caller.
-        from: Caller,
-        /// Content of the request.
-        request: Request,
-        /// Callback that receives the reply.
-        reply_to: ReplyTo,
-    },
-    /// A request to shut down gracefully.
-    Shutdown,
-}
-
-/// A cloneable handle that sends inputs and requests to a node's task. [`inbox`] creates it.
-#[derive(Clone)]
-pub struct Handle {
-    inbox: mpsc::Sender<Inbound>,
-    /// Queue for the transport's inputs. It is the inbox unless `separate_inputs` was called.
-    inputs: mpsc::Sender<Inbound>,
-    /// One permit for each caller that may wait for room in the queue.
-    callers: Arc<Semaphore>,
-}
-
-/// Creates the queue to a node's task.
-///
-/// Give the handle to the transport and to local callers, and the receiver to [`Driver::new`].
-#[must_use]
-pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
-    let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
-    (
-        Handle { inputs: sender.clone(), inbox: sender, callers: Arc::new(Semaphore::new(CALLERS_MAX)) },
-        receiver,
-    )
-}
-
-impl Handle {
-    /// Creates a separate queue for [`Handle::input`], so that peer messages never wait behind client requests.
-    ///
-    /// This affects this handle and its later clones. Pass the receiver to [`Driver::with_inputs`].
-    #[must_use]
-    pub fn separate_inputs(&mut self) -> mpsc::Receiver<Inbound> {
-        let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
-        self.inputs = sender;
-        receiver
-    }
-
-    /// Sends an input to the node, and waits while the queue is full. Does nothing if the node has stopped.
-    pub async fn input(&self, input: Input) {
-        let _ = self.inputs.send(Inbound::Input(input)).await;
-    }
-
-    /// Sends a request, and waits while the queue is full.
-    ///
-    /// The driver calls `reply_to` with the reply. If the node stops first, `reply_to` is dropped without being called.
-    pub async fn submit(&self, from: Caller, request: Request, reply_to: ReplyTo) {
-        let _turn = self.callers.acquire().await;
-        let _ = self.inbox.send(Inbound::Request { from, request, reply_to }).await;
-    }
-
-    /// Like [`submit`](Handle::submit), but rejects a write if the node has stopped, so that its outcome is known.
-    #[cfg(feature = "quic-core")]
-    pub(crate) async fn submit_or_reject(&self, from: Caller, request: Request, reply_to: ReplyTo) {
-        let _turn = self.callers.acquire().await;
-        if let Err(unsent) = self.inbox.send(Inbound::Request { from, request, reply_to }).await {
-            reject(unsent.0);
-        }
-    }
-
-    /// Sends a request and waits for the reply. Returns `None` if the node has stopped.
-    pub async fn request(&self, from: Caller, request: Request) -> Option<Reply> {
-        let (sender, receiver) = oneshot::channel();
-        let reply_to: ReplyTo = Box::new(move |reply| {
-            let _ = sender.send(reply);
-        });
-        self.submit(from, request, reply_to).await;
-        receiver.await.ok()
-    }
-
-    /// Asks the node to shut down gracefully, and returns without waiting for it.
-    ///
-    /// The node transfers its leaderships and leaves gossip, which takes at most two seconds, or ten while a slow state
-    /// machine applies commands whose callers wait. Then [`Driver::run`] returns, and requests that are still pending are dropped.
-    pub async fn shutdown(&self) {
-        let _ = self.inbox.send(Inbound::Shutdown).await;
-    }
-}
-
 /// The event loop that runs one [`Node`].
 ///
 /// The driver has exclusive access to the node. It waits for a disk completion, a finished job, an input or the node's
@@ -357,6 +274,9 @@ pub struct Driver<S, C, T, D, O> {
     held_queries: HeldQueries,
     /// Background jobs of the node that are running.
     jobs: Vec<PendingInput>,
+    /// Revision of the policy that the transport has.
+    policy: Option<u64>,
+    audit: Audit,
 }
 
 impl<S, C, T, D, O> Driver<S, C, T, D, O>
@@ -378,7 +298,7 @@ where
     ) -> Driver<S, C, T, D, O> {
         let held_queries = HeldQueries::default();
         held_queries.attach(&mut node);
-        Driver {
+        let mut driver = Driver {
             node,
             transport,
             disk,
@@ -390,7 +310,11 @@ where
             last_request: RequestId::default(),
             held_queries,
             jobs: Vec::new(),
-        }
+            policy: None,
+            audit: Audit::default(),
+        };
+        driver.pass_on_policy();
+        driver
     }
 
     /// Adds the queue from [`Handle::separate_inputs`], which the driver reads before the queue of requests.
@@ -529,6 +453,7 @@ where
     /// Performs all outputs of the node.
     fn drain(&mut self) -> Result<(), DriverError> {
         self.act_on_all()?;
+        self.pass_on_policy();
         self.held_queries.settle(&mut self.node, self.clock.now());
         // The observer may look at the state machine, so its job begins only afterwards.
         let node = &mut self.node;
@@ -550,6 +475,13 @@ where
         match self.node.halted() {
             Some(halt) => Err(DriverError::Halted(halt.clone())),
             None => Ok(()),
+        }
+    }
+
+    fn pass_on_policy(&mut self) {
+        let (revision, policy) = self.node.policy();
+        if self.policy.replace(revision) != Some(revision) {
+            self.transport.set_policy(policy);
         }
     }
 
@@ -602,7 +534,7 @@ where
                         catch_panic(|| reply_to(reply))?;
                     }
                 }
-                Output::Event(event) => log::event(&event, node),
+                Output::Event(event) => log::event(&event, node, &self.audit),
             }
         }
         Ok(())
@@ -615,15 +547,6 @@ async fn next(inputs: &mut mpsc::Receiver<Inbound>, inbox: &mut mpsc::Receiver<I
         biased;
         Some(input) = inputs.recv() => Some(input),
         inbound = inbox.recv() => inbound,
-    }
-}
-
-/// Rejects a write that the node will never see. Dropping it would leave its outcome unknown.
-fn reject(inbound: Inbound) {
-    if let Inbound::Request { request, reply_to, .. } = inbound
-        && (matches!(request, Request::Propose(_)) || request.is_of_records())
-    {
-        reply_to(Reply::Rejected(Rejection::Halted));
     }
 }
 

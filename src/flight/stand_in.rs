@@ -46,6 +46,14 @@ impl StandIn {
         picked
     }
 
+    fn result(&self) -> Result<(), String> {
+        let result = |said: &Said| match said {
+            Said::Restored(result) => Some(result.clone()),
+            Said::Answer(_) | Said::State(_) => None,
+        };
+        self.next(result).unwrap_or(Ok(()))
+    }
+
     /// Unwinds if the recorded call failed.
     fn answer(&self) -> Bytes {
         let failed = self.said.borrow_mut().pop_front_if(|said| matches!(said, Said::Restored(Err(_))));
@@ -104,11 +112,11 @@ impl StateMachine for StandIn {
         if let Some(Said::State(text)) = panicked {
             std::panic::resume_unwind(Box::new(String::from_utf8_lossy(&text).into_owned()));
         }
-        let restored = |said: &Said| match said {
-            Said::Restored(result) => Some(result.clone()),
-            Said::Answer(_) | Said::State(_) => None,
-        };
-        self.next(restored).unwrap_or(Ok(())).map_err(RestoreError)
+        self.result().map_err(RestoreError)
+    }
+
+    fn recorded_verdict(&self) -> Option<Result<(), String>> {
+        Some(self.result())
     }
 
     fn recorded_hashes(&self) -> Option<Hashes> {

@@ -5,6 +5,7 @@ use core::time::Duration;
 use bytes::{BufMut, Bytes};
 
 use super::KeyValue;
+use crate::access::Authorizer;
 use crate::id::LogIndex;
 use crate::state_machine::{
     ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Stored,
@@ -80,6 +81,22 @@ enum For<'a> {
     Machine(&'a [u8]),
 }
 
+impl<'a> For<'a> {
+    /// Routes a command or a query. `own` is what follows the prefix, if the bytes have it.
+    fn of(
+        (map_since, machine_since): (u16, u16),
+        version: u16,
+        bytes: &'a [u8],
+        own: Option<&'a [u8]>,
+    ) -> For<'a> {
+        match own {
+            _ if version < map_since => For::Machine(bytes),
+            Some(own) if version >= machine_since => For::Machine(own),
+            Some(_) | None => For::Map(bytes),
+        }
+    }
+}
+
 impl<S: StateMachine> WithMap<S> {
     /// Combines `machine` with an empty key-value store.
     #[must_use]
@@ -138,13 +155,8 @@ impl<S: StateMachine> WithMap<S> {
         self.machine.changed_keys(LogIndex::new(u64::MAX / 2)).is_some()
     }
 
-    /// Routes a command or a query. `own` is what follows the prefix, if the bytes have it.
     fn part<'a>(&self, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> For<'a> {
-        match own {
-            _ if !self.has_map(version) => For::Machine(bytes),
-            Some(own) if self.has_machine(version) => For::Machine(own),
-            Some(_) | None => For::Map(bytes),
-        }
+        For::of((self.map_since, self.machine_since), version, bytes, own)
     }
 
     fn query_part<'a>(&self, query: &'a [u8]) -> For<'a> {
@@ -198,6 +210,23 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
                 self.machine.try_apply(context, command)
             }
         }
+    }
+
+    fn authorizer(&self) -> Authorizer {
+        let since = (self.map_since, self.machine_since);
+        let (map, machine) = (self.map.authorizer(), self.machine.authorizer());
+        let (map_queries, machine_queries) = (map.clone(), machine.clone());
+        Authorizer::new(
+            move |permissions, bytes| match For::of(since, permissions.version, bytes, command_of_own(bytes))
+            {
+                For::Map(command) => map.command(permissions, command),
+                For::Machine(command) => machine.command(permissions, command),
+            },
+            move |permissions, bytes| match For::of(since, permissions.version, bytes, query_of_own(bytes)) {
+                For::Map(query) => map_queries.query(permissions, query),
+                For::Machine(query) => machine_queries.query(permissions, query),
+            },
+        )
     }
 
     fn next_deadline(&self) -> Option<Duration> {

@@ -88,6 +88,19 @@ impl Range {
         }
     }
 
+    /// Returns whether all keys of the range begin with `prefix`.
+    pub(super) fn is_within(&self, prefix: &[u8]) -> bool {
+        self.start.starts_with(prefix)
+            && match &self.end {
+                End::Alone => true,
+                End::Before(end) if end.starts_with(prefix) || *end <= self.start => true,
+                End::Before(_) | End::Open => {
+                    let limit = Range::prefix(prefix.to_vec()).end;
+                    limit == End::Open || limit == self.end
+                }
+            }
+    }
+
     /// Returns the inclusive lower bound.
     pub(super) fn start(&self) -> &Bytes {
         &self.start

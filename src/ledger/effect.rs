@@ -23,7 +23,7 @@ impl<'a> Effect<'a> {
     /// Returns the effect of a call, if it has one. `before` is the version that was active before its entry.
     pub(crate) fn of(context: &Context, call: Call<'a>, before: u16) -> Option<Effect<'a>> {
         match call {
-            Call::Execute(_, command) => Some(Effect::Command(command)),
+            Call::Execute(.., command) => Some(Effect::Command(command)),
             Call::Ended(session) => Some(Effect::SessionEnd(session)),
             Call::Note(Note::InForce(rules)) => (context.version != before).then_some(Effect::Raise(rules)),
             Call::Note(Note::Timer) => Some(Effect::Timer),

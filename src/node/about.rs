@@ -2,14 +2,16 @@
 
 use super::extension::{self, NodeRequest};
 use super::membership::changes::enrolling::{answer_enrollment, pending_joins};
-use super::{Caller, Health, MachineStatus, Node, NotReady, Rejection, Reply, Request};
+use super::requests::replies::Question;
+use super::{Health, MachineStatus, Node, NotReady, Rejection, Reply, Request};
+use crate::access::Sender;
 use crate::id::{LogIndex, RequestId};
 use crate::partition::metadata::Command;
 use crate::session::Proposal;
 use crate::state_machine::{RulesInForce, StateMachine};
 
 impl Request {
-    /// Creates a request that makes a node take a snapshot immediately. Only operators and nodes may send it.
+    /// Creates a request that makes a node take a snapshot immediately. Only operators and members may send it.
     #[must_use]
     pub fn snapshot() -> Request {
         NodeRequest::Snapshot.into()
@@ -22,7 +24,7 @@ impl Request {
 
     /// Creates a request that limits the [scrub](crate::guide::damage#scrub) of a node until it restarts.
     ///
-    /// The default is 8 MiB per second, and 0 disables the scrub. Only operators and nodes may send the request.
+    /// The default is 8 MiB per second, and 0 disables the scrub. Only operators and members may send the request.
     #[must_use]
     pub fn scrub_rate(bytes_per_second: u64) -> Request {
         NodeRequest::ScrubRate(bytes_per_second).into()
@@ -31,15 +33,14 @@ impl Request {
 
 impl<S: StateMachine> Node<S> {
     /// Serves a request to the node itself. `request` is `None` if it comes from a later release.
-    pub(super) fn handle_node_request(&mut self, id: RequestId, from: Caller, request: Option<NodeRequest>) {
+    pub(super) fn handle_node_request(
+        &mut self,
+        id: RequestId,
+        sender: &Sender,
+        request: Option<NodeRequest>,
+    ) {
         let reply = match request {
             None => self.answer_with(&()),
-            Some(NodeRequest::Snapshot | NodeRequest::Enroll(_) | NodeRequest::ScrubRate(_))
-                if from == Caller::Client =>
-            {
-                self.cx.reject(Rejection::Forbidden)
-            }
-            Some(NodeRequest::Export(..)) if from != Caller::Operator => self.cx.reject(Rejection::Forbidden),
             Some(
                 NodeRequest::RoomIsBack
                 | NodeRequest::Exported(..)
@@ -49,6 +50,8 @@ impl<S: StateMachine> Node<S> {
                 | NodeRequest::Tended(_)
                 | NodeRequest::Served(_)
                 | NodeRequest::DatabaseFailed
+                | NodeRequest::Sender(_)
+                | NodeRequest::Again(..)
                 | NodeRequest::UpkeepDone(_),
             ) => self.cx.reject(Rejection::Forbidden),
             Some(NodeRequest::ScrubRate(rate)) => {
@@ -59,12 +62,14 @@ impl<S: StateMachine> Node<S> {
                 self.cx.reject(Rejection::NotFormed)
             }
             Some(NodeRequest::Applied(index)) => return self.await_index(id, index),
+            Some(NodeRequest::Policy) => return self.handle_query(id, Question::Policy),
+            Some(NodeRequest::ChangePolicy(change)) => return self.change_policy(id, sender, change),
             Some(NodeRequest::Export(key, request)) => {
                 return self.state.exports.handle_request(&mut self.cx, id, key, request);
             }
             Some(NodeRequest::Enroll(order)) => {
                 let active = self.state.tracker.active_members(&self.cx);
-                answer_enrollment(&mut self.cx, &active, from, order)
+                answer_enrollment(&mut self.cx, &active, order)
             }
             Some(request @ (NodeRequest::Machine | NodeRequest::Snapshot)) => {
                 if request == NodeRequest::Snapshot {

@@ -23,7 +23,7 @@
 //! | a message | [`Note`] | [`Message::Forwarded`], by [`message`] | drops it |
 //! | a message with user data | [`StateMessage`] | [`SnapshotMessage::Part`] at index 0 | counts it as malformed |
 //! | an input | [`NodeRequest`] | [`Input::Request`](super::Input::Request) from the node itself, which a method of the node returns | does not occur |
-//! | a property of a [`Caller`](super::Caller), such as its name | [`NodeRequest`] | a variant that wraps the caller's request, accepted only from the driver | does not occur |
+//! | a property of a [`Caller`](super::Caller), such as its name | [`Sender`] | [`NodeRequest::Sender`] before its requests, as an input or among forwarded proposals | is not sent it |
 //! | an output that a driver may ignore | [`Event`](super::Event) | none | does not occur |
 //! | an output that a driver must perform | [`BackgroundJob`](crate::node::BackgroundJob), whose content is private | [`Job::Background`](crate::node::Job::Background) | does not occur |
 //! | a setting | a `#[non_exhaustive]` struct with a `Default`, never [`Limits`](crate::node::Limits) or [`Config`](crate::node::Config) | an argument of a new constructor; the released one passes the default | does not occur |
@@ -43,6 +43,7 @@ use serde::{Deserialize, Serialize};
 
 use super::exported::{ExportRequest, ExportResult};
 use super::{CallId, Message, Rejection, Reply, Request, SnapshotMessage, SnapshotMeta};
+use crate::access::{self, Sender};
 use crate::enrollment::Order;
 use crate::id::{LogIndex, NodeId, Term};
 use crate::partition::upkeep::UpkeepResult;
@@ -87,13 +88,26 @@ pub(crate) enum NodeRequest {
     UpkeepDone(UpkeepResult),
     /// Limit the scrub to this many bytes per second.
     ScrubRate(u64),
+    /// Return the access policy, with a linearizable read.
+    Policy,
+    /// Change the access policy. The reply is [`Reply::Done`], or an answer with the error.
+    ChangePolicy(access::Change),
+    /// An input of the driver, or an item of forwarded proposals: the following ones come from this sender.
+    Sender(Sender),
+    /// An input of the driver: the data is a query of this sender, which has missed no change up to the index.
+    Again(LogIndex, Sender),
 }
 
 impl NodeRequest {
     /// Returns the request in a carrier: `None` if it is an ordinary request, and `Some(None)` if it is of a later version.
     pub(crate) fn of(request: &Request) -> Option<Option<NodeRequest>> {
         let Request::QueryStale { query } = request else { return None };
-        Some(codec::decode_borrowed(query.strip_prefix(MARK)?).ok())
+        NodeRequest::decode(query)
+    }
+
+    /// Like [`of`](Self::of), for the bytes of any carrier.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Option<NodeRequest>> {
+        Some(codec::decode_borrowed(bytes.strip_prefix(MARK)?).ok())
     }
 }
 
@@ -125,36 +139,18 @@ pub(crate) fn unwrap(wrapped: &Bytes) -> Bytes {
     wrapped.slice(wrapped.len().min(MARK.len() + 1)..)
 }
 
-/// Byte after the mark of a query that has waited. No request begins with it.
-const AGAIN: u8 = u8::MAX - 1;
-/// Length of the mark, that byte and an index.
-const AGAIN_BYTES: usize = MARK.len() + 1 + size_of::<u64>();
-
-/// Returns the request with which a driver repeats a query that has missed no change up to `seen`.
-#[cfg(feature = "driver-core")]
-pub(crate) fn query_again(seen: LogIndex, query: &[u8]) -> Request {
-    Request::QueryStale { query: [&MARK[..], &[AGAIN], &seen.value().to_le_bytes(), query].concat().into() }
-}
-
-/// Returns the index and the query in such a request.
-pub(super) fn query_again_in(request: &Request) -> Option<(LogIndex, Bytes)> {
-    let Request::QueryStale { query } = request else { return None };
-    let seen = query.strip_prefix(MARK)?.strip_prefix(&[AGAIN])?.first_chunk()?;
-    Some((LogIndex::new(u64::from_le_bytes(*seen)), query.slice(AGAIN_BYTES..)))
-}
-
 /// Byte after the mark of a result with user data. The length of the result follows, in one byte.
 const WITH_DATA: u8 = u8::MAX - 2;
 
 /// Returns the result of a job, followed by user data.
-pub(super) fn with_data(result: &NodeRequest, data: &[u8]) -> Request {
+pub(crate) fn with_data(result: &NodeRequest, data: &[u8]) -> Request {
     Request::QueryStale { query: encode_with_data(result, data) }
 }
 
 /// Returns the query of [`with_data`], which also serves as an answer.
 pub(super) fn encode_with_data(result: &NodeRequest, data: &[u8]) -> Bytes {
     let result = codec::encode(result);
-    let length = u8::try_from(result.len()).expect("a result has only a few numbers");
+    let length = u8::try_from(result.len()).expect("a result has only a few numbers and a name");
     [&MARK[..], &[WITH_DATA, length], &result, data].concat().into()
 }
 
@@ -206,7 +202,6 @@ impl From<StateMessage> for Message {
 pub(crate) fn split(bytes: &[u8]) -> (&[u8], &[u8]) {
     bytes.split_at(match bytes.strip_prefix(MARK) {
         None => 0,
-        Some([AGAIN, ..]) => AGAIN_BYTES.min(bytes.len()),
         Some([WITH_DATA, length, ..]) => (MARK.len() + 2 + usize::from(*length)).min(bytes.len()),
         Some([exchange::REPLY..=exchange::WRITE, ..]) => MARK.len() + 1,
         Some(_) => bytes.len(),
@@ -259,6 +254,7 @@ pub(crate) mod rejection {
     use crate::payload;
 
     const QUERY_PANICKED: &str = "the state machine panicked on this query: ";
+    const DENIED: &str = "access denied: ";
 
     /// Returns [`Rejection::DiskFull`] in the form that releases before 0.1.2 can decode.
     pub(in crate::node) fn disk_full() -> Rejection {
@@ -268,10 +264,11 @@ pub(crate) mod rejection {
     /// Returns the rejection that a released variant carries, or else that variant.
     pub(crate) fn carried(rejection: Rejection) -> Rejection {
         let Rejection::NotRecorded(text) = &rejection else { return rejection };
-        match text.strip_prefix(QUERY_PANICKED) {
-            Some(text) => Rejection::QueryPanicked(text.to_owned()),
-            None if rejection == disk_full() => Rejection::DiskFull,
-            None => rejection,
+        match (text.strip_prefix(QUERY_PANICKED), text.strip_prefix(DENIED)) {
+            (Some(text), _) => Rejection::QueryPanicked(text.to_owned()),
+            (_, Some(text)) => Rejection::Denied(text.to_owned()),
+            (None, None) if rejection == disk_full() => Rejection::DiskFull,
+            (None, None) => rejection,
         }
     }
 
@@ -279,8 +276,14 @@ pub(crate) mod rejection {
         rejection: &Rejection,
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
-        let Rejection::QueryPanicked(text) = rejection else { return rejection.serialize(serializer) };
-        Rejection::NotRecorded(format!("{QUERY_PANICKED}{}", payload::shown(text))).serialize(serializer)
+        let (prefix, text) = if let Rejection::QueryPanicked(text) = rejection {
+            (QUERY_PANICKED, text)
+        } else if let Rejection::Denied(text) = rejection {
+            (DENIED, text)
+        } else {
+            return rejection.serialize(serializer);
+        };
+        Rejection::NotRecorded(format!("{prefix}{}", payload::shown(text))).serialize(serializer)
     }
 
     pub(in crate::node) fn deserialize<'de, D: Deserializer<'de>>(

@@ -199,6 +199,10 @@ impl<S> Node<S> {
         self.host.signals.pop_front()
     }
 
+    pub(crate) fn id(&self) -> crate::id::NodeId {
+        self.cx.config.id
+    }
+
     /// Returns the last index that the state machine has applied.
     pub(crate) fn applied(&self) -> LogIndex {
         self.cx.applied

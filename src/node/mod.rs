@@ -41,6 +41,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `requests` | Permissions, pending proposals and reads, forwarding, reply scheduling and metadata watches |
+//! | `policy` | The access policy at the end of the log |
 //! | `snapshots` | Building and saving snapshots, and transferring them to followers in chunks |
 //! | `membership` | Joining a cluster, promoting learners, and choosing the peers to connect to |
 //! | `gossip` | Running SWIM, once the first write is durable |
@@ -87,6 +88,7 @@ mod observed;
 mod other_cluster;
 mod part;
 mod partitions;
+mod policy;
 mod readiness;
 mod recovery;
 mod requests;
@@ -121,9 +123,11 @@ pub use self::background::{BackgroundJob, Job};
 pub use self::checkpoint::Image;
 pub use self::config::{Config, Gossip, Limits, Partitioning};
 #[cfg(feature = "driver-core")]
-pub(crate) use self::executor::host::Signal;
+pub(crate) use self::executor::{Query, host::Signal};
 pub use self::observed::Said;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
+#[cfg(feature = "driver-core")]
+pub(crate) use self::requests::authority::Rank;
 pub use self::start_error::{LimitError, StartError};
 pub use self::stats::Stats;
 pub use crate::about::{Difference, MachineStatus};
@@ -302,7 +306,7 @@ impl<S: StateMachine> Node<S> {
         if let Some(replicas) = self.replicas() {
             replicas.assert_invariants();
         }
-        let under_way = self.state.proposals.under_way();
+        let under_way = self.state.proposals.under_way().saturating_sub(self.cx.access.pending.len());
         // A membership change counts only once it is appended, so it can exceed the limit within a batch of inputs.
         assert!(
             under_way.saturating_sub(1) <= self.cx.config.limits.proposals_max,
@@ -311,6 +315,7 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn start_raft(&mut self, recovered: Recovered) -> Result<(), RecoveryError> {
+        self.cx.access.read(&recovered.entries);
         let Context { config, boot, seed, now, raft, .. } = &mut self.cx;
         *raft = Some(Raft::start(config.id, *boot, &config.timing, config.flow, *seed, recovered, *now)?);
         if self.cx.is_offloaded {
@@ -352,6 +357,9 @@ impl<S: StateMachine> Machine for Node<S> {
 
     fn handle(&mut self, now: Instant, input: Input) {
         self.note_time(now);
+        if let Some(sender) = input.announced_sender() {
+            return self.cx.access.sender = Some(sender.into());
+        }
         if self.halted.is_some() {
             if let Input::Request { id, .. } = input {
                 self.cx.refuse_request(id, Rejection::Halted);
@@ -376,7 +384,7 @@ impl<S: StateMachine> Machine for Node<S> {
                 state.replica_host.note_wall_clock(cx.now, wall);
                 state.gossiping.note_wall_clock(cx, wall);
             }
-            Input::Gossip(input) => state.gossiping.handle(cx, input),
+            Input::Gossip(input) => self.handle_gossip(input),
             Input::Leave => state.each(|part| part.handle_leave(cx)),
             Input::Written(id) => self.handle_written(id),
             Input::Read { id, batches } if is_repair_read(id) => {

@@ -3,6 +3,7 @@
 //! Every output of an inner protocol and every message from a peer passes through this module. It is the only module
 //! that changes more than one part: a part returns the work for another part, and the edge's function passes it on.
 
+mod access;
 mod answers;
 mod apply;
 mod executor;
@@ -12,14 +13,17 @@ mod requests;
 mod snapshots;
 mod stored;
 
+use super::executor::host::Asked;
 use super::extension::StateMessage;
 use super::gate::OutboundMessage;
 use super::membership::join::is_to_us;
 use super::part::Part;
 use super::partitions::repair;
 use super::readiness::{answer_probe, is_probe};
+use super::requests::authority::{Rank, is_revoked};
 use super::state::State;
-use super::{CallId, Event, LinkState, Message, Node, Notice, Output, Peer, Reply, extension};
+use super::{CallId, Caller, Event, LinkState, Message, Node, Notice, Output, Peer, Reply, extension};
+use crate::access::Permissions;
 use crate::formation;
 use crate::id::{LogIndex, NodeId, PeerName, WriteId};
 use crate::machine::Machine;
@@ -36,7 +40,10 @@ impl<S: StateMachine> Node<S> {
         let (is_behind, is_leaving) =
             (self.state.executor.is_behind(&self.cx), self.state.leaving.is_closed());
         self.state.proposals.release_held(&mut self.cx, is_behind, is_leaving);
-        self.state.proposals.propose_queued(&mut self.cx);
+        let authorize = &mut |permissions: &Permissions<'_>, command: &[u8]| {
+            self.host.authorize(permissions, Asked::Command(command))
+        };
+        self.state.proposals.propose_queued(&mut self.cx, authorize);
         self.state.forwards.send(&mut self.cx);
         self.begin_reads();
         while let Some(output) = self.cx.formation.poll() {
@@ -101,6 +108,9 @@ impl<S: StateMachine> Node<S> {
     }
 
     fn route_raft(&mut self, output: raft::Output) {
+        if let raft::Output::Persist(persist) = &output {
+            self.note_policy_changes(persist);
+        }
         let Node { cx, state, .. } = self;
         match output {
             raft::Output::Persist(persist) => {
@@ -255,13 +265,18 @@ impl<S: StateMachine> Node<S> {
         if state.other_clusters.is_from_other_cluster(cx, from, &message) {
             return cx.count_refusal(from, Refusal::Stranger);
         }
+        if Rank::of(cx, Caller::Node(from)) < Rank::to_send(&message) {
+            return cx.event(Event::MessageDenied { from });
+        }
         if state.programs.is_from_other_machine(cx, from, &message) {
             return;
         }
         state.diagnosis.hear(from);
         match message {
             Message::Formation(message) => self.handle_formation_message(from, message),
+            Message::Raft(_) if is_revoked(cx, from) => cx.event(Event::MessageDenied { from }),
             Message::Raft(message) => self.handle_raft_message(from, message),
+            Message::Announce { .. } if is_revoked(cx, from) => cx.event(Event::MessageDenied { from }),
             Message::Announce { listing, life, proves } => self.take_join_step(from, listing, life, proves),
             Message::Notice { to, token, notice } if is_to_us(cx, to, token) => {
                 if matches!(notice, Notice::Refused(formation::Refusal::NotTakenIn { .. })) {
@@ -269,7 +284,6 @@ impl<S: StateMachine> Node<S> {
                 }
                 state.join.handle_notice(cx, from, notice);
             }
-            Message::Beat(_) | Message::Alterations(_) | Message::Records(_) if cx.was_removed(from) => {}
             Message::Beat(beat) => state.control.handle_heartbeat(cx, &state.registrations, from, *beat),
             Message::Alterations(alterations) => state.control.take_alterations(cx, from, alterations),
             Message::Records(_) if cx.is_stalled() => cx.stats.stalled += 1,
@@ -286,14 +300,10 @@ impl<S: StateMachine> Node<S> {
             }
             Message::Dismissed { node } if node == cx.config.id => state.join.handle_removal_notice(cx, from),
             Message::Notice { .. } | Message::Dismissed { .. } => {}
-            // Proposals are numbered from 1. With 0, an earlier build asks for permission to discard its store.
-            Message::Forward { call, .. } if call.number == 0 => {}
-            Message::Forward { call, term, proposal } => self.forwarded_to_us(from, call, term, proposal),
-            Message::Forwards { term, wanted } => {
-                for (call, proposal) in wanted {
-                    self.forwarded_to_us(from, call, term, proposal);
-                }
+            Message::Forward { call, term, proposal } => {
+                self.handle_forwards(from, term, vec![(call, proposal)])
             }
+            Message::Forwards { term, wanted } => self.handle_forwards(from, term, wanted),
             Message::Forwarded { call, reply } if call.node == from => self.handle_notes(call, &reply),
             Message::Forwarded { call, reply } => state.forwards.handle_answer(cx, from, call, *reply),
             Message::Transfer(message) => match StateMessage::of(&message) {
@@ -309,6 +319,18 @@ impl<S: StateMachine> Node<S> {
             }
             Message::ReadIndexAt { call, index } => self.end_reads(call.number, index),
         }
+    }
+
+    /// Driver -> SWIM: passes on an input, unless a removed node has sent it.
+    pub(super) fn handle_gossip(&mut self, input: swim::Input) {
+        if let swim::Input::Datagram { from, .. }
+        | swim::Input::Asked { from, .. }
+        | swim::Input::Answered { from, .. } = input
+            && Rank::of(&self.cx, Caller::Node(from)) == Rank::Removed
+        {
+            return self.cx.event(Event::MessageDenied { from });
+        }
+        self.state.gossiping.handle(&mut self.cx, input);
     }
 
     /// Handles a message that is an [`extension`].

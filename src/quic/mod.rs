@@ -48,6 +48,7 @@ mod server;
 mod signal;
 mod tls;
 
+pub use self::client::access::AccessError;
 pub use self::client::backup::OnlineBackupError;
 #[doc(hidden)]
 pub use self::client::consumer::{ConsumeFailure, Consumer, Offsets};
@@ -92,12 +93,12 @@ pub use self::node::memory::MemoryBudget;
 pub use self::node::raft_node::{RaftConfig, RaftNode, RaftNodeError};
 pub use self::node::transport::{QuicTransport, TransportError};
 pub use self::server::limits::ConnectionLimits;
-#[cfg(feature = "config")]
-pub(crate) use self::tls::authority::generate_key;
 pub use self::tls::authority::{Authority, development_authority};
 pub use self::tls::credentials::{Credentials, CredentialsError};
 pub use self::tls::identity::{Identity, IdentityError};
 pub use self::tls::token::{JoinToken, MalformedToken};
+#[cfg(feature = "config")]
+pub(crate) use self::tls::{authority::generate_key, credentials::read_pem};
 #[cfg(feature = "config")]
 pub(crate) use self::{connection::socket::bind as bind_socket, join::Setting, join::inspection::Inspection};
 #[doc(hidden)]

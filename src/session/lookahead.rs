@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterTime, LEASES_MAX, Record, Sessions, Ticket};
 use crate::id::LogIndex;
-use crate::wire::codec;
 
 /// What some committed entries will do to the session table. It is valid from feature level
 /// [`SESSIONS_END`](super::SESSIONS_END) on, where no session is evicted.
@@ -36,7 +35,10 @@ impl Lookahead {
     pub(crate) fn read(&mut self, sessions: &Sessions, index: LogIndex, entry: &[u8]) -> bool {
         self.last = index;
         self.time = self.time.max(sessions.time).max(super::time_in(entry).unwrap_or_default());
-        let Ok(Record::Once(_, ticket, command)) = codec::decode_borrowed(entry) else { return false };
+        let Some((stamp, Record::Once(_, ticket, command))) = Record::read(entry) else { return false };
+        if stamp.is_some_and(|stamp| !sessions.allows(&stamp, &ticket)) {
+            return false;
+        }
         let known = self.ends.entry(ticket.session).or_insert(Some(ClusterTime::default()));
         if command.is_empty() && ticket.number == Ticket::END {
             *known = None;

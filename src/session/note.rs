@@ -1,9 +1,10 @@
-//! Control entries in the log: version activation, divergence checks, timers and join tokens.
+//! Control entries in the log: version activation, divergence checks, timers, join tokens and the access policy.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterTime, Record};
+use crate::access;
 use crate::enrollment;
 use crate::id::{ClusterId, LogIndex, NodeId};
 use crate::state_machine::{Hashes, Rules, RulesInForce};
@@ -50,6 +51,8 @@ pub(crate) enum Note {
     InitialState(u64),
     /// Gives the cluster this ID, unless it has one. Needs feature level 5.
     Identify(ClusterId),
+    /// A change of the access policy. Needs feature level [`ACCESS_CONTROL`](access::ACCESS_CONTROL).
+    Access(Box<access::Change>),
 }
 
 impl Note {

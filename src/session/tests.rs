@@ -190,7 +190,7 @@ impl Leases {
             |_, call| {
                 let (news, answer) = match call {
                     Call::Ended(session) => (Learned::Ended(session), ""),
-                    Call::Execute(session, command) => {
+                    Call::Execute(session, _, command) => {
                         (Learned::Executed(session, Bytes::copy_from_slice(command)), "executed")
                     }
                     Call::Note(_) => unreachable!("no test of sessions appends one"),

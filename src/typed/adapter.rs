@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::encoding::{self, Done, Mode, Replied, TYPED};
 use super::{Replicated, depth};
+use crate::access::{Authorizer, Denial, Permissions};
 use crate::id::LogIndex;
 use crate::kv::{command_of_own, query_of_own};
 use crate::state_machine::{
@@ -105,8 +106,33 @@ impl<T: Replicated> Typed<T> {
     }
 
     fn decode_query(&self, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
-        encoding::decode_query(query_of_own(query).unwrap_or(query), T::max_depth(self.version))
+        Self::decode_query_of(self.version, query)
     }
+
+    fn decode_query_of(version: u16, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
+        encoding::decode_query(query_of_own(query).unwrap_or(query), T::max_depth(version))
+    }
+
+    fn authorize_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
+        let decode = || {
+            let command = command_of_own(command).unwrap_or(command).strip_prefix(&[TYPED])?;
+            let (_, used) = codec::decode_prefix::<u16>(command).ok()?;
+            encoding::decode_exactly(&command[used..], T::max_depth(permissions.version)).ok()
+        };
+        T::authorize_command(permissions, &decode().ok_or_else(undecodable)?)
+    }
+
+    fn authorize_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
+        T::authorize_query(
+            permissions,
+            &Self::decode_query_of(permissions.version, query).ok_or_else(undecodable)?.0,
+        )
+    }
+}
+
+/// A later version might decode the request by the time that it is applied, so it is not passed on.
+fn undecodable() -> Denial {
+    Denial::new("this node cannot decode the request, so it cannot check its permissions; upgrade all nodes")
 }
 
 fn encode(result: &impl serde::Serialize) -> Bytes {
@@ -140,6 +166,10 @@ impl<T: Replicated> StateMachine for Typed<T> {
             Some(command) => self.execute(context, command),
             None => Ok(self.state.apply_untyped(context, command)),
         }
+    }
+
+    fn authorizer(&self) -> Authorizer {
+        Authorizer::new(Self::authorize_command, Self::authorize_query)
     }
 
     fn next_deadline(&self) -> Option<Duration> {

@@ -134,7 +134,8 @@ pub(crate) fn encode_shared<T: Serialize>(value: &T, buffer: &mut BytesMut) -> B
     buffer.split().freeze()
 }
 
-fn write<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
+/// Encodes a value and appends it to a buffer.
+pub(crate) fn write<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
     bincode::serde::encode_into_writer(value, Appender(bytes), FORMAT)
         .expect("bincode can encode the type, which needs no `serde(flatten)`");
 }

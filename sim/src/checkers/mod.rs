@@ -11,6 +11,7 @@
 //! a fault ([`Checkers::forgive`]), only two invariants are checked: no node panics ([`Rule::Invariant`]), and no
 //! store returns data that was never written ([`Rule::Stored`]).
 
+mod access;
 mod acknowledged;
 mod after_loss;
 mod attempts;
@@ -181,6 +182,7 @@ pub struct Checkers {
     poisoned: BTreeSet<LogIndex>,
     compaction: Compaction,
     forwards: Forwards,
+    access: access::Permissions,
     links: Links,
     controller: Controller,
     /// Simulated time since the run began.
@@ -471,6 +473,7 @@ impl Checkers {
         self.sessions.goes_on_alone();
         self.tokens.goes_on_alone();
         self.copies.goes_on_alone();
+        self.access.goes_on_alone(&held.durable);
         self.survivor.goes_on_alone(node, &held.holdings);
         // The checker does not know what is left of the keys.
         self.coordination = None;
@@ -504,6 +507,7 @@ impl Checkers {
         if let Some(time) = self.cluster_time.as_mut().filter(|_| self.latest_leader.1 == node) {
             time.forget_after(durable.hard_state.term);
         }
+        self.access.started(node);
         self.tokens.started(node);
         self.steps.started(node);
         self.machines.started(node);
@@ -564,6 +568,7 @@ impl Checkers {
             self.hears(node, from.value(), message);
         }
         self.read_indexes.input(node, input, self.commit);
+        self.access.input(node, input);
         self.steps.input(node, input);
         self.compaction.input(node, input, self.now);
         self.records.input(input);
@@ -675,6 +680,8 @@ impl Checkers {
             return;
         }
         let verdict = self.read_indexes.output(node, output, self.commit);
+        self.note(verdict);
+        let verdict = self.access.output(node, output);
         self.note(verdict);
         self.judge_conduct(node, output);
         match output {
@@ -822,7 +829,10 @@ impl Checkers {
         let settled = indexes.commit.min(indexes.persisted);
         let verdict = self.committed.advance(node, settled, standing.term, &self.logs, &self.promises);
         self.note(verdict);
+        self.access.settled(node, indexes.commit);
         for at in self.committed.take_news() {
+            let verdict = self.access.committed(at.index, self.copies.content(at));
+            self.note(verdict);
             if let Some(coordination) = &mut self.coordination {
                 let (content, level) = (self.copies.content(at), self.copies.feature_level());
                 coordination.committed(at.index, content, level);

@@ -108,6 +108,8 @@ rules! {
     Resources "resources",
     /// A candidate needs a pre-vote, and a leader without a quorum steps down.
     Disruption "disruption",
+    /// No request succeeds without permission, and none with permission is denied.
+    Access "access",
     /// A flight recording replays to the same outputs.
     Replay "replay",
     /// A forged message that contradicts itself or the state of its receiver is rejected.

@@ -113,6 +113,7 @@ impl Scenario {
         shape.read_by_lease(&mut root.stream("leases for reads", 0));
         shape.without_gossip_seeds = root.stream("gossip seeds", 0).chance(1, 4);
         shape.blunders = kind != Kind::Large && root.stream("blunders", 0).chance(1, 8);
+        shape.restricts = kind != Kind::Large && root.stream("access", 0).chance(1, 5);
         shape.gossips_at_wildcard = world == WorldKind::Pure && root.stream("wildcard", 0).chance(1, 8);
         let has_newcomer = matches!(kind, Kind::Short | Kind::Long) && shape.newcomers > 0;
         shape.adds_by_hand = has_newcomer && root.stream("by hand", 0).chance(1, 6);

@@ -138,6 +138,9 @@ pub struct Shape {
     /// Whether a program sends requests that are invalid or not permitted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub blunders: bool,
+    /// Whether an operator keeps changing the permissions of some clients.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub restricts: bool,
     /// Whether an operator adds the last newcomer, at about the time when it asks to join.
     #[serde(default, skip_serializing_if = "is_default")]
     pub adds_by_hand: bool,
@@ -505,6 +508,7 @@ impl Shape {
             record_bytes_max: 0,
             tidies: false,
             blunders: false,
+            restricts: false,
             adds_by_hand: false,
             backs_up: false,
             gossips_at_wildcard: false,

@@ -187,6 +187,7 @@ impl Shrink for Scenario {
             })
         },
         |scenario| changed(scenario, |shape| shape.backs_up = false),
+        |scenario| changed(scenario, |shape| shape.restricts = false),
         |scenario| changed(scenario, |shape| (shape.knobs, shape.record_limits) = Default::default()),
     ];
 

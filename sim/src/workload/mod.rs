@@ -30,5 +30,6 @@ pub(crate) mod programs;
 pub(crate) mod recorded;
 pub mod records;
 pub(crate) mod stage;
+pub(crate) mod tenants;
 mod ticket;
 pub mod upgrades;

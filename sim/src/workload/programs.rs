@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 
 use super::app::Application;
 use super::stage::{Site, Stage};
-use super::{admin, backups, blunders, coordination, group, operator, procedures, records};
+use super::{admin, backups, blunders, coordination, group, operator, procedures, records, tenants};
 use crate::faults::{Fault, Window};
 use crate::scenario::{Scenario, WorldKind};
 
@@ -27,17 +27,19 @@ impl Programs {
     ) -> Programs {
         let (shape, seed) = (&scenario.shape, scenario.root().child("programs", 0));
         let actor = || stage.actor(site, seed);
-        let mut all: Vec<BoxFuture<()>> = Vec::new();
+        let restricts = shape.restricts && tenants::are_served(app);
+        let mut all: Vec<BoxFuture<()>> = if restricts { tenants::all(actor) } else { Vec::new() };
+        let restricted = || actor().with_client(restricts.then(tenants::programs));
         if shape.beat_interval > 0 {
             let has_procedure = stage.operator().is_some();
-            all.push(Box::pin(admin::administer(actor(), has_procedure)));
-            all.push(Box::pin(records::Workload::new(actor).run()));
+            all.push(Box::pin(admin::administer(restricted(), has_procedure)));
+            all.push(Box::pin(records::Workload::new(restricted).run()));
         }
         if app.coordinates() {
             let plan = coordination::Plan::draw(&mut seed.stream("coordination", 0));
-            all.extend((0..shape.coordinators).map(|number| plan.program(actor(), number)));
+            all.extend((0..shape.coordinators).map(|number| plan.program(restricted(), number)));
             let plan = group::Plan::draw(&mut seed.stream("group", 0));
-            all.extend((0..shape.group_members).map(|_| plan.clone().program(actor())));
+            all.extend((0..shape.group_members).map(|_| plan.clone().program(restricted())));
         }
         let is_procedure = |window: &&Window| window.fault.kind().is_procedure();
         let planned: Vec<Window> = scenario.faults.iter().filter(is_procedure).cloned().collect();

@@ -4,6 +4,7 @@ use core::time::Duration;
 use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
+use rivven_cluster::access::Authorizer;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Command, own_command};
 use rivven_cluster::state_machine::{
@@ -302,6 +303,10 @@ impl<M: StateMachine> StateMachine for Recorded<M> {
     fn recovered(&mut self, context: &Context) {
         self.note_change(context, || Change::Recovery);
         self.machine.recovered(context);
+    }
+
+    fn authorizer(&self) -> Authorizer {
+        self.machine.authorizer()
     }
 
     fn grows(&self, command: &[u8]) -> bool {

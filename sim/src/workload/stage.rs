@@ -9,6 +9,7 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use rivven_cluster::access::ACCESS_CONTROL;
 use rivven_cluster::driver::backup::Report;
 use rivven_cluster::id::{LogIndex, NodeId, PeerName};
 use rivven_cluster::node::Caller;
@@ -23,6 +24,7 @@ use crate::observe::coverage::{Coverage, Mark};
 use crate::runtime::lock::lock;
 use crate::scenario::conditions::Traffic;
 use crate::scenario::shape::Shape;
+use crate::world::identities::Holder;
 
 /// Timeout of a program's requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -33,11 +35,11 @@ const MILLISECOND: u64 = 1_000_000;
 pub(crate) trait Site: Send + Sync {
     /// Opens a client that knows all hosts.
     fn client(&self, caller: Caller, timeout: Duration, seed: Seed) -> Client {
-        self.client_of(None, caller, timeout, seed)
+        self.client_of(None, caller.into(), timeout, seed)
     }
 
     /// Opens a client that knows this address, or all hosts.
-    fn client_of(&self, only: Option<PeerName>, caller: Caller, timeout: Duration, seed: Seed) -> Client;
+    fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client;
 
     /// Performs the token exchange for a node whose keys follow from `seed`.
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>>;
@@ -136,6 +138,7 @@ pub(crate) struct Moment {
     pub(crate) committed: LogIndex,
     /// Last index of the longest log.
     pub(crate) last: LogIndex,
+    feature_level: u16,
 }
 
 /// The connection between a world and its programs.
@@ -175,7 +178,7 @@ impl Stage {
         let number = u64::try_from(state.streams.len()).unwrap_or_default();
         let choices = Arc::new(Mutex::new(seed.stream("program", number)));
         state.streams.push(Arc::clone(&choices));
-        Actor { stage: self.clone(), site: Arc::clone(site), number, choices }
+        Actor { stage: self.clone(), site: Arc::clone(site), number, choices, client: None }
     }
 
     /// Replaces the random streams of all programs.
@@ -188,7 +191,12 @@ impl Stage {
     /// Sets what the programs see until the next call. The phase never goes back.
     pub(crate) fn show(&self, now: u64, checkers: &Checkers, phase: Phase) {
         let mut state = lock(&self.0.state);
-        state.moment = Moment { now, committed: checkers.commit_index(), last: checkers.last_index() };
+        state.moment = Moment {
+            now,
+            committed: checkers.commit_index(),
+            last: checkers.last_index(),
+            feature_level: checkers.feature_level(),
+        };
         if phase > state.phase {
             state.phase = phase;
             self.0.changed.notify_waiters();
@@ -239,6 +247,7 @@ pub(crate) struct Actor {
     /// Number of the program, unique in the run.
     pub(crate) number: u64,
     choices: Arc<Mutex<Stream>>,
+    client: Option<Holder>,
 }
 
 impl Actor {
@@ -278,14 +287,28 @@ impl Actor {
     }
 
     pub(crate) fn open(&self, caller: Caller) -> Client {
-        self.site.client(caller, REQUEST_TIMEOUT, Seed::new(self.draw(Stream::draw)))
+        self.open_as(self.client.filter(|_| caller == Caller::Client).unwrap_or_else(|| caller.into()))
+    }
+
+    pub(crate) fn open_as(&self, holder: Holder) -> Client {
+        self.site.client_of(None, holder, REQUEST_TIMEOUT, Seed::new(self.draw(Stream::draw)))
+    }
+
+    /// Makes the program use this certificate instead of that of a client without a name.
+    pub(crate) fn with_client(self, client: Option<Holder>) -> Actor {
+        Actor { client, ..self }
+    }
+
+    /// Checks that the cluster has committed the feature level of access control.
+    pub(crate) fn has_access_control(&self) -> bool {
+        self.moment().feature_level >= ACCESS_CONTROL
     }
 
     /// Opens a client that knows only one address.
     pub(crate) fn open_at(&self, address: PeerName) -> Client {
         self.site.client_of(
             Some(address),
-            Caller::Client,
+            self.client.unwrap_or_else(|| Caller::Client.into()),
             REQUEST_TIMEOUT,
             Seed::new(self.draw(Stream::draw)),
         )

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex};
+use std::time::{Duration, UNIX_EPOCH};
 
+use rivven_cluster::access::Principal;
 use rivven_cluster::driver::Owner;
 use rivven_cluster::id::{ClusterName, NodeId};
 use rivven_cluster::node::Caller;
@@ -32,11 +34,33 @@ pub(crate) fn authority(number: usize) -> &'static Authority {
     &ALL[number]
 }
 
+/// The holder of a certificate.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) struct Holder {
+    pub(crate) principal: Principal,
+    /// Number of the certificate among those with this name.
+    pub(crate) certificate: u64,
+}
+
+impl From<Caller> for Holder {
+    fn from(caller: Caller) -> Holder {
+        Holder { principal: caller.into(), certificate: 0 }
+    }
+}
+
 /// Returns the credentials that an authority has issued. A holder keeps them when it restarts, as a real one does.
-pub(crate) fn credentials(caller: Caller, issuer: usize) -> Credentials {
-    static ISSUED: Mutex<BTreeMap<(String, usize), Credentials>> = Mutex::new(BTreeMap::new());
-    let identity = Identity { caller, cluster: cluster() };
-    let key = (identity.to_string(), issuer);
-    let issue = || authority(issuer).issue(identity).expect("a valid identity");
-    lock(&ISSUED).entry(key).or_insert_with(issue).clone()
+pub(crate) fn credentials(holder: impl Into<Holder>, issuer: usize) -> Credentials {
+    /// Time from 1970 after which named certificates expire, which no run reaches.
+    const LIFETIME: Duration = Duration::from_secs(1 << 33);
+    static ISSUED: Mutex<BTreeMap<(Holder, usize), Credentials>> = Mutex::new(BTreeMap::new());
+    let holder @ Holder { principal, certificate } = holder.into();
+    let issue = || match principal.name() {
+        Some(_) => authority(issuer).issue_named(
+            principal,
+            cluster(),
+            UNIX_EPOCH + LIFETIME + Duration::from_secs(certificate),
+        ),
+        None => authority(issuer).issue(Identity { caller: principal.role(), cluster: cluster() }),
+    };
+    lock(&ISSUED).entry((holder, issuer)).or_insert_with(|| issue().expect("a valid identity")).clone()
 }

@@ -4,12 +4,14 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rivven_cluster::config::{NodeFile, RENEWAL_INTERVAL};
-use rivven_cluster::id::NodeId;
-use rivven_cluster::quic::{Client, ClientConfig, Environment, PartitionManager, PartitionSettings};
+use rivven_cluster::config::{ClientFile, NodeFile, RENEWAL_INTERVAL};
+use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::quic::{
+    Client, ClientConfig, CredentialFiles, Credentials, Environment, PartitionManager, PartitionSettings,
+};
 
 use crate::Failure;
-use crate::file::{files_of, settings};
+use crate::file::files_of;
 
 /// Maximum time to wait for the cluster.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -17,17 +19,26 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Options that select the cluster and the certificate.
 #[derive(clap::Args)]
 pub struct Access {
-    /// Configuration file of any node; it supplies the cluster's addresses and CA.
+    /// Configuration file of any node, or a file from `access issue`; it supplies the cluster's addresses and CA.
     #[arg(long, value_name = "FILE", default_value = crate::file::DEFAULT)]
     pub config: PathBuf,
     /// Operator certificate and key, as a path without extension.
     ///
     /// For example, `certs/operator` selects `certs/operator.pem` and `certs/operator.key`, and the node's key is then
-    /// not needed. A client certificate also works. By default, administrative commands use `operator.pem` next to the
+    /// not needed. A client certificate also works, and so does the whole name of a file from `access issue`. By default, administrative commands use `operator.pem` next to the
     /// configuration file if it exists. Otherwise the node's own certificate is used, which can use keys, locks and
     /// topics, but cannot administer the cluster.
     #[arg(long, value_name = "PATH")]
     pub operator: Option<PathBuf>,
+}
+
+/// What is needed to connect to a cluster.
+pub struct Cluster {
+    pub addresses: Vec<PeerName>,
+    pub credentials: Credentials,
+    files: CredentialFiles,
+    /// The configuration of a node, unless the options name the file of a client.
+    pub node: Option<NodeFile>,
 }
 
 impl Access {
@@ -36,7 +47,24 @@ impl Access {
         let is_there =
             |holder: &PathBuf| ["pem", "key"].iter().all(|it| File::open(holder.with_extension(it)).is_ok());
         let beside = Some(self.config.with_file_name("operator")).filter(is_there);
+        let beside = beside.filter(|_| !ClientFile::is_at(&self.config));
         Access { config: self.config.clone(), operator: self.operator.clone().or(beside) }
+    }
+
+    /// Reads the files that the options name.
+    pub fn cluster(&self) -> Result<Cluster, Failure> {
+        let own = self.operator.as_ref().filter(|path| ClientFile::is_at(path));
+        let is_node = !ClientFile::is_at(&self.config) && (own.is_none() || self.config.exists());
+        if !is_node {
+            let path = self.operator.as_ref().unwrap_or(&self.config);
+            let ClientFile { addresses, credentials, .. } = ClientFile::read(path)?;
+            return Ok(Cluster { addresses, credentials, files: CredentialFiles::single(path), node: None });
+        }
+        let node = NodeFile::read(&self.config)?;
+        let tls = &node.runnable.tls;
+        let files = self.operator.as_ref().map_or_else(|| tls.files(), |holder| files_of(holder, tls));
+        let credentials = node.settings.credentials(&self.config, &files)?;
+        Ok(Cluster { addresses: node.addresses(), credentials, files, node: Some(node) })
     }
 
     /// Opens a client that discovers the leader.
@@ -46,18 +74,13 @@ impl Access {
 
     /// Opens such a client with another timeout.
     pub fn client_with(&self, timeout: Duration) -> Result<Client, Failure> {
-        let file = NodeFile::read(&self.config)?;
-        let NodeFile { settings, runnable, .. } = &file;
-        let files = match &self.operator {
-            Some(holder) => files_of(holder, &runnable.tls),
-            None => runnable.tls.files(),
-        };
-        let credentials = settings.credentials(&self.config, &files)?;
+        let Cluster { addresses, credentials, files, node } = self.cluster()?;
         let environment = Environment::for_client()?;
-        let config = ClientConfig { addresses: file.addresses(), timeout };
+        let config = ClientConfig { addresses, timeout };
         let client = Client::open(&environment, &credentials, config)?;
         // Some commands run for months.
         tokio::spawn(client.certificate_reloader().clone().follow(files, credentials, RENEWAL_INTERVAL));
+        let Some(file) = node else { return Ok(client) };
         let asks = client.clone();
         tokio::spawn(async move {
             // The directory may be read-only, and the next command then starts from the file again.
@@ -68,21 +91,24 @@ impl Access {
 
     /// Opens a client, and fetches the metadata.
     pub async fn partitions(&self) -> Result<(Client, PartitionManager), Failure> {
-        let (settings, _) = settings(&self.config)?;
-        let given = settings.partitioning.ok_or_else(|| {
+        let settings = self.cluster()?.node.map(|node| self.partition_settings(node)).transpose()?;
+        let client = self.client()?;
+        let partitions = PartitionManager::open(client.clone(), settings.unwrap_or_default()).await?;
+        Ok((client, partitions))
+    }
+
+    fn partition_settings(&self, node: NodeFile) -> Result<PartitionSettings, Failure> {
+        let given = node.settings.partitioning.ok_or_else(|| {
             Failure(format!(
                 "{}: cluster.partitioning: missing; add this section to the file, because the node hosts no partitions without it",
                 self.config.display()
             ))
         })?;
-        let settings = PartitionSettings {
+        Ok(PartitionSettings {
             virtual_nodes: given.virtual_nodes,
             replication_factor: given.replication_factor,
             min_in_sync: given.min_in_sync,
-        };
-        let client = self.client()?;
-        let partitions = PartitionManager::open(client.clone(), settings).await?;
-        Ok((client, partitions))
+        })
     }
 }
 

@@ -4,6 +4,7 @@ use std::io::{self, BufWriter, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rivven_cluster::config::ClientFile;
 use rivven_cluster::config::NodeFile;
 use rivven_cluster::driver::backup::{BackupError, BackupFile, OnGap, Report, back_up_with};
 use rivven_cluster::driver::{StorageError, SystemFolder};
@@ -86,6 +87,9 @@ impl Options {
             return Ok(true);
         }
         let Some(config) = self.place.config() else { return Ok(false) };
+        if ClientFile::is_at(config) {
+            return Ok(true);
+        }
         let data_dir = NodeFile::read(config)?.runnable.data_dir;
         Ok(!data_dir.exists() || matches!(SystemFolder::look(&data_dir), Err(StorageError::InUse { .. })))
     }
@@ -105,6 +109,17 @@ impl Options {
     fn client(&self) -> Result<Client, Failure> {
         let config = self.place.config().unwrap_or(Path::new(file::DEFAULT));
         let holder = self.operator.clone().unwrap_or_else(|| config.with_file_name("operator"));
+        if let Some(path) =
+            [self.operator.as_deref(), Some(config)].into_iter().flatten().find(|it| ClientFile::is_at(it))
+        {
+            let ClientFile { addresses, credentials, .. } = ClientFile::read(path)?;
+            let addresses = if self.addresses.is_empty() { addresses } else { self.addresses.clone() };
+            return Ok(Client::open(
+                &Environment::for_client()?,
+                &credentials,
+                ClientConfig { addresses, timeout: self.timeout },
+            )?);
+        }
         let (certificate, key) = (holder.with_added_extension("pem"), holder.with_added_extension("key"));
         if !certificate.exists() {
             return Err(Failure(format!(

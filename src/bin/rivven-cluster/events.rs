@@ -23,6 +23,10 @@ pub struct Printer {
 impl<S> Observer<S> for Printer {
     fn output(&mut self, _now: Instant, output: &Output) {
         let Output::Event(event) = output else { return };
+        // The audit log has these, with a rate limit.
+        if matches!(event, Event::MessageDenied { .. }) {
+            return;
+        }
         if self.json {
             match serde_json::to_string(event) {
                 Ok(line) => say(&line),

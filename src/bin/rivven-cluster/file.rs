@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rivven_cluster::config::{NodeFile, Runnable, Settings, TlsPaths};
+use rivven_cluster::config::{ClientFile, NodeFile, Runnable, Settings, TlsPaths};
 use rivven_cluster::quic::{CredentialFiles, Credentials};
 
 use crate::Failure;
@@ -12,6 +12,12 @@ pub const DEFAULT: &str = "rivven/node.yaml";
 
 /// Reads the settings of a file.
 pub fn settings(path: &Path) -> Result<(Settings, Runnable), Failure> {
+    if ClientFile::is_at(path) {
+        return Err(Failure(format!(
+            "{} is a certificate, but this command needs the configuration file of a node; pass the certificate as --operator",
+            path.display()
+        )));
+    }
     let NodeFile { settings, runnable, .. } = NodeFile::read(path)?;
     Ok((settings, runnable))
 }
@@ -25,8 +31,11 @@ pub fn load(path: &Path) -> Result<(Settings, Runnable, Credentials), Failure> {
 }
 
 /// Returns the files of another certificate: `certs/operator` selects `certs/operator.pem` and `certs/operator.key`. If
-/// the node's CA file does not exist, `ca.pem` next to the certificate is used.
+/// the node's CA file does not exist, `ca.pem` next to the certificate is used. A client's file has everything.
 pub fn files_of(holder: &Path, tls: &TlsPaths) -> CredentialFiles {
+    if ClientFile::is_at(holder) {
+        return CredentialFiles::single(holder);
+    }
     let with = |ending: &str| -> PathBuf { holder.with_added_extension(ending) };
     let beside = holder.with_file_name("ca.pem");
     let authority = if !tls.ca.exists() && beside.exists() { beside } else { tls.ca.clone() };

@@ -20,7 +20,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rivven_cluster::kv::{Operation, Range, Transaction};
-use rivven_cluster::quic::{Client, ClientError, Lease, LockGuard, RECIPE_PREFIX};
+use rivven_cluster::proto::client::Queue;
+use rivven_cluster::quic::{Client, ClientError, Lease, LockGuard};
 use rivven_cluster::session::LIFETIMES;
 use serde_json::{Value, json};
 use tokio::signal::unix::SignalKind;
@@ -165,6 +166,13 @@ enum Wish {
 }
 
 impl Wish {
+    fn queue(&self) -> Queue {
+        match self {
+            Wish::Lock | Wish::SharedLock => Queue::Lock,
+            Wish::Leadership(_) => Queue::Election,
+        }
+    }
+
     async fn enter(&self, lease: &Lease, name: &str) -> Result<LockGuard, ClientError> {
         match self {
             Wish::Lock => lease.lock(name).await,
@@ -364,7 +372,7 @@ impl Wait<'_> {
             signal = signals.next() => Waited::Signalled(signal),
         };
         // Without an answer in time, the place in the queue ends with the lease.
-        let _ = timeout(RELEASE_TIMEOUT, leave(&lease)).await;
+        let _ = timeout(RELEASE_TIMEOUT, leave(&lease, self.wish.queue().prefix(self.name))).await;
         Ok(waited)
     }
 }
@@ -373,11 +381,11 @@ impl Wait<'_> {
 ///
 /// The library does this in the background, but this process is about to exit. If the request that adds the entry is
 /// still in flight, nothing else would delete it before the lease expires.
-async fn leave(lease: &Lease) -> Result<(), ClientError> {
+async fn leave(lease: &Lease, queue: String) -> Result<(), ClientError> {
     let session = lease.session();
     // When this is answered, the earlier requests of the session are executed.
     session.transact(&Transaction::new()).await?;
-    let places = session.client().range(Range::prefix(RECIPE_PREFIX)).await?;
+    let places = session.client().range(Range::prefix(queue)).await?;
     let own = places.into_iter().filter(|(_, entry)| entry.session == Some(session.id()));
     let removal = own.fold(Transaction::new(), |removal, (key, _)| removal.then(Operation::delete(key)));
     session.transact(&removal).await?;

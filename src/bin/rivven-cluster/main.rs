@@ -40,6 +40,7 @@ mod nodes;
 mod offline;
 mod output;
 mod plan;
+mod policy;
 mod record;
 mod records;
 mod recover;
@@ -59,6 +60,7 @@ use std::process::ExitCode;
 use std::{fmt, io};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use rivven_cluster::driver::AUDIT_TARGET;
 use tokio::runtime::Runtime;
 
 use self::lines::{EVENTS, LOG, Writer};
@@ -84,6 +86,7 @@ enum Command {
     Init(join::InitOptions),
     Join(join::JoinOptions),
     Token(token::Options),
+    Access(policy::Options),
     Certs(certs::Options),
     Check(check::Options),
     Run(run::Options),
@@ -151,6 +154,19 @@ fn without_tokens(text: &str) -> String {
     })
 }
 
+/// Returns the filter of `RUST_LOG`. A node writes its whole audit log unless that variable names it, or is `off`.
+fn log_filter(command: &Command) -> tracing_subscriber::EnvFilter {
+    let filter = tracing_subscriber::EnvFilter::builder()
+        .with_default_directive(tracing::level_filters::LevelFilter::WARN.into())
+        .from_env_lossy();
+    let is_chosen =
+        std::env::var("RUST_LOG").is_ok_and(|value| value == "off" || value.contains(AUDIT_TARGET));
+    match format!("{AUDIT_TARGET}=info").parse() {
+        Ok(audit) if matches!(command, Command::Run(_)) && !is_chosen => filter.add_directive(audit),
+        Ok(_) | Err(_) => filter,
+    }
+}
+
 fn main() -> ExitCode {
     let matches = match help::grouped(Arguments::command()).try_get_matches() {
         Ok(matches) => matches,
@@ -161,9 +177,6 @@ fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let filter = tracing_subscriber::EnvFilter::builder()
-        .with_default_directive(tracing::level_filters::LevelFilter::WARN.into())
-        .from_env_lossy();
     // https://no-color.org
     let is_colourless = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     let is_colourful = io::stderr().is_terminal() && !is_colourless;
@@ -172,7 +185,7 @@ fn main() -> ExitCode {
     tracing_subscriber::fmt()
         .with_writer(|| Writer(&LOG))
         .with_ansi(is_colourful)
-        .with_env_filter(filter)
+        .with_env_filter(log_filter(&arguments.command))
         .log_internal_errors(false)
         .init();
     let handles_signals = matches!(
@@ -246,6 +259,7 @@ async fn carry_out(command: Command) -> Result<ExitCode, Failure> {
         Command::Group(options) => records::group(&options).await,
         Command::Init(options) => join::init(&options).await,
         Command::Join(options) => join::join(&options).await,
+        Command::Access(options) => policy::access(&options).await,
         Command::Token(options) => token::token(&options).await,
         Command::Verify(options) => offline::verify(&options),
         Command::Backup(options) => backup::backup(&options).await,

@@ -7,7 +7,6 @@ use serde::Serialize;
 
 use crate::Failure;
 use crate::access::{Access, id};
-use crate::file::settings;
 use crate::output::print_json;
 
 /// List and drain the nodes that host partitions; show the feature level.
@@ -115,7 +114,7 @@ async fn features(access: &Access, raise: bool) -> Result<(), Failure> {
         println!("node {node} supports level {}", record.features);
     }
     // Without partitions, nodes report what they support only when it matters.
-    let has_partitions = settings(&access.config)?.0.partitioning.is_some();
+    let has_partitions = access.cluster()?.node.is_some_and(|node| node.settings.partitioning.is_some());
     let supported = metadata.nodes().map(|(_, record)| record.features).min().filter(|_| has_partitions);
     let to = supported.unwrap_or(FEATURE_LEVEL);
     if raise && to > from {

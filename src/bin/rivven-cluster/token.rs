@@ -84,10 +84,9 @@ pub async fn token(Options { action }: &Options) -> Result<(), Failure> {
             }
         }
         Action::Revoke { id, .. } => {
-            // A whole token must not appear in a request or a message.
+            client.revoke_token(id).await?;
             let id =
                 id.parse().map_or_else(|_| id.clone(), |token: rivven_cluster::quic::JoinToken| token.id());
-            client.revoke_token(&id).await?;
             println!("revoked token {id}");
             let admitted = client
                 .tokens()

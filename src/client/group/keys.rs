@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::outcome::ClientError;
 use crate::client::position::RecordPosition;
 use crate::id::LogIndex;
+use crate::kv::system::{escape, unescape};
 use crate::kv::{Operation, Range, SYSTEM_PREFIX, Transaction};
 use crate::wire::codec;
 
@@ -39,7 +40,6 @@ impl GroupKeys {
     /// Creates the keys for a group and a topic. Any string is a valid name.
     #[must_use]
     pub fn new(group: &str, topic: &str) -> GroupKeys {
-        let escape = |name: &str| name.replace('%', "%25").replace('/', "%2F");
         GroupKeys(format!("{}/{}/", escape(group), escape(topic)))
     }
 
@@ -53,7 +53,7 @@ impl GroupKeys {
     #[must_use]
     pub fn parse(key: &[u8]) -> Option<(String, String, u32)> {
         let names = str::from_utf8(key).ok()?.strip_prefix(SYSTEM_PREFIX)?.strip_prefix("position/")?;
-        let mut names = names.split('/').map(|name| name.replace("%2F", "/").replace("%25", "%"));
+        let mut names = names.split('/').map(unescape);
         Some((names.next()?, names.next()?, names.next()?.parse().ok()?))
     }
 

@@ -328,4 +328,9 @@ pub enum Event {
         /// Node that has supplied them.
         from: NodeId,
     },
+    /// A message was dropped, because its sender is removed, revoked, or not known to be a member.
+    MessageDenied {
+        /// Sender of the message.
+        from: NodeId,
+    },
 }

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::status::{Members, Status};
+use crate::access::Denial;
+pub use crate::access::principal::Caller;
 use crate::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName};
 use crate::partition::controller::Explanation;
 use crate::partition::metadata::{self, Command, Outcome};
@@ -11,19 +13,6 @@ use crate::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestE
 use crate::payload;
 use crate::raft::{ChangeError, Entry, Position, Step};
 use crate::session::Proposal;
-
-/// The authenticated identity behind a request, which determines its permissions.
-///
-/// The QUIC transport takes it from the caller's certificate.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
-pub enum Caller {
-    /// A node of the cluster. A removed node has only the permissions of a client.
-    Node(NodeId),
-    /// An application.
-    Client,
-    /// An administrator, who may also change the membership and the placement of replicas.
-    Operator,
-}
 
 /// A request to a node. The node responds with one [`Reply`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -52,7 +41,7 @@ pub enum Request {
     },
     /// Returns the [`Status`] of this node.
     Status,
-    /// Returns committed entries from this node's Raft log. Only operators and nodes may send it.
+    /// Returns committed entries from this node's Raft log. Only operators and members may send it.
     Entries {
         /// Index of the first entry.
         from: LogIndex,
@@ -108,7 +97,7 @@ pub enum Request {
         /// ID of the node.
         node: NodeId,
     },
-    /// Writes a [flight recording](crate::flight) to a file on the node's host. Only operators and nodes may send it.
+    /// Writes a [flight recording](crate::flight) to a file on the node's host. Only operators and members may send it.
     ///
     /// A driver with a flight recorder serves this request itself. The node rejects it with
     /// [`Rejection::NotRecorded`].
@@ -346,6 +335,16 @@ pub enum Rejection {
     /// The node keeps running. Do not retry, because the query would panic on every node.
     #[error("the state machine panicked on this query: {0}; correct the query or the state machine")]
     QueryPanicked(String),
+    /// The caller lacks a [permission](crate::access), or is revoked or removed. Contains the reason.
+    #[error("access denied: {0}")]
+    #[doc(alias = "PermissionDenied")]
+    Denied(String),
+}
+
+impl From<Denial> for Rejection {
+    fn from(denial: Denial) -> Rejection {
+        Rejection::Denied(denial.to_string())
+    }
 }
 
 fn leader_hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {

@@ -12,9 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use super::gate::Gate;
 use super::membership::links::Links;
+use super::policy::LoggedPolicy;
 use super::requests::replies::Replies;
 use super::snapshots::jobs::Jobs;
 use super::{Config, Output, Stats};
+use crate::access::ACCESS_CONTROL;
 use crate::formation::Formation;
 use crate::id::{BootId, LogIndex, NodeId, Term, Token};
 use crate::ledger::ClusterState;
@@ -43,6 +45,7 @@ pub(super) struct Context<R = Raft, J = Jobs> {
     pub(super) swim: Option<Box<Swim>>,
     /// Replicated state of the cluster itself, beside the state machine.
     pub(super) cluster_state: ClusterState,
+    pub(super) access: LoggedPolicy,
     /// Latest snapshot, once the cluster has formed.
     pub(super) snapshot: Option<Snapshot>,
     /// Last index applied to the state machine and the sessions. raft-rs may learn of it a little later.
@@ -90,6 +93,7 @@ impl<R, J> Context<R, J> {
             formation: self.formation.clone(),
             swim: self.swim.clone(),
             cluster_state: self.cluster_state.clone(),
+            access: self.access.clone(),
             snapshot: self.snapshot.clone(),
             applied: self.applied,
             applied_bytes: self.applied_bytes,
@@ -130,6 +134,7 @@ impl Context {
             raft: None,
             swim: None,
             cluster_state: ClusterState::default(),
+            access: LoggedPolicy { secret: seed.stream("fingerprints", 0).draw(), ..LoggedPolicy::default() },
             snapshot: None,
             applied: LogIndex::default(),
             applied_bytes: 0,
@@ -163,6 +168,11 @@ impl Context {
     /// Checks that a node was removed, and that no joint change still counts its vote.
     pub(super) fn was_removed(&self, node: NodeId) -> bool {
         self.membership().is_some_and(|members| members.removed().contains(&node) && !members.contains(node))
+    }
+
+    /// Checks that the log has reached the feature level of access control, even if that is not applied yet.
+    pub(super) fn has_access_control(&self) -> bool {
+        self.access.is_in_use || self.metadata().feature_level() >= ACCESS_CONTROL
     }
 
     pub(super) fn metadata(&self) -> &Metadata {

@@ -10,9 +10,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Query;
 use super::calls::{self, Examination, Examined, Found, Services, Unrestored};
 use super::loan::{Lend, Shelf, lend};
 use super::task::{self, Results, Task};
+use crate::access::{Authorizer, Denial, Permissions};
 use crate::id::{LogIndex, RequestId};
 use crate::ledger::{ClusterState, Effect};
 use crate::node::background::Work;
@@ -25,9 +27,16 @@ use crate::state_machine::{Context, Decoded, Hashes, QueryContext, StateMachine,
 #[cfg_attr(not(feature = "driver-core"), expect(dead_code, reason = "only the driver reads it"))]
 pub(crate) enum Signal {
     /// This query waits for a key with this prefix. The node's reply to it is only a placeholder.
-    Waits { id: RequestId, query: Bytes, prefix: Bytes },
+    Waits { id: RequestId, query: Query, prefix: Bytes },
     /// These keys have changed after an index. `None` stands for all keys.
     Changed { after: LogIndex, keys: Option<Vec<Bytes>> },
+}
+
+/// The bytes that a client wants to pass to the state machine.
+#[derive(Clone, Copy)]
+pub(in crate::node) enum Asked<'a> {
+    Command(&'a [u8]),
+    Query(&'a [u8]),
 }
 
 /// A state machine, which may be lent to a job.
@@ -36,6 +45,8 @@ pub(in crate::node) struct Host<S> {
     machine: OnceCell<S>,
     shelf: Arc<Shelf<S>>,
     lend: Option<Lend<S>>,
+    /// It stays here while the state machine is lent.
+    authorizer: OnceCell<Authorizer>,
     /// Whether a task was made of the order in progress.
     is_taken: bool,
     results: Results,
@@ -55,6 +66,7 @@ impl<S> Host<S> {
             machine: machine.into(),
             shelf: Arc::default(),
             lend: None,
+            authorizer: OnceCell::new(),
             is_taken: false,
             results: Results::default(),
             has_changed: false,
@@ -77,10 +89,33 @@ impl<S> Host<S> {
 }
 
 impl<S: StateMachine> Host<S> {
+    pub(in crate::node) fn authorize(
+        &self,
+        permissions: &Permissions<'_>,
+        asked: Asked<'_>,
+    ) -> Result<(), Denial> {
+        let check = || match asked {
+            Asked::Command(command) => self.authorizer().command(permissions, command),
+            Asked::Query(query) => self.authorizer().query(permissions, query),
+        };
+        let verdict =
+            self.machine.get().and_then(S::recorded_verdict).unwrap_or_else(|| match catch_panic(check) {
+                Ok(verdict) => verdict.map_err(|denial| denial.to_string()),
+                Err(message) => Err(format!("the authorizer of the state machine panicked: {message}")),
+            });
+        self.tap.note(|| Said::Restored(verdict.clone()));
+        verdict.map_err(Denial::new)
+    }
+
+    fn authorizer(&self) -> &Authorizer {
+        self.authorizer.get_or_init(|| self.get().authorizer())
+    }
+
     pub(in crate::node) fn allow_lending(&mut self)
     where
         S: Send + 'static,
     {
+        self.authorizer();
         self.lend = Some(lend);
     }
 
@@ -149,13 +184,13 @@ impl<S: StateMachine> Host<S> {
     /// Runs a query. For one that waits, it returns an empty answer.
     pub(in crate::node) fn query(
         &mut self,
-        (id, query): (RequestId, &Bytes),
+        (id, query): (RequestId, &Query),
         context: &QueryContext,
         runs_jobs: bool,
     ) -> Found {
         let found = self.results.found.pop_front();
-        let found =
-            found.unwrap_or_else(|| calls::query(self.get(), context, query, self.services(runs_jobs)));
+        let found = found
+            .unwrap_or_else(|| calls::query(self.get(), context, &query.bytes, self.services(runs_jobs)));
         self.tap.note(|| match &found {
             Found::Answer(answer) => Said::Answer(answer.clone()),
             Found::Waits(_) => Said::Answer(Bytes::new()),

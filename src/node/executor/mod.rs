@@ -38,18 +38,22 @@ pub(super) mod task;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::part::Part;
+use super::requests::permissions::Submitted;
 use super::requests::throttle::WAIT_MAX;
 use super::{Event, Rejection, extension};
+use crate::access::Sender;
 use crate::id::{LogIndex, RequestId};
 use crate::payload;
 use crate::raft::Raft;
-use crate::session::{Lookahead, Note, Proposal};
+use crate::session::{Lookahead, Note};
+use crate::state_machine::QueryContext;
 use crate::time::Instant;
 
 /// Maximum number of inquiries in one order.
@@ -61,19 +65,35 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a leader whose state machine has not returned transfers its leadership.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
+/// A query of the state machine.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Query {
+    pub(crate) sender: Arc<Sender>,
+    #[serde(serialize_with = "payload::plain")]
+    pub(crate) bytes: Bytes,
+    /// If it has waited, the index up to which it has missed no change.
+    pub(crate) seen: Option<LogIndex>,
+}
+
+impl Query {
+    /// Returns the context in which this query runs.
+    pub(super) fn within(&self, context: QueryContext) -> QueryContext {
+        QueryContext { seen: self.seen, caller: Some(self.sender.principal), ..context }
+    }
+}
+
 /// A read-only call of the state machine on behalf of a caller.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(super) enum Inquiry {
-    /// A query. If it has waited, with the index up to which it has missed no change.
-    Query(#[serde(serialize_with = "payload::plain")] Bytes, Option<LogIndex>),
+    Query(Query),
     /// Whether the command of this proposal grows the state.
-    Grows(Proposal),
+    Grows(Submitted),
 }
 
 impl Inquiry {
     fn length(&self) -> usize {
         match self {
-            Inquiry::Query(query, _) => query.len(),
+            Inquiry::Query(query) => query.bytes.len(),
             Inquiry::Grows(_) => 0,
         }
     }

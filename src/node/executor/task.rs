@@ -119,19 +119,20 @@ fn apply(
 fn inquire(
     machine: &impl StateMachine,
     inquiry: &Inquiry,
-    (mut context, services): (QueryContext, Services),
+    (context, services): (QueryContext, Services),
     results: &mut Results,
 ) -> usize {
     match inquiry {
-        Inquiry::Query(query, seen) => {
-            context.seen = *seen;
-            let found = calls::query(machine, &context, query, services);
+        Inquiry::Query(query) => {
+            let found = calls::query(machine, &query.within(context), &query.bytes, services);
             let length = if let Found::Answer(answer) = &found { answer.len() } else { 0 };
             results.found.push_back(found);
             length
         }
-        Inquiry::Grows(proposal) => {
-            results.grows.push_back(proposal.command().is_some_and(|command| calls::grows(machine, command)));
+        Inquiry::Grows(submitted) => {
+            results.grows.push_back(
+                submitted.proposal.command().is_some_and(|command| calls::grows(machine, command)),
+            );
             0
         }
     }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Caller, Halt, Limits, Node, NotReady, Reply, Request};
+use crate::session::Proposal;
 use crate::state_machine::{ApplyError, Context, Frozen, QueryContext, RestoreError, StateMachine};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -5,15 +5,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::MARK;
-use crate::id::LogIndex;
+use crate::id::{LeaderEpoch, LogIndex, PartitionId};
 use crate::node::{Reply, Request};
-use crate::partition::replicas::exchange::{Exchange, Exchanged};
-use crate::partition::replicas::io::PartitionRequest;
+use crate::partition::replicas::exchange::{Addressed, Exchange, Exchanged, Question};
+use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError};
 use crate::wire::codec;
 
 /// Bytes after the mark: of an exchange of producers, of one of consumers, and of a reply.
 pub(super) const WRITE: u8 = u8::MAX - 3;
-#[cfg(any(test, feature = "quic-core"))]
 const READ: u8 = u8::MAX - 4;
 pub(super) const REPLY: u8 = u8::MAX - 5;
 
@@ -51,11 +50,24 @@ pub(crate) fn encode_again(bytes: &[u8]) -> Option<Bytes> {
 }
 
 impl Request {
-    #[cfg(any(test, feature = "quic-core"))]
     pub(crate) fn of_exchange(direction: Direction, exchange: &Exchange) -> Request {
         Request::QueryStale {
             query: encode(if direction == Direction::Write { WRITE } else { READ }, exchange),
         }
+    }
+
+    /// Returns an exchange with one question, which waits for a second.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn exchange_of(
+        session: u64,
+        (partition, epoch): (PartitionId, LeaderEpoch),
+        question: Question,
+    ) -> Request {
+        let direction = if question.produce().is_some() { Direction::Write } else { Direction::Read };
+        let (wait, questions) =
+            (core::time::Duration::from_secs(1), vec![(1, Addressed { partition, epoch, question })]);
+        Request::of_exchange(direction, &Exchange { session, bytes: 1 << 20, wait, questions })
     }
 
     /// Decodes the exchange that this request carries.
@@ -88,7 +100,21 @@ impl Request {
 
 impl Reply {
     pub(crate) fn of_exchanged(exchanged: &Exchanged) -> Reply {
-        Reply::Answer { applied: LogIndex::default(), answer: encode(REPLY, exchanged) }
+        // The index is free to mark the rare reply that the audit log has to decode.
+        let has_denial =
+            exchanged.answers.iter().any(|(_, it)| matches!(it, Err(PartitionRequestError::Denied(_))));
+        Reply::Answer { applied: LogIndex::new(has_denial.into()), answer: encode(REPLY, exchanged) }
+    }
+
+    /// Returns the reason for the first question of an exchange that was denied, if there is one.
+    #[cfg(feature = "driver-core")]
+    pub(crate) fn denied_question(&self) -> Option<String> {
+        let is_marked = matches!(self, Reply::Answer { applied, .. } if applied.value() == 1);
+        let mut errors =
+            is_marked.then(|| self.exchanged())??.answers.into_iter().filter_map(|(_, it)| it.err());
+        errors.find_map(
+            |error| if let PartitionRequestError::Denied(reason) = error { Some(reason) } else { None },
+        )
     }
 
     /// Returns whether this is the reply to an exchange.

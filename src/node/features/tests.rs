@@ -12,13 +12,12 @@ use crate::id::{BootId, LogIndex, PeerName, RequestId, Term, Token};
 use crate::kv::KeyValue;
 use crate::ledger::ClusterState;
 use crate::machine::Machine as _;
-use crate::node::requests::may_propose;
 use crate::node::{Caller, Durable, Halt, Input, Message, Output, Rejection, Reply, Request, StartError};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST, Outcome};
 use crate::raft::{Body, Position, Role};
 use crate::rng::Seed;
-use crate::session::{Applied, ClusterTime, LEASES, Ticket};
+use crate::session::{Applied, ClusterTime, Ticket};
 use crate::state_machine::StateMachine as _;
 use crate::time::Instant;
 
@@ -92,7 +91,11 @@ fn passed_on(ledger: &ClusterState, commands: u64, length: usize) -> Vec<Message
 
 fn together(messages: &[Message]) -> Vec<usize> {
     let count = |message: &Message| {
-        if let Message::Forwards { wanted, .. } = message { wanted.len() } else { 0 }
+        if let Message::Forwards { wanted, .. } = message {
+            wanted.iter().filter(|(call, _)| call.number > 0).count()
+        } else {
+            0
+        }
     };
     messages.iter().map(count).collect()
 }
@@ -350,14 +353,6 @@ fn leader_with_lease_reads_raises_level_when_all_members_support_it() {
     pair.query_for(leader, 70);
     assert_eq!(pair.nodes[leader].metadata().feature_level(), PROMISES_KEPT);
     assert!(pair.nodes[leader].status().stats.reads_by_lease > 0);
-}
-
-#[test]
-fn clients_raise_the_level_only_as_far_as_locks_need_it() {
-    let raise = |to| Proposal::Metadata(Box::new(Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to }));
-    let may = |caller, to| may_propose(caller, &raise(to));
-    assert!(may(Caller::Client, LEASES) && may(Caller::Operator, LEASES + 1));
-    assert!(!may(Caller::Client, LEASES + 1) && !may(Caller::Node(id(1)), LEASES + 1));
 }
 
 /// Founders that understand these levels. Returns the level at which the first possible command is executed.

@@ -7,15 +7,18 @@
 //!                                       └─ Read, Reply ─► driver
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::controller::Control;
+use crate::access::{Access, Sender};
 use crate::id::{ClusterId, LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
 use crate::knobs::Knob;
 use crate::node::context::Context;
 use crate::node::part::Part;
+use crate::node::requests::permissions::{check_records, fingerprint};
 use crate::node::requests::replies::Question;
 use crate::node::snapshots::{SnapshotTask, Snapshots};
 use crate::node::{Config, Message, Output, Partitioning, Rejection, Reply};
@@ -23,7 +26,7 @@ use crate::partition::log::Logs;
 use crate::partition::metadata::{Alteration, Command, Delta, Outcome};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::Replicas;
-use crate::partition::replicas::exchange::{EXCHANGES, Exchange};
+use crate::partition::replicas::exchange::{Addressed, EXCHANGES, Exchange, bytes_of};
 use crate::partition::replicas::io::{Answer, Output as Wanted, PartitionRequest, PartitionRequestError};
 use crate::raft;
 use crate::session::{Note, Ordered};
@@ -53,6 +56,23 @@ pub(in crate::node) struct ReplicaHost {
     released_at: Option<LogIndex>,
     /// Time before which this leader does not propose an ID for the cluster again.
     identifies_at: Instant,
+    readers: Readers,
+}
+
+/// The sender of each request that may wait for records, and its fingerprint when the request was checked.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+struct Readers(BTreeMap<RequestId, (Arc<Sender>, u64)>);
+
+impl Readers {
+    fn note(&mut self, cx: &Context, id: RequestId, sender: Arc<Sender>) {
+        let fingerprint = fingerprint(cx, &sender, 0);
+        self.0.insert(id, (sender, fingerprint));
+    }
+
+    /// Forgets a request that is answered. Returns whether the access of its sender has changed while it waited.
+    fn has_changed(&mut self, cx: &Context, id: RequestId) -> bool {
+        self.0.remove(&id).is_some_and(|(sender, before)| fingerprint(cx, &sender, 0) != before)
+    }
 }
 
 impl ReplicaHost {
@@ -142,11 +162,14 @@ impl ReplicaHost {
                     cx.send_to(to, message);
                 }
                 Wanted::Propose(alterations) => has_news |= propose_alterations(cx, control, alterations),
+                Wanted::Reply { request, .. } if self.readers.has_changed(cx, request) => {
+                    cx.refuse_request(request, Rejection::Busy);
+                }
                 Wanted::Reply { request, answer } => answer_ask(cx, request, answer),
                 Wanted::Read { id, read } => cx.outputs.push_back(Output::Read { id, read }),
             }
         }
-        self.replicas.iter_mut().for_each(|replicas| answer_exchanges(cx, replicas));
+        self.replicas.iter_mut().for_each(|replicas| answer_exchanges(cx, replicas, &mut self.readers));
         has_news
     }
 
@@ -196,13 +219,25 @@ impl ReplicaHost {
     pub(in crate::node) fn handle_ask(
         &mut self,
         cx: &mut Context,
-        id: RequestId,
+        (id, sender): (RequestId, Arc<Sender>),
         (partition, epoch): (PartitionId, Option<LeaderEpoch>),
         ask: PartitionRequest,
     ) {
+        let access = if matches!(ask, PartitionRequest::Produce(_)) { Access::Write } else { Access::Read };
+        match check_records(cx, &sender, access, partition) {
+            Ok(()) => {}
+            // Clients of earlier releases can decode this.
+            Err(PartitionRequestError::Denied(reason)) => {
+                return cx.refuse_request(id, Rejection::Denied(reason));
+            }
+            Err(error) => return answer_ask(cx, id, Err(error)),
+        }
         let now = cx.now;
         match &mut self.replicas {
             Some(replicas) if replicas.replica(partition).is_some() => {
+                if access == Access::Read {
+                    self.readers.note(cx, id, sender);
+                }
                 replicas.handle_ask(now, id, (partition, epoch), ask);
             }
             Some(_) if cx.raft.is_some() => {
@@ -215,13 +250,27 @@ impl ReplicaHost {
     }
 
     /// Handles a request of a producer or consumer for many partitions.
-    pub(in crate::node) fn handle_exchange(&mut self, cx: &mut Context, id: RequestId, exchange: Exchange) {
+    pub(in crate::node) fn handle_exchange(
+        &mut self,
+        cx: &mut Context,
+        (id, sender): (RequestId, Arc<Sender>),
+        mut exchange: Exchange,
+    ) {
         let Some(replicas) = &mut self.replicas else {
             return cx.refuse_request(id, Rejection::NoPartitions);
         };
         if cx.raft.is_none() {
-            cx.refuse_request(id, Rejection::NotFormed);
-        } else if !replicas.handle_exchange(cx.now, id, exchange) {
+            return cx.refuse_request(id, Rejection::NotFormed);
+        }
+        // A restricted client cannot reach another's mailbox, and gets a new one when its grants change.
+        exchange.session ^= fingerprint(cx, &sender, exchange.session);
+        let check = |it: &Addressed| {
+            let access = if it.question.is_write() { Access::Write } else { Access::Read };
+            check_records(cx, &sender, access, it.partition)
+        };
+        if replicas.handle_exchange(cx.now, id, exchange, check) {
+            self.readers.note(cx, id, sender);
+        } else {
             cx.refuse_request(id, Rejection::Busy);
         }
     }
@@ -309,7 +358,7 @@ impl Part for ReplicaHost {
                 answer_ask(cx, request, answer);
             }
         }
-        answer_exchanges(cx, &mut replicas);
+        answer_exchanges(cx, &mut replicas, &mut self.readers);
     }
 }
 
@@ -360,8 +409,11 @@ fn answer_ask(cx: &mut Context, id: RequestId, mut answer: Result<Answer, Partit
 }
 
 /// Replicas -> callers: sends the replies to exchanges. The budget for settling has already limited their bytes.
-fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas) {
+fn answer_exchanges(cx: &mut Context, replicas: &mut Replicas, readers: &mut Readers) {
     while let Some((id, exchanged)) = replicas.poll_exchanged() {
-        cx.reply(id, Reply::of_exchanged(&exchanged));
+        let is_withheld =
+            readers.has_changed(cx, id) && exchanged.answers.iter().any(|(_, it)| bytes_of(it) > 0);
+        let reply = if is_withheld { cx.unknown() } else { Reply::of_exchanged(&exchanged) };
+        cx.reply(id, reply);
     }
 }

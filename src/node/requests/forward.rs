@@ -7,14 +7,20 @@
 //! never will be. A forwarded proposal therefore names the leader's term, and that leader drops duplicates within its
 //! term. Only that leader replies *rejected*, and only to the first copy. Any other node that the proposal reaches
 //! cannot know the fate of another copy, and replies that the outcome is unknown.
+//!
+//! With access control, the leader must know each caller. In a batch, an item with the call number 0 names the sender
+//! of the proposals after it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::permissions::Submitted;
 use crate::id::{BootId, NodeId, RequestId, Term};
 use crate::knobs::Knob;
 use crate::node::context::Context;
+use crate::node::extension::{self, NodeRequest};
 use crate::node::features::forwards_travel_together;
 use crate::node::part::Part;
 use crate::node::{CallId, Message, Reply};
@@ -36,7 +42,7 @@ pub(in crate::node) struct Forwards {
     /// Forwarded proposals by call number: request to answer, leader, and deadline.
     sent: BTreeMap<u64, (RequestId, NodeId, Instant)>,
     /// Proposals to forward with the next drain, to the leader and in the term of `bound_for`.
-    leaving: Vec<(CallId, Proposal)>,
+    leaving: Vec<(CallId, Submitted)>,
     bound_for: Option<(NodeId, Term)>,
     /// Call numbers that were received in a term, for each store of a node, with its last known boot number.
     heard: (Term, BTreeMap<Store, (BootId, BTreeSet<u64>)>),
@@ -80,7 +86,7 @@ impl Forwards {
         cx: &mut Context,
         id: RequestId,
         leader: NodeId,
-        proposal: Proposal,
+        submitted: Submitted,
     ) {
         let Some(SoftState { term, .. }) = cx.standing() else { return };
         cx.stats.forwarded += 1;
@@ -93,28 +99,35 @@ impl Forwards {
             self.send(cx);
         }
         self.bound_for = Some((leader, term));
-        self.leaving.push((call, proposal));
+        self.leaving.push((call, submitted));
     }
 
     /// Sends the proposals that were queued since the last drain: in one message, once all nodes support that.
     pub(in crate::node) fn send(&mut self, cx: &mut Context) {
         let leaving = core::mem::take(&mut self.leaving);
         let Some((leader, term)) = self.bound_for.take() else { return };
-        if !forwards_travel_together(cx) {
-            for (call, proposal) in leaving {
+        if !forwards_travel_together(cx) && !cx.has_access_control() {
+            for (call, Submitted { proposal, .. }) in leaving {
                 cx.send_to(leader, Message::Forward { call, term, proposal });
             }
             return;
         }
         let mut wanted = Vec::new();
-        let mut bytes = 0;
-        for (call, proposal) in leaving {
+        let (mut bytes, mut named) = (0, None);
+        for (call, Submitted { sender, proposal }) in leaving {
             if bytes + proposal.length() > Knob::CommandBatchBytes.or(TOGETHER_BYTES_MAX)
                 && !wanted.is_empty()
             {
                 let wanted = core::mem::take(&mut wanted);
                 cx.send_to(leader, Message::Forwards { term, wanted });
-                bytes = 0;
+                (bytes, named) = (0, None);
+            }
+            if let Some(sender) = sender.filter(|sender| cx.has_access_control() && named != Some(**sender)) {
+                wanted.push((
+                    cx.call_id(0),
+                    Proposal::Command(extension::encode(&NodeRequest::Sender(*sender))),
+                ));
+                named = Some(*sender);
             }
             bytes += proposal.length();
             wanted.push((call, proposal));
@@ -159,6 +172,21 @@ impl Forwards {
         };
         cx.reply(id, reply);
     }
+}
+
+/// Attaches its sender to each proposal of a batch.
+pub(in crate::node) fn with_senders(
+    wanted: Vec<(CallId, Proposal)>,
+) -> impl Iterator<Item = (CallId, Submitted)> {
+    let mut sender = None;
+    wanted.into_iter().filter_map(move |(call, proposal)| {
+        if call.number > 0 {
+            return Some((call, Submitted { sender: sender.clone(), proposal }));
+        }
+        let named = proposal.command().and_then(|bytes| NodeRequest::decode(bytes)?);
+        sender = if let Some(NodeRequest::Sender(named)) = named { Some(Arc::new(named)) } else { None };
+        None
+    })
 }
 
 impl Part for Forwards {

@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 use super::origin::Origin;
+use super::permissions::{Authorize, Submitted};
 use super::queue::Queue;
 use super::throttle::Throttle;
 use crate::id::{LogIndex, NodeId, RequestId, Term};
@@ -52,11 +53,11 @@ impl Proposals {
     }
 
     /// Queues an admitted proposal. Only commands for an executor are throttled: a lease must be renewed in time.
-    pub(in crate::node) fn push(&mut self, cx: &Context, id: RequestId, proposal: Proposal) {
-        if cx.is_offloaded && has_command(&proposal) {
-            self.throttle.hold(cx.now, id, proposal);
+    pub(in crate::node) fn push(&mut self, cx: &Context, id: RequestId, submitted: Submitted) {
+        if cx.is_offloaded && has_command(&submitted.proposal) {
+            self.throttle.hold(cx.now, id, submitted);
         } else {
-            self.queued.push(cx.now, id, proposal);
+            self.queued.push(cx.now, id, submitted);
         }
     }
 
@@ -64,8 +65,8 @@ impl Proposals {
     pub(in crate::node) fn release_held(&mut self, cx: &mut Context, is_behind: bool, is_leaving: bool) {
         let rejection = if is_leaving { Rejection::HandingOver } else { Rejection::Busy };
         self.reject_held(cx, &rejection, is_leaving);
-        while !is_behind && let Some((id, proposal)) = self.throttle.release(cx) {
-            self.queued.push(cx.now, id, proposal);
+        while !is_behind && let Some((id, submitted)) = self.throttle.release(cx) {
+            self.queued.push(cx.now, id, submitted);
         }
     }
 
@@ -88,7 +89,7 @@ impl Proposals {
     ///
     /// Raft accepts or declines each proposal as a whole, by its limit on uncommitted bytes. So a proposal has at
     /// most [`PROPOSAL_BYTES_MAX`], unless a single command is larger.
-    pub(in crate::node) fn propose_queued(&mut self, cx: &mut Context) {
+    pub(in crate::node) fn propose_queued(&mut self, cx: &mut Context, authorize: Authorize<'_>) {
         if holds_proposals_until(cx).is_some() {
             return;
         }
@@ -99,12 +100,14 @@ impl Proposals {
         let mut buffer = BytesMut::with_capacity(length.min(2 * PROPOSAL_BYTES_MAX));
         let mut chunk = Vec::new();
         let mut bytes = 0;
-        for (id, proposal) in queued {
-            if let Some(objection) = objection_to(cx, &proposal) {
-                self.answer(cx, id, objection);
-                continue;
-            }
-            let command = proposal.seal_into(&mut buffer, time);
+        for (id, submitted) in queued {
+            let command = match submitted.check(cx, authorize) {
+                Ok(stamp) => submitted.proposal.seal_into(&mut buffer, time, stamp.as_ref()),
+                Err(objection) => {
+                    self.answer(cx, id, objection);
+                    continue;
+                }
+            };
             if bytes + command.len() > Knob::CommandBatchBytes.or(PROPOSAL_BYTES_MAX) && !chunk.is_empty() {
                 cx.handle_raft(raft::Input::Propose(core::mem::take(&mut chunk)));
                 bytes = 0;
@@ -205,15 +208,6 @@ impl Part for Proposals {
 /// Returns whether a proposal has work for the state machine. An empty command only renews its session.
 pub(in crate::node) fn has_command(proposal: &Proposal) -> bool {
     proposal.command().is_some_and(|command| !command.is_empty())
-}
-
-/// Returns the answer to a metadata command that must not enter the log, or `None` if it may.
-fn objection_to(cx: &Context, proposal: &Proposal) -> Option<Reply> {
-    let Proposal::Metadata(command) = proposal else { return None };
-    let refusal = cx.metadata().judge(command).err()?;
-    let term = cx.standing().map_or(Term::default(), |standing| standing.term);
-    let at = Position { index: cx.applied, term };
-    Some(Reply::Ordered { at, answer: Box::new(Err(refusal)) })
 }
 
 fn reply_to(cx: &mut Context, applied: Applied) -> Reply {

@@ -8,8 +8,8 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::permissions::Submitted;
 use crate::id::RequestId;
-use crate::session::Proposal;
 use crate::time::Instant;
 
 /// Number of commands in flight below which new ones do not wait. An append costs little then, and a caller would notice
@@ -23,7 +23,7 @@ const WAIT_MAX: Duration = Duration::from_millis(2);
 /// Proposals that wait to be appended, in order.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Queue {
-    proposals: Vec<(RequestId, Proposal)>,
+    proposals: Vec<(RequestId, Submitted)>,
     /// Size of the proposals in bytes.
     bytes: usize,
     /// Time at which the first of them must be appended.
@@ -31,10 +31,10 @@ pub(in crate::node) struct Queue {
 }
 
 impl Queue {
-    pub(in crate::node) fn push(&mut self, now: Instant, id: RequestId, proposal: Proposal) {
-        self.bytes += proposal.sealed_bytes();
+    pub(in crate::node) fn push(&mut self, now: Instant, id: RequestId, submitted: Submitted) {
+        self.bytes += submitted.proposal.sealed_bytes();
         self.until.get_or_insert(now + WAIT_MAX);
-        self.proposals.push((id, proposal));
+        self.proposals.push((id, submitted));
     }
 
     pub(in crate::node) fn len(&self) -> usize {
@@ -51,7 +51,7 @@ impl Queue {
         &mut self,
         now: Instant,
         in_flight: usize,
-    ) -> Option<(Vec<(RequestId, Proposal)>, usize)> {
+    ) -> Option<(Vec<(RequestId, Submitted)>, usize)> {
         let may_wait = in_flight >= IN_FLIGHT_MIN
             && self.proposals.len() < in_flight
             && self.bytes < BYTES_MAX
@@ -61,7 +61,7 @@ impl Queue {
     }
 
     /// Takes all proposals.
-    pub(in crate::node) fn take(&mut self) -> Vec<(RequestId, Proposal)> {
+    pub(in crate::node) fn take(&mut self) -> Vec<(RequestId, Submitted)> {
         core::mem::take(self).proposals
     }
 }
@@ -78,8 +78,8 @@ mod tests {
     fn queue_of(proposals: u64, bytes: usize) -> Queue {
         let mut queue = Queue::default();
         for number in 0..proposals {
-            let proposal = Proposal::Command(vec![7; bytes].into());
-            queue.push(Instant::ORIGIN, RequestId::new(number), proposal);
+            let proposal = crate::session::Proposal::Command(vec![7; bytes].into());
+            queue.push(Instant::ORIGIN, RequestId::new(number), Submitted { sender: None, proposal });
         }
         queue
     }

@@ -20,12 +20,11 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{LogIndex, RequestId};
+use crate::node::executor::Query;
 use crate::node::{Limits, Reply};
-use crate::payload;
 
 /// Maximum number of bytes of answers to commands in one turn.
 pub(in crate::node) const APPLIED_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -35,8 +34,10 @@ const STATUS_MAX: usize = 256;
 /// Request whose answer may be long.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub(in crate::node) enum Question {
-    /// Query of the state machine. If it has waited, with the index up to which it has missed no change.
-    State(#[serde(serialize_with = "payload::plain")] Bytes, Option<LogIndex>),
+    /// Query of the state machine.
+    State(Query),
+    /// The access policy.
+    Policy,
     /// The applied index.
     Applied,
     /// The complete metadata.
@@ -63,8 +64,9 @@ impl Question {
     /// Returns the number of bytes that are kept until the request is answered.
     pub(in crate::node) fn length(&self) -> usize {
         match self {
-            Question::State(query, _) => query.len(),
+            Question::State(query) => query.bytes.len(),
             Question::Applied
+            | Question::Policy
             | Question::Metadata
             | Question::News { .. }
             | Question::Status

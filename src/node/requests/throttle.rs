@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use super::permissions::Submitted;
 use crate::id::{NodeId, RequestId};
 use crate::node::context::Context;
-use crate::session::Proposal;
 use crate::time::Instant;
 
 /// Maximum time for which a request waits for the state machine. It is less than a client's usual timeout, so that the
@@ -28,7 +28,7 @@ const WINDOW_MIN: usize = 2;
 /// The commands that wait for room in the window.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(in crate::node) struct Throttle {
-    held: VecDeque<(Instant, RequestId, Proposal)>,
+    held: VecDeque<(Instant, RequestId, Submitted)>,
     /// Commands that were let through, and are not answered yet.
     released: BTreeSet<RequestId>,
     /// Number of commands that may be let through; `None` before the first measurement.
@@ -55,8 +55,8 @@ impl Throttle {
         self.cost().saturating_mul(u32::try_from(self.held.len()).unwrap_or(u32::MAX)) < WAIT_MAX
     }
 
-    pub(super) fn hold(&mut self, now: Instant, id: RequestId, proposal: Proposal) {
-        self.held.push_back((now, id, proposal));
+    pub(super) fn hold(&mut self, now: Instant, id: RequestId, submitted: Submitted) {
+        self.held.push_back((now, id, submitted));
     }
 
     /// Adapts the window after the state machine has applied some commands.
@@ -90,12 +90,12 @@ impl Throttle {
     }
 
     /// Takes the next command, if the window has room for it.
-    pub(super) fn release(&mut self, cx: &Context) -> Option<(RequestId, Proposal)> {
+    pub(super) fn release(&mut self, cx: &Context) -> Option<(RequestId, Submitted)> {
         let is_open = self.released.len() < self.window.unwrap_or(FIRST_WINDOW);
         let is_open = is_open && !self.held.is_empty() && self.majority_keeps_up(cx);
-        let (_, id, proposal) = self.held.pop_front_if(|_| is_open)?;
+        let (_, id, submitted) = self.held.pop_front_if(|_| is_open)?;
         self.released.insert(id);
-        Some((id, proposal))
+        Some((id, submitted))
     }
 
     /// Takes a command that has waited too long, or any command if `is_final`.

@@ -2,12 +2,15 @@
 
 use bytes::Bytes;
 
+use crate::access::Permissions;
 use crate::id::{LogIndex, RequestId};
 use crate::node::background::Work;
 use crate::node::executor::Inquiry;
 use crate::node::executor::calls::Found;
+use crate::node::executor::host::Asked;
 use crate::node::extension::{self, NodeRequest};
 use crate::node::requests::origin::Origin;
+use crate::node::requests::permissions::check_query;
 use crate::node::requests::replies::Question;
 use crate::node::state::State;
 use crate::node::{BackgroundJob, Event, Node, Rejection, Reply, Request};
@@ -20,7 +23,7 @@ const ANSWERS_AT_ONCE: usize = 64;
 const BYTES_AT_ONCE: usize = 64 * 1024;
 
 impl<S: StateMachine> Node<S> {
-    pub(super) fn handle_query(&mut self, id: RequestId, query: Question) {
+    pub(in crate::node) fn handle_query(&mut self, id: RequestId, query: Question) {
         match self.admit_question(&query) {
             Ok(()) => self.state.reads.queue(id, query),
             Err(rejection) => self.cx.refuse_request(id, rejection),
@@ -82,10 +85,14 @@ impl<S: StateMachine> Node<S> {
         }
         let Some((id, question)) = self.cx.replies.take() else { return false };
         let reply = match question {
-            Question::State(query, seen) => {
-                self.inquire(id, Inquiry::Query(query, seen));
+            Question::State(query) => {
+                self.inquire(id, Inquiry::Query(query));
                 return true;
             }
+            Question::Policy => Reply::Answer {
+                applied: self.cx.applied,
+                answer: extension::encode(self.cx.cluster_state.policy()),
+            },
             Question::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
             Question::Metadata => {
                 let State { metadata_cache, control, watchers, .. } = &mut self.state;
@@ -110,16 +117,27 @@ impl<S: StateMachine> Node<S> {
 
     pub(super) fn query_context(&self) -> QueryContext {
         let (index, version) = (self.cx.applied, self.cx.cluster_state.version());
-        QueryContext { index, time: self.state.time_keeper.estimate(&self.cx).elapsed(), version, seen: None }
+        let time = self.state.time_keeper.estimate(&self.cx).elapsed();
+        QueryContext { index, time, version, ..QueryContext::default() }
+    }
+
+    /// Checks an inquiry that is about to run on the applied state. Returns `false` if it was rejected.
+    pub(super) fn permit_inquiry(&mut self, id: RequestId, inquiry: &Inquiry) -> bool {
+        let Inquiry::Query(query) = inquiry else { return true };
+        let authorize = &mut |permissions: &Permissions<'_>, query: &[u8]| {
+            self.host.authorize(permissions, Asked::Query(query))
+        };
+        let checked = check_query(&self.cx, &query.sender, &query.bytes, authorize);
+        checked.map_err(|rejection| self.cx.refuse_request(id, rejection)).is_ok()
     }
 
     /// Answers an inquiry with the state machine, or with what the executor has found.
     pub(super) fn answer_inquiry(&mut self, id: RequestId, inquiry: Inquiry) {
-        let (query, seen) = match inquiry {
-            Inquiry::Query(query, seen) => (query, seen),
-            Inquiry::Grows(proposal) => return self.admit_unless_growing(id, proposal),
+        let query = match inquiry {
+            Inquiry::Query(query) => query,
+            Inquiry::Grows(submitted) => return self.admit_unless_growing(id, submitted),
         };
-        let context = QueryContext { seen, ..self.query_context() };
+        let context = query.within(self.query_context());
         let reply = match self.host.query((id, &query), &context, self.state.control.has_helper) {
             Found::Answer(answer) => Reply::Answer { applied: context.index, answer },
             Found::Waits(_) => Reply::Answer { applied: context.index, answer: Bytes::new() },
@@ -179,6 +197,7 @@ impl<S: StateMachine> Node<S> {
                 Question::Answered(reply) => *reply,
                 Question::State(..)
                 | Question::Applied
+                | Question::Policy
                 | Question::Metadata
                 | Question::News { .. }
                 | Question::Status

@@ -80,7 +80,7 @@ impl<S: StateMachine> Node<S> {
     pub(super) fn inquire(&mut self, id: RequestId, inquiry: Inquiry) {
         if self.cx.is_offloaded {
             self.state.executor.push(self.cx.now, id, inquiry);
-        } else {
+        } else if self.permit_inquiry(id, &inquiry) {
             self.answer_inquiry(id, inquiry);
         }
     }
@@ -97,9 +97,15 @@ impl<S: StateMachine> Node<S> {
             .or_else(|| self.may_restore().then_some(Order::Restore))
             .or_else(|| self.state.snapshots.is_due(&self.cx).then_some(Order::Freeze))
             .or_else(|| self.state.executor.choose(has_entries, room));
-        if let Some(order) = order.filter(|_| self.halted.is_none()) {
-            self.state.executor.begin(self.cx.now, order);
+        let Some(mut order) = order.filter(|_| self.halted.is_none()) else { return };
+        // No change of the policy is applied during an order.
+        if let Order::Inquire(queued) = &mut order {
+            queued.retain(|(_, id, inquiry)| self.permit_inquiry(*id, inquiry));
+            if queued.is_empty() {
+                return;
+            }
         }
+        self.state.executor.begin(self.cx.now, order);
     }
 
     /// Returns the number of inquiries that the next order may have. Those for a database wait instead of being rejected.

@@ -6,7 +6,8 @@ use crate::id::NodeId;
 use crate::machine::Machine;
 use crate::node::gate::{self, OutboundMessage};
 use crate::node::membership::join::{JoinStep, handle_announce, next_join_step, record_listing};
-use crate::node::{CallId, Event, Halt, Life, Message, Node, Notice, Peer};
+use crate::node::requests::authority::Rank;
+use crate::node::{CallId, Caller, Event, Halt, Life, Message, Node, Notice, Peer};
 use crate::raft::{self, Membership, Recovered};
 use crate::state_machine::StateMachine;
 
@@ -128,7 +129,10 @@ impl<S: StateMachine> Node<S> {
         if let formation::Message::Greeting { address, .. } = &message {
             self.cx.add_temporary_peer(from, address);
         }
-        self.state.other_clusters.compare_founders(&mut self.cx, from, message.standing());
+        // By claiming an older cluster, a removed node could stop the writes of this one.
+        if Rank::of(&self.cx, Caller::Node(from)) > Rank::Removed {
+            self.state.other_clusters.compare_founders(&mut self.cx, from, message.standing());
+        }
         self.cx.formation.handle(self.cx.now, formation::Input::Message { from, message });
     }
 }

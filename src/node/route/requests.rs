@@ -1,16 +1,22 @@
 //! Checks permissions and limits, then passes a request to the part in which it waits, or rejects it at once.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
+use crate::access::Sender;
 use crate::id::{NodeId, RequestId, Term};
-use crate::node::executor::Inquiry;
+use crate::node::executor::{Inquiry, Query};
+use crate::node::extension::exchange::Direction;
 use crate::node::extension::{self, NodeRequest};
 use crate::node::features::may_raise;
-use crate::node::requests::may_propose;
+use crate::node::requests::authority::{Rank, check_sender};
+use crate::node::requests::forward::with_senders;
 use crate::node::requests::origin::Origin;
+use crate::node::requests::permissions::Submitted;
 use crate::node::requests::proposals::has_command;
 use crate::node::requests::replies::Question;
-use crate::node::{CallId, Caller, Message, Node, Rejection, Reply, Request};
+use crate::node::{CallId, Caller, Event, Message, Node, Rejection, Reply, Request};
 use crate::raft::{Role, SoftState};
 use crate::session::{LEASES, Proposal, SESSIONS_END};
 use crate::state_machine::StateMachine;
@@ -20,28 +26,38 @@ impl<S: StateMachine> Node<S> {
         if Origin::Job.has_assigned(id) && from == Caller::Node(self.cx.config.id) {
             return self.handle_result(id, request);
         }
-        // No certificate can be revoked, so that of a removed node keeps only the rights of a client.
-        let from = if matches!(from, Caller::Node(node) if self.cx.was_removed(node)) {
-            Caller::Client
-        } else {
-            from
-        };
-        if let Some((seen, query)) = extension::query_again_in(&request) {
-            return self.queue_question(id, Question::State(query, Some(seen)));
+        if from == Caller::Node(self.cx.config.id)
+            && let Some((NodeRequest::Again(seen, sender), bytes)) = extension::data_in(&request)
+        {
+            let query = Query { sender: sender.into(), bytes, seen: Some(seen) };
+            return self.queue_question(id, Question::State(query));
         }
+        let sender = self.cx.access.sender_of(from);
+        match check_sender(&self.cx, &sender, Rank::needed_for(&request)) {
+            Ok(()) => self.serve_request(id, sender, request),
+            Err(rejection) => self.cx.refuse_request(id, rejection),
+        }
+    }
+
+    /// Serves a request whose sender has the rank for it.
+    fn serve_request(&mut self, id: RequestId, sender: Arc<Sender>, request: Request) {
         if let Some(exchange) = request.exchange() {
-            return self.state.replica_host.handle_exchange(&mut self.cx, id, exchange);
+            // The audit log looks for deletions only in the small exchanges of consumers.
+            if request.direction() == Some(Direction::Write) && exchange.deletions().next().is_some() {
+                return self.cx.refuse_request(id, Rejection::Forbidden);
+            }
+            return self.state.replica_host.handle_exchange(&mut self.cx, (id, sender), exchange);
         }
         if let Some(request) = NodeRequest::of(&request) {
-            return self.handle_node_request(id, from, request);
+            return self.handle_node_request(id, &sender, request);
         }
+        let query = |sender, bytes| Question::State(Query { sender, bytes, seen: None });
         let Node { cx, state, .. } = self;
         match request {
-            Request::Propose(proposal) if !may_propose(from, &proposal) => {
-                cx.refuse_request(id, Rejection::Forbidden)
+            Request::Propose(proposal) => {
+                self.handle_proposal(id, Submitted { sender: Some(sender), proposal })
             }
-            Request::Propose(proposal) => self.handle_proposal(id, proposal),
-            Request::Query { query } => self.handle_query(id, Question::State(query, None)),
+            Request::Query { query: bytes } => self.handle_query(id, query(sender, bytes)),
             Request::Metadata => self.handle_query(id, Question::Metadata),
             Request::FollowMetadata { after } if cx.raft.is_none() || after < state.watchers.last_news() => {
                 self.queue_question(id, Question::News { after })
@@ -49,27 +65,21 @@ impl<S: StateMachine> Node<S> {
             Request::FollowMetadata { after } => state.watchers.watch(cx, id, after),
             Request::Explain { node } => state.control.explain(cx, id, node),
             Request::Ask { partition, epoch, ask } => {
-                state.replica_host.handle_ask(cx, id, (partition, epoch), ask)
+                state.replica_host.handle_ask(cx, (id, sender), (partition, epoch), ask)
             }
-            Request::QueryStale { query } => self.queue_question(id, Question::State(query, None)),
+            Request::QueryStale { query: bytes } => self.queue_question(id, query(sender, bytes)),
             Request::Members => match state.tracker.members(cx) {
                 Some(members) => cx.reply(id, Reply::Members(Box::new(members))),
                 None => cx.refuse_request(id, Rejection::NotFormed),
             },
-            Request::AddMember { .. } | Request::HandOver { .. } if from != Caller::Operator => {
-                cx.refuse_request(id, Rejection::Forbidden)
-            }
             Request::AddMember { node, address, votes } => {
                 state.tracker.add_member(cx, &state.proposals, id, node, address, votes)
             }
             Request::ChangeMembers(steps) => {
-                state.tracker.change_members(cx, &state.proposals, id, from, steps)
+                state.tracker.change_members(cx, &state.proposals, id, sender.principal.role(), steps)
             }
             Request::HandOver { to } => state.tracker.request_hand_over(cx, id, to),
             Request::Status => self.queue_question(id, Question::Status),
-            Request::Entries { .. } | Request::Record if from == Caller::Client => {
-                cx.refuse_request(id, Rejection::Forbidden)
-            }
             Request::Record => {
                 cx.refuse_request(id, Rejection::NotRecorded("the node has no recorder".to_owned()))
             }
@@ -77,24 +87,28 @@ impl<S: StateMachine> Node<S> {
         }
     }
 
-    fn handle_proposal(&mut self, id: RequestId, proposal: Proposal) {
-        let rejection = match self.admit(&proposal) {
-            Ok(()) => return self.accept(id, proposal),
+    fn handle_proposal(&mut self, id: RequestId, submitted: Submitted) {
+        let rejection = match self.admit(&submitted.proposal) {
+            Ok(()) => return self.accept(id, submitted),
             Err(rejection) => rejection,
         };
-        let is_repeatable = !matches!(proposal, Proposal::Command(_));
+        let is_repeatable = !matches!(submitted.proposal, Proposal::Command(_));
         if let (Rejection::NotLeader { leader: Some(leader), .. }, true) = (&rejection, is_repeatable)
             && self.state.forwards.waiting() < self.cx.config.limits.proposals_max
             && !self.state.leaving.is_closed()
         {
-            return self.state.forwards.forward(&mut self.cx, id, *leader, proposal);
+            return self.state.forwards.forward(&mut self.cx, id, *leader, submitted);
         }
         let rejection = self.state.registrations.collect_registrations(&mut self.cx, rejection);
         self.cx.refuse_request(id, rejection);
     }
 
-    /// Handles a proposal that another node has forwarded to the leader of `term`.
-    pub(super) fn forwarded_to_us(&mut self, from: NodeId, call: CallId, term: Term, proposal: Proposal) {
+    /// Handles the proposals that another node has forwarded to the leader of `term`.
+    pub(super) fn handle_forwards(&mut self, from: NodeId, term: Term, wanted: Vec<(CallId, Proposal)>) {
+        with_senders(wanted).for_each(|(call, submitted)| self.forwarded_to_us(from, call, term, submitted));
+    }
+
+    fn forwarded_to_us(&mut self, from: NodeId, call: CallId, term: Term, submitted: Submitted) {
         let leads = |standing: SoftState| standing.role == Role::Leader && standing.term == term;
         if !self.cx.standing().is_some_and(leads) {
             let reply = Box::new(Reply::Unknown);
@@ -104,11 +118,16 @@ impl<S: StateMachine> Node<S> {
             return;
         }
         let id = self.state.proposals.assign_id(from, call);
-        // A correct node never forwards a proposal that operators may not make.
-        let caller = if self.cx.was_removed(from) { Caller::Client } else { Caller::Operator };
-        let allowed = may_propose(caller, &proposal).then_some(()).ok_or(Rejection::Forbidden);
-        match allowed.and_then(|()| self.admit(&proposal)) {
-            Ok(()) => self.accept(id, proposal),
+        // Only a member can vouch for a caller. Without a name, it has checked the caller's rank itself.
+        let allowed = if Rank::of(&self.cx, Caller::Node(from)) < Rank::Member {
+            self.cx.event(Event::MessageDenied { from });
+            Err(self.cx.not_leader())
+        } else {
+            let sender = submitted.sender.as_deref().copied().unwrap_or_else(|| Caller::Operator.into());
+            check_sender(&self.cx, &sender, Rank::to_propose(&submitted.proposal))
+        };
+        match allowed.and_then(|()| self.admit(&submitted.proposal)) {
+            Ok(()) => self.accept(id, submitted),
             Err(rejection) => {
                 let rejection = self.state.registrations.collect_registrations(&mut self.cx, rejection);
                 let reply = self.cx.reject(rejection);
@@ -157,27 +176,29 @@ impl<S: StateMachine> Node<S> {
     }
 
     /// Queues an admitted proposal. On a full disk, the state machine is first asked whether its command makes it larger.
-    fn accept(&mut self, id: RequestId, proposal: Proposal) {
-        if self.state.snapshots.lacks_room() && has_command(&proposal) {
-            self.inquire(id, Inquiry::Grows(proposal));
+    fn accept(&mut self, id: RequestId, submitted: Submitted) {
+        if self.state.snapshots.lacks_room() && has_command(&submitted.proposal) {
+            self.inquire(id, Inquiry::Grows(submitted));
         } else {
-            self.state.proposals.push(&self.cx, id, proposal);
+            self.state.proposals.push(&self.cx, id, submitted);
         }
     }
 
     /// Continues with the answer of the state machine. The node may have lost its leadership meanwhile.
-    pub(super) fn admit_unless_growing(&mut self, id: RequestId, proposal: Proposal) {
-        let rejection =
-            match (proposal.command().is_some_and(|command| self.host.grows(command)), self.admit(&proposal))
-            {
-                (false, Ok(())) => return self.state.proposals.push(&self.cx, id, proposal),
-                (false, Err(rejection)) => rejection,
-                // Followers and clients of a release before that level cannot decode the variant.
-                (true, _) if self.cx.metadata().feature_level() < SESSIONS_END => {
-                    extension::rejection::disk_full()
-                }
-                (true, _) => Rejection::DiskFull,
-            };
+    pub(super) fn admit_unless_growing(&mut self, id: RequestId, submitted: Submitted) {
+        let proposal = &submitted.proposal;
+        let rejection = match (
+            proposal.command().is_some_and(|command| self.host.grows(command)),
+            self.admit(proposal),
+        ) {
+            (false, Ok(())) => return self.state.proposals.push(&self.cx, id, submitted),
+            (false, Err(rejection)) => rejection,
+            // Followers and clients of a release before that level cannot decode the variant.
+            (true, _) if self.cx.metadata().feature_level() < SESSIONS_END => {
+                extension::rejection::disk_full()
+            }
+            (true, _) => Rejection::DiskFull,
+        };
         let reply = self.cx.reject(rejection);
         self.state.proposals.answer(&mut self.cx, id, reply);
     }

@@ -227,6 +227,7 @@ impl<S: StateMachine> Node<S> {
             && self.host.exchange(decoded)?
         {
             core::mem::swap(&mut self.cx.cluster_state, cluster_state);
+            self.cx.access.begin_with(self.cx.cluster_state.policy(), snapshot.at.index);
             return Ok(());
         }
         if self.inline_decoder().is_some() {
@@ -234,6 +235,7 @@ impl<S: StateMachine> Node<S> {
         }
         let cluster_state = self.host.restore(&snapshot.state, snapshot.at == raft::BIRTH)?;
         let earlier = core::mem::replace(&mut self.cx.cluster_state, cluster_state);
+        self.cx.access.begin_with(self.cx.cluster_state.policy(), snapshot.at.index);
         if self.cx.is_offloaded {
             self.cx.discard(snapshot.state.len(), earlier);
         }

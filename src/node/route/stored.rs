@@ -93,6 +93,10 @@ impl<S: StateMachine> Node<S> {
             | NodeRequest::RoomIsBack
             | NodeRequest::UpkeepDone(_)
             | NodeRequest::ScrubRate(_)
+            | NodeRequest::Policy
+            | NodeRequest::ChangePolicy(_)
+            | NodeRequest::Sender(_)
+            | NodeRequest::Again(..)
             | NodeRequest::Executed { .. }
             | NodeRequest::Audited(_)
             | NodeRequest::Applied(_) => self.cx.refuse_request(id, Rejection::Forbidden),

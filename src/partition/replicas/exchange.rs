@@ -49,6 +49,15 @@ pub struct Exchange {
     pub questions: Vec<(u64, Addressed)>,
 }
 
+impl Exchange {
+    /// Iterates over the partitions whose records it deletes, each with the offset.
+    pub(crate) fn deletions(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
+        self.questions.iter().filter_map(|(_, it)| {
+            if let Question::Delete(offset) = it.question { Some((it.partition, offset)) } else { None }
+        })
+    }
+}
+
 /// A question, and the leader for which it is meant.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
@@ -97,6 +106,11 @@ impl Question {
             }
             Question::Plain(_) | Question::Range(..) | Question::Epoch(_) | Question::Delete(_) => None,
         }
+    }
+
+    /// Returns whether it changes the partition.
+    pub(crate) fn is_write(&self) -> bool {
+        self.produce().is_some() || matches!(self, Question::Delete(_))
     }
 
     /// Returns the read that it contains, if any.

@@ -194,6 +194,9 @@ pub enum PartitionRequestError {
         /// Leader epoch that this node knows.
         current: LeaderEpoch,
     },
+    /// The client lacks the permission for the topic, and the request had no effect. Contains the reason.
+    #[error("access denied: {0}")]
+    Denied(String),
 }
 
 impl PartitionRequestError {

@@ -35,15 +35,29 @@ impl Replicas {
     }
 
     /// Handles an exchange, which gets one reply from [`poll_exchanged`](Self::poll_exchanged). Returns `false` if it is
-    /// rejected instead, because too much waits or the feature level is too low.
-    pub(crate) fn handle_exchange(&mut self, now: Instant, request: RequestId, exchange: Exchange) -> bool {
+    /// rejected instead, because too much waits or the feature level is too low. `check` may reject each question.
+    pub(crate) fn handle_exchange(
+        &mut self,
+        now: Instant,
+        request: RequestId,
+        exchange: Exchange,
+        check: impl Fn(&Addressed) -> Result<(), PartitionRequestError>,
+    ) -> bool {
         let limit = (self.session, self.settings.waiting_max);
         if self.cluster.is_none() || !self.mailboxes.admit(now, limit, request, &exchange) {
             return false;
         }
-        for (tag, Addressed { partition, epoch, question }) in exchange.questions {
-            let request = self.mailboxes.open(exchange.session, tag, &question);
-            self.handle_question(now, request, (partition, Some(epoch)), question);
+        for (tag, addressed) in exchange.questions {
+            let request = self.mailboxes.open(exchange.session, tag, &addressed.question);
+            match check(&addressed) {
+                Ok(()) => self.handle_question(
+                    now,
+                    request,
+                    (addressed.partition, Some(addressed.epoch)),
+                    addressed.question,
+                ),
+                Err(error) => self.reply(request, Err(error)),
+            }
         }
         true
     }

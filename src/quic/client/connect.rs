@@ -12,7 +12,6 @@ use super::{Client, ClientConfig, OWN_REQUESTS_MAX, OwnNode, Shared, Wire};
 use crate::client::{Namespace, Nodes};
 use crate::driver::{Handle, TokioClock};
 use crate::id::PeerName;
-use crate::node::Caller;
 use crate::quic::connection::endpoint::{self, Use};
 use crate::quic::{CertificateReloader, Credentials, EndpointError, Environment};
 use crate::rng::Seed;
@@ -39,8 +38,7 @@ impl Client {
         let renewal = CertificateReloader::default();
         renewal.add(renewable);
         let connections = Connections::new(endpoint, credentials.identity().cluster.clone());
-        let caller = credentials.identity().caller;
-        Ok(Client::over(Wire::Quic(connections), caller, renewal, config, environment.entropy))
+        Ok(Client::over(Wire::Quic(connections), renewal, config, environment.entropy))
     }
 
     /// Creates a client for the simulator. `seed` also determines the secrets of its join tokens.
@@ -52,23 +50,17 @@ impl Client {
         config: ClientConfig,
         seed: Seed,
     ) -> Client {
-        let caller = credentials.identity().caller;
         let wire = Wire::Simulated(transport, credentials);
-        Client::over(wire, caller, CertificateReloader::default(), config, seed)
+        Client::over(wire, CertificateReloader::default(), config, seed)
     }
 
-    fn over(
-        wire: Wire,
-        caller: Caller,
-        renewal: CertificateReloader,
-        config: ClientConfig,
-        entropy: Seed,
-    ) -> Client {
+    fn over(wire: Wire, renewal: CertificateReloader, config: ClientConfig, entropy: Seed) -> Client {
         let shared = Shared {
             own_node: OnceLock::new(),
             has_transactions: AtomicBool::new(false),
             has_map: AtomicBool::new(false),
-            caller,
+            #[cfg(feature = "config")]
+            tasks: Mutex::default(),
             wire,
             renewal,
             clock: TokioClock::start(),
@@ -87,7 +79,7 @@ impl Client {
     /// keys that the client returns. It does not apply to topics, or to the commands and queries of your own state
     /// machine. Both clients share their connections.
     ///
-    /// A prefix is a namespace, not access control: any client can read and write any key.
+    /// A prefix is only a namespace. An operator confines a client to it with [`restrict`](Self::restrict).
     #[must_use]
     #[doc(alias("namespace", "chroot"))]
     pub fn with_prefix(&self, prefix: &str) -> Client {

@@ -213,5 +213,9 @@ async fn connect(
         hang_up.close(&connection);
         return Err(hang_up.to_string().into());
     };
-    Ok((node, RequestStream::open(connection).await?))
+    let trusted = endpoint
+        .trust
+        .admit(&connection)
+        .map_err(|reason| DialError { reason: reason.to_string(), is_refused: true })?;
+    Ok((node, RequestStream::open(connection, trusted).await?))
 }

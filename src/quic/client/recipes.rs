@@ -22,9 +22,9 @@ use tokio::time::sleep;
 use super::lease::Lease;
 use super::session::PAUSE;
 use super::watch::Watch;
-use crate::client::{Answered, Holding, Place, Queue, RECIPE_PREFIX, Rule, is_place, shares};
+use crate::client::{Answered, Holding, Place, Queue, Rule, is_place, shares};
 use crate::id::LogIndex;
-use crate::kv::{Entry, Operation, Outcome, Range, Test, Transaction};
+use crate::kv::{Entry, Operation, Outcome, Range, Test, Transaction, system};
 use crate::quic::signal::Signal;
 use crate::quic::{Client, ClientError};
 
@@ -332,14 +332,9 @@ impl Lease {
     ///
     /// Fails like [`ClientSession::transact`](crate::quic::ClientSession::transact).
     pub async fn set_description(&self, text: impl Into<Bytes>) -> Result<(), ClientError> {
-        let key = description_of(self.session().id());
+        let key = system::description(self.session().id());
         self.session().execute(&Transaction::new().then(Operation::hold(key, text))).await.map(drop)
     }
-}
-
-/// Returns the key that holds the description of a session.
-fn description_of(session: LogIndex) -> String {
-    format!("{RECIPE_PREFIX}program/{:016x}", session.value())
 }
 
 /// # Locks, elections and service discovery
@@ -367,7 +362,7 @@ impl Client {
             let is_shared = shares(&key, &entry);
             all_shared &= is_shared;
             let description = match entry.session {
-                Some(session) => self.bare().get(description_of(session)).await?,
+                Some(session) => self.bare().get(system::description(session)).await?,
                 None => None,
             };
             let holds = places.is_empty() || all_shared;

@@ -10,7 +10,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::client::Failure;
 use crate::node::{Reply, Request};
-use crate::quic::connection::{FrameReader, FrameWriter, GOODBYE_ID, Turns, was_rejected_before_request};
+use crate::quic::connection::trust::Trusted;
+use crate::quic::connection::{
+    FrameReader, FrameWriter, GOODBYE_ID, Turns, was_rejected_before_request, was_rejected_for_certificate,
+};
 use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireError};
 
 /// Maximum number of requests that wait to be written to one stream. Beyond it, callers wait.
@@ -26,6 +29,8 @@ pub(in crate::quic) struct RequestStream {
     turns: Turns,
     frames: mpsc::Sender<Bytes>,
     waiting: Arc<Mutex<PendingRequests>>,
+    /// Ends the task that watches the node's certificate, which would keep an unused connection open.
+    _held: Option<Arc<oneshot::Sender<()>>>,
 }
 
 /// Requests that wait for their answers.
@@ -40,8 +45,21 @@ struct PendingRequests {
 }
 
 impl RequestStream {
-    pub(in crate::quic) async fn open(connection: Connection) -> Result<RequestStream, String> {
-        RequestStream::open_with(connection, Turns::default(), 0).await
+    pub(in crate::quic) async fn open(
+        connection: Connection,
+        mut node: Trusted,
+    ) -> Result<RequestStream, String> {
+        let stream = RequestStream::open_with(connection.clone(), Turns::default(), 0).await?;
+        let (held, dropped) = oneshot::channel();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = dropped => {}
+                _ = connection.closed() => {}
+                reason = node.lost() => reason.close(&connection),
+            }
+        });
+        Ok(RequestStream { _held: Some(Arc::new(held)), ..stream })
     }
 
     async fn open_with(connection: Connection, turns: Turns, priority: i32) -> Result<RequestStream, String> {
@@ -54,7 +72,7 @@ impl RequestStream {
             FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX),
             Arc::clone(&waiting),
         ));
-        Ok(RequestStream { connection, turns, frames, waiting })
+        Ok(RequestStream { connection, turns, frames, waiting, _held: None })
     }
 
     /// Opens another stream on the same connection.
@@ -93,8 +111,12 @@ impl RequestStream {
         let sent = self.frames.send(frame).await;
         sent.map_err(|_| Failure::NotSent(self.why_lost()))?;
         answered.await.map_err(|_| {
-            let is_unread = lock(&self.waiting).has_goodbye
-                || self.connection.close_reason().is_some_and(|error| was_rejected_before_request(&error));
+            let closed = self.connection.close_reason();
+            if closed.as_ref().is_some_and(was_rejected_for_certificate) {
+                return Failure::Refused(self.why_lost());
+            }
+            let is_unread =
+                lock(&self.waiting).has_goodbye || closed.as_ref().is_some_and(was_rejected_before_request);
             if is_unread { Failure::NotSent(self.why_lost()) } else { Failure::Lost(self.why_lost()) }
         })
     }

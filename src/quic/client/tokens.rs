@@ -9,7 +9,7 @@ use super::connections::Connections;
 use super::{Client, Wire};
 use crate::client::ClientError;
 use crate::enrollment::{
-    Answer, Change, Former, JoinRefusal, JoinStage, Newcomer, Order, PendingJoin, TokenStatus,
+    Answer, Change, Former, JoinRefusal, JoinStage, Newcomer, Order, PendingJoin, TokenStatus, shown_id,
 };
 use crate::id::{NodeId, PeerName};
 use crate::node::extension::{self, NodeRequest};
@@ -84,7 +84,9 @@ impl Client {
     ///
     /// Fails if the cluster cannot be reached or rejects the request. It is safe to retry.
     pub async fn revoke_token(&self, id: &str) -> Result<(), TokenError> {
-        self.enroll(Order::Change(Change::Revoke(id.to_owned()))).await.map(drop)
+        // A whole token must not appear in a request or a message.
+        let id = id.parse().map_or_else(|_| shown_id(id), |token: JoinToken| token.id());
+        self.enroll(Order::Change(Change::Revoke(id))).await.map(drop)
     }
 
     /// Issues certificates to the joining nodes that wait for this CA, and returns their IDs.
@@ -204,7 +206,8 @@ impl Client {
                 | Answer::Admitted(..)
                 | Answer::Tokens(_)
                 | Answer::Uncertified(_)
-                | Answer::Preview(_)) => return Ok(answer),
+                | Answer::Preview(_)
+                | Answer::NeedsProof) => return Ok(answer),
             }
         }
         Err(ClientError::Unknown("the leader has not applied the change in time".to_owned()).into())

@@ -166,7 +166,7 @@ impl Client {
             .ok_or_else(|| unavailable("this client has no node in its process"))?;
         let deadline = Instant::now() + self.patience();
         loop {
-            match own.ask(self.shared.caller, request(), deadline, true).await {
+            match own.ask(self.shared.sender(), request(), deadline, true).await {
                 Ok(Reply::Answer { applied, answer }) => return Ok(Answered { applied, answer }),
                 Ok(Reply::Rejected(Rejection::Busy | Rejection::Unconfirmed | Rejection::NotFormed)) => {
                     self.shared.back_off(deadline).await;

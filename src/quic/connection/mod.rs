@@ -9,6 +9,7 @@ pub(super) mod quota;
 pub(super) mod reason;
 pub(super) mod renewal;
 pub(super) mod socket;
+pub(super) mod trust;
 mod writer;
 
 use core::time::Duration;
@@ -78,13 +79,20 @@ pub enum CloseReason {
     /// The peer did not read a response within this time.
     #[error("an answer was not read within {0:?}")]
     Unread(Duration),
+    /// The peer's certificate is revoked, or its CA has expired. Contains the reason.
+    #[error("access denied: {0}")]
+    Untrusted(String),
+    /// While the connection was open, the peer's certificate has expired or was revoked, or its CA was removed.
+    #[error("access has ended: {0}")]
+    NoLongerTrusted(String),
 }
 
 impl CloseReason {
     fn code(&self) -> u32 {
         match self {
             CloseReason::Shutdown => 0,
-            CloseReason::Nameless(_) => 1,
+            // Earlier releases know from this code that no request was read.
+            CloseReason::Nameless(_) | CloseReason::Untrusted(_) => 1,
             CloseReason::OtherCluster { .. } => 2,
             CloseReason::OwnIdentity => 3,
             CloseReason::NotANode(_) => 4,
@@ -95,6 +103,7 @@ impl CloseReason {
             CloseReason::Unread(_) => 9,
             CloseReason::TooLong(_) => 10,
             CloseReason::NoRoom(_) => 11,
+            CloseReason::NoLongerTrusted(_) => 12,
         }
     }
 
@@ -105,6 +114,7 @@ impl CloseReason {
             CloseReason::Nameless(_) | CloseReason::OtherCluster { .. } | CloseReason::NotANode(_) => {
                 Reason::OtherName
             }
+            CloseReason::Untrusted(_) | CloseReason::NoLongerTrusted(_) => Reason::Untrusted,
             CloseReason::OwnIdentity => Reason::OwnIdentity,
             CloseReason::Wire(_) | CloseReason::Misplaced(_) | CloseReason::TooLong(_) => Reason::InvalidData,
             CloseReason::TooManyClients(_) | CloseReason::NoRoom(_) => Reason::Full,
@@ -131,6 +141,12 @@ pub(super) fn was_rejected_before_request(error: &ConnectionError) -> bool {
     REJECTED_BEFORE_REQUEST.iter().any(|code| close.error_code == VarInt::from_u32(*code))
 }
 
+/// Checks whether the node did that because of the holder of our certificate, so that a retry is useless.
+pub(super) fn was_rejected_for_certificate(error: &ConnectionError) -> bool {
+    let code = CloseReason::Untrusted(String::new()).code();
+    matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == VarInt::from_u32(code))
+}
+
 /// Shortest and longest interval between two checks whether the node has completed the handshake.
 const LOOK_INTERVAL: (Duration, Duration) = (Duration::from_micros(500), Duration::from_millis(10));
 
@@ -147,12 +163,16 @@ pub(super) async fn accepted(connection: Connection) -> Result<Connection, Conne
     Ok(connection)
 }
 
+/// Returns the certificates of the peer, of which there is at least one.
+fn chain_of(connection: &Connection) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
+    let chain =
+        connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
+    chain.map(|chain| *chain).filter(|chain| !chain.is_empty()).ok_or(IdentityError::Missing)
+}
+
 /// Reads the identity from the peer's certificate, and checks that it belongs to `cluster`.
 pub(super) fn identify(connection: &Connection, cluster: &ClusterName) -> Result<Identity, CloseReason> {
-    let certificates = connection.peer_identity().ok_or(IdentityError::Missing)?;
-    let certificates = certificates.downcast::<Vec<CertificateDer<'static>>>();
-    let certificates = certificates.map_err(|_| IdentityError::Missing)?;
-    let identity = Identity::of(certificates.first().ok_or(IdentityError::Missing)?)?;
+    let identity = Identity::of(&chain_of(connection)?[0])?;
     if identity.cluster != *cluster {
         let (ours, theirs) = (cluster.to_string(), identity.to_string());
         return Err(CloseReason::OtherCluster { ours, theirs });
@@ -279,6 +299,7 @@ pub(super) fn explain(error: &ConnectionError, cluster: &ClusterName) -> String 
         Reason::NoCertificate => format!("no certificate was presented ({text})"),
         Reason::OtherProtocol => format!("the peer uses another version of the protocol ({text})"),
         Reason::Handshake
+        | Reason::Untrusted
         | Reason::OwnIdentity
         | Reason::InvalidData
         | Reason::Stalled

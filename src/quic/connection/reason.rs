@@ -34,11 +34,13 @@ pub(in crate::quic) enum Reason {
     TooManyHandshakes,
     /// Too many connections from the peer's address failed recently.
     TooManyFailures,
+    /// The peer's certificate has passed the handshake, but is revoked or no longer valid.
+    Untrusted,
 }
 
 impl Reason {
     /// All reasons.
-    pub(in crate::quic) const ALL: [Reason; 13] = [
+    pub(in crate::quic) const ALL: [Reason; 14] = [
         Reason::NoCertificate,
         Reason::Expired,
         Reason::OtherAuthority,
@@ -52,6 +54,7 @@ impl Reason {
         Reason::Full,
         Reason::TooManyHandshakes,
         Reason::TooManyFailures,
+        Reason::Untrusted,
     ];
 
     /// Returns the value of the metric label `reason`.
@@ -70,6 +73,7 @@ impl Reason {
             Reason::Full => "full",
             Reason::TooManyHandshakes => "crowd",
             Reason::TooManyFailures => "again",
+            Reason::Untrusted => "untrusted",
         }
     }
 
@@ -109,7 +113,7 @@ mod tests {
     #[test]
     #[expect(clippy::as_conversions, reason = "the number of a variant")]
     fn reason_list_is_complete_and_sorted() {
-        let last = Reason::TooManyFailures;
+        let last = Reason::Untrusted;
         assert!(Reason::ALL.is_sorted() && Reason::ALL.last() == Some(&last));
         assert_eq!(Reason::ALL.len(), usize::from(last as u8) + 1);
     }

@@ -1,22 +1,25 @@
 //! Replaces certificates while a node or a client runs.
 //!
-//! New connections use the new certificates, on both sides; established connections remain. TLS sessions of gossip
-//! that could have been resumed are discarded, because resuming a session does not check the certificate again.
+//! New connections use the new certificates, on both sides; established connections remain while their peers are
+//! [trusted](super::trust). TLS sessions of gossip that could have been resumed are discarded, because resuming a session
+//! does not check the certificate again.
 
 use core::time::Duration;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::endpoint::Renewable;
+use crate::access::Principal;
 use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 
 /// Replaces the credentials of a running node or client, without a restart.
 ///
 /// Get one from the `certificate_reloader` method of a [`RaftNode`](crate::RaftNode), a [`Client`](crate::Client) or a
-/// [`SwimNode`](crate::SwimNode). New connections use the new credentials, and established connections stay open.
+/// [`SwimNode`](crate::SwimNode). New connections use the new credentials. An established connection stays open until
+/// a certificate of its handshake expires, is revoked, or loses its CA.
 /// Clones control the same endpoints.
 #[derive(Clone, Default)]
 pub struct CertificateReloader {
@@ -51,6 +54,16 @@ pub enum RenewalError {
         /// Holder of the current certificate.
         expected: Box<Identity>,
     },
+    /// The new certificate has another name, to which the open sessions would not belong.
+    #[error(
+        "the new certificate is for {found}, but this is {expected}: use a certificate with the same name, or restart"
+    )]
+    OtherName {
+        /// Name in the new certificate.
+        found: Box<Principal>,
+        /// Name in the current certificate.
+        expected: Box<Principal>,
+    },
 }
 
 /// Paths of the PEM files that contain the credentials of a node or a client.
@@ -65,6 +78,12 @@ pub struct CredentialFiles {
 }
 
 impl CredentialFiles {
+    /// Returns the paths for one file that contains the CAs, the certificate and the key.
+    #[must_use]
+    pub fn single(path: &Path) -> CredentialFiles {
+        CredentialFiles { authority: path.to_owned(), certificate: path.to_owned(), key: path.to_owned() }
+    }
+
     /// Reads the credentials from the files.
     ///
     /// # Errors
@@ -100,6 +119,10 @@ impl CertificateReloader {
             if *found != expected {
                 let (found, expected) = (Box::new(found.clone()), Box::new(expected));
                 return Err(RenewalError::OtherIdentity { found, expected });
+            }
+            let (found, expected) = (credentials.sender().principal, lock(endpoint).principal());
+            if found != expected {
+                return Err(RenewalError::OtherName { found: found.into(), expected: expected.into() });
             }
         }
         for endpoint in &*endpoints {

@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::{Gossip, Incoming, PendingAnswers};
+use crate::access::Policy;
 use crate::driver::Handle;
 use crate::id::{ClusterName, NodeId};
 use crate::node::Input;
@@ -52,6 +53,10 @@ impl NodeGossip {
     /// Carries out an output of the node.
     pub(in crate::quic) fn act(&self, output: Output) {
         self.gossip.act(output, &mut lock(&self.pending_answers));
+    }
+
+    pub(in crate::quic) fn set_policy(&self, policy: &Policy) {
+        self.gossip.endpoint.trust.set_policy(policy);
     }
 
     /// Closes all connections, so that the other members know that the process ends.

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! No secret is sent. The signatures cover keying material of the TLS session, so a man in the middle cannot relay
-//! them.
+//! them. The leader does not see that session, so the token also signs the application itself.
 
 pub(super) mod inspection;
 pub(super) mod newcomer;

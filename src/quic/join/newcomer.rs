@@ -17,7 +17,7 @@ use crate::enrollment::{JoinRefusal, Newcomer, PublicKey};
 use crate::id::{NodeId, PeerName};
 use crate::quic::Client;
 use crate::quic::connection::endpoint::Environment;
-use crate::quic::connection::endpoint::joining::{Applicant, NotConnected};
+use crate::quic::connection::endpoint::joining::{Applicant, NotConnected, has_proof};
 use crate::quic::tls::token::JoinToken;
 use crate::wire::codec;
 
@@ -108,7 +108,14 @@ impl JoinConfig {
         let attempts = AtomicU64::new(0);
         let attempt = || async {
             let connection = self.connect(environment, &applicant, &attempts).await?;
-            exchange::<Outcome>(&connection, &self.application(&connection, &key)?).await?.into()
+            let application = self.application(&connection, &key)?;
+            if has_proof(&connection) {
+                exchange::<Outcome>(&connection, &(&application, self.proof(&application.newcomer)))
+                    .await?
+                    .into()
+            } else {
+                exchange::<Outcome>(&connection, &application).await?.into()
+            }
         };
         let result = self.retry(attempt).await;
         say_goodbye(&applicant).await;
@@ -159,8 +166,16 @@ impl JoinConfig {
     /// Fails like [`enroll`](Self::enroll).
     #[doc(hidden)]
     pub async fn enroll_simulated(&self, member: &Client, key: [u8; 32]) -> Result<Welcome, JoinError> {
-        self.retry(|| async { admit(self.newcomer(key), member, SharedSettings::default()).await.into() })
-            .await
+        let (newcomer, proof) = (self.newcomer(key), Some(self.proof(&self.newcomer(key))));
+        self.retry(|| async {
+            admit(newcomer.clone(), proof.clone(), member, SharedSettings::default()).await.into()
+        })
+        .await
+    }
+
+    /// Signs the application with the token, for a leader that does not see this node's connection.
+    fn proof(&self, newcomer: &Newcomer) -> Vec<u8> {
+        self.token.key_pair().sign(&newcomer.statement()).as_ref().to_vec()
     }
 
     /// Repeats an attempt until it succeeds, its failure is final, or the timeout expires.
@@ -309,7 +324,10 @@ mod tests {
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
         let overheard = config.application(&connect(1).await, &key).unwrap();
         let outcome: Result<Welcome, JoinError> =
-            exchange::<Outcome>(&connect(2).await, &overheard).await.unwrap().into();
+            exchange::<Outcome>(&connect(2).await, &(&overheard, config.proof(&overheard.newcomer)))
+                .await
+                .unwrap()
+                .into();
         assert!(matches!(outcome, Err(JoinError::Refused(JoinRefusal::Forged))), "{outcome:?}");
     }
 }

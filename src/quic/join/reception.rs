@@ -1,6 +1,7 @@
 //! The member's side of the exchange.
 
 use core::time::Duration;
+use std::sync::Arc;
 
 use quinn::Connection;
 use ring::signature::{ED25519, UnparsedPublicKey};
@@ -10,10 +11,11 @@ use tokio::time::timeout;
 
 use super::inspection::{Inquiry, inspect};
 use super::{Application, Outcome, SharedSettings, Welcome, challenge};
+use crate::driver::audit::Audit;
 use crate::enrollment::{Answer, JoinRefusal, Newcomer, Order};
 use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
-use crate::quic::connection::endpoint::joining::{REQUEST_BYTES_MAX, is_inspection};
+use crate::quic::connection::endpoint::joining::{REQUEST_BYTES_MAX, has_proof, is_inspection};
 use crate::quic::connection::socket::canonical;
 use crate::quic::server::newcomers::Newcomers;
 use crate::wire::codec;
@@ -37,9 +39,12 @@ pub(in crate::quic) fn open(
         .for_each(|result| metrics::counter!("rivven_joins_total", "result" => result).increment(0));
     let (newcomers, mut queue) = mpsc::channel(NEWCOMERS_MAX);
     (newcomers, async move {
-        let mut served = JoinSet::new();
+        let (mut served, audit) = (JoinSet::new(), Arc::default());
         while let Some((connection, had_token)) = queue.recv().await {
-            served.spawn(timeout(TIMEOUT, serve(connection, had_token, client.clone(), settings.clone())));
+            served.spawn(timeout(
+                TIMEOUT,
+                serve(connection, had_token, (client.clone(), Arc::clone(&audit)), settings.clone()),
+            ));
             if served.len() >= NEWCOMERS_MAX {
                 served.join_next().await;
             }
@@ -50,7 +55,7 @@ pub(in crate::quic) fn open(
 async fn serve(
     connection: Connection,
     had_token: oneshot::Sender<()>,
-    client: Client,
+    (client, audit): (Client, Arc<Audit>),
     settings: SharedSettings,
 ) -> Option<()> {
     let (mut answer, mut request) = connection.accept_bi().await.ok()?;
@@ -63,8 +68,13 @@ async fn serve(
         };
         (codec::encode(&inspected), inspected.err())
     } else {
-        let outcome = match verify(&connection, codec::decode_borrowed(&request).ok()?) {
-            Ok(newcomer) => admit(newcomer, &client, settings).await,
+        let (application, proof): (Application, _) = if has_proof(&connection) {
+            codec::decode_borrowed(&request).map(|(application, proof)| (application, Some(proof))).ok()?
+        } else {
+            (codec::decode_borrowed(&request).ok()?, None)
+        };
+        let outcome = match verify(&connection, application) {
+            Ok(newcomer) => admit(newcomer, proof, &client, settings).await,
             Err(refusal) => Outcome::Refused(refusal),
         };
         (codec::encode(&outcome), Some(outcome))
@@ -72,9 +82,15 @@ async fn serve(
     outcome
         .iter()
         .for_each(|it| metrics::counter!("rivven_joins_total", "result" => result_of(it)).increment(1));
-    if let Some(Outcome::Refused(refusal)) = &outcome {
-        tracing::info!(from = %canonical(connection.remote_address()), "rejected a join request: {refusal}");
-    } else {
+    let from = canonical(connection.remote_address());
+    match &outcome {
+        Some(Outcome::Refused(refusal)) => audit.stranger(from, "join", Err(&refusal.to_string())),
+        Some(Outcome::Welcome(welcome)) => {
+            audit.stranger(from, "join", Ok(&format!("admitted as node {}", welcome.node)))
+        }
+        Some(Outcome::Wait(_)) | None => {}
+    }
+    if !matches!(outcome, Some(Outcome::Refused(_))) {
         let _ = had_token.send(());
     }
     answer.write_all(&response).await.ok()?;
@@ -97,8 +113,23 @@ fn verify(
 }
 
 /// Asks the leader to admit a joining node that has proved possession of its keys.
-pub(super) async fn admit(newcomer: Newcomer, client: &Client, settings: SharedSettings) -> Outcome {
-    match timeout(LEADER_TIMEOUT, client.enroll(Order::Admit(newcomer))).await {
+pub(super) async fn admit(
+    newcomer: Newcomer,
+    proof: Option<Vec<u8>>,
+    client: &Client,
+    settings: SharedSettings,
+) -> Outcome {
+    // A leader of an earlier release cannot decode the proof, so it is sent only on request.
+    let ask = async {
+        match (client.enroll(Order::Admit(newcomer.clone())).await, proof) {
+            (Ok(Answer::NeedsProof), Some(proof)) => client.enroll(Order::AdmitProved(newcomer, proof)).await,
+            (answer, _) => answer,
+        }
+    };
+    match timeout(LEADER_TIMEOUT, ask).await {
+        Ok(Ok(Answer::NeedsProof)) => Outcome::Wait(
+            "the cluster is at feature level 5: run `join` with release 0.1.3 or later".to_owned(),
+        ),
         Ok(Ok(Answer::Admitted(node, Some(certificate), members))) => {
             let authorities =
                 client.credentials().authorities.iter().map(|authority| authority.to_vec()).collect();

@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -16,8 +17,11 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::credentials::what_is_wrong;
+use super::identity::names_of;
 use super::token::authority_hash;
+use crate::access::Principal;
 use crate::enrollment::{AuthorityHash, PublicKey};
+use crate::id::ClusterName;
 use crate::quic::{Credentials, CredentialsError, Identity};
 use crate::rng::Seed;
 
@@ -72,6 +76,9 @@ pub struct Authority {
     certificate: CertificateDer<'static>,
     certificate_pem: String,
 }
+
+/// Latest expiry that is written into a certificate, since 1970. X.509 ends with the year 9999.
+const LATEST_EXPIRY: Duration = Duration::from_secs(1 << 37);
 
 /// Prefix of the common name in an authority's certificate.
 const COMMON_NAME: &str = "rivven-cluster authority ";
@@ -190,11 +197,40 @@ impl Authority {
     ///
     /// Returns [`CredentialsError::Issue`] if the system provides no entropy.
     pub fn issue(&self, identity: Identity) -> Result<Credentials, CredentialsError> {
-        let issued = self.issue_pem(&identity)?;
-        let certificate = CertificateDer::from_pem_slice(issued.certificate.as_bytes())
-            .map_err(|error| CredentialsError::Tls(error.to_string()))?;
-        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(issued.key_der));
-        Ok(Credentials::new(vec![self.certificate.clone()], vec![certificate], key, identity))
+        let key = self.keys.generate(&identity.to_string())?;
+        Ok(self.credentials(&self.sign(parameters(&identity)?, &key)?, &key, identity))
+    }
+
+    /// Like [`issue`](Self::issue), for a certificate with a name that expires at the given time, or with this CA.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CredentialsError::Issue`] if the system provides no entropy.
+    pub fn issue_named(
+        &self,
+        holder: Principal,
+        cluster: ClusterName,
+        expires: SystemTime,
+    ) -> Result<Credentials, CredentialsError> {
+        let identity = Identity { caller: holder.role(), cluster };
+        let expires = expires.duration_since(UNIX_EPOCH).unwrap_or_default().min(LATEST_EXPIRY);
+        let mut params = parameters(&identity)?;
+        params.subject_alt_names =
+            CertificateParams::new(names_of(&holder, &identity.cluster))?.subject_alt_names;
+        params.distinguished_name = common_name(holder.name().unwrap_or(&identity.to_string()));
+        params.not_after = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(expires.as_secs());
+        let key = self.keys.generate(&format!("{holder} of {} until {expires:?}", identity.cluster))?;
+        Ok(self.credentials(&self.sign(params, &key)?, &key, identity))
+    }
+
+    fn credentials(
+        &self,
+        certificate: &rcgen::Certificate,
+        key: &KeyPair,
+        identity: Identity,
+    ) -> Credentials {
+        let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
+        Credentials::new(vec![self.certificate.clone()], vec![certificate.der().clone()], key, identity)
     }
 
     /// Issues credentials, and writes them to `{name}.pem` and `{name}.key` in `dir`.
@@ -210,17 +246,12 @@ impl Authority {
         dir: &Path,
         name: &str,
     ) -> Result<(PathBuf, PathBuf), CredentialsError> {
-        let issued = self.issue_pem(identity)?;
+        let pair = self.keys.generate(&identity.to_string())?;
+        let issued = self.sign(parameters(identity)?, &pair)?;
         let (certificate, key) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
-        write_file(&certificate, &issued.certificate, false)?;
-        write_file(&key, &issued.key, true)?;
+        write_file(&certificate, &issued.pem(), false)?;
+        write_file(&key, &pair.serialize_pem(), true)?;
         Ok((certificate, key))
-    }
-
-    fn issue_pem(&self, identity: &Identity) -> Result<Issued, CredentialsError> {
-        let key = self.keys.generate(&identity.to_string())?;
-        let certificate = self.sign(identity, &key)?;
-        Ok(Issued { certificate: certificate.pem(), key: key.serialize_pem(), key_der: key.serialize_der() })
     }
 
     /// Returns the hash with which join tokens pin this CA.
@@ -251,27 +282,32 @@ impl Authority {
         root: AuthorityHash,
     ) -> Result<Vec<u8>, CredentialsError> {
         let intermediate = if root == self.hash() { &[][..] } else { &self.certificate };
-        Ok([self.sign(identity, &Ed25519Key(key))?.der(), intermediate].concat())
+        Ok([self.sign(parameters(identity)?, &Ed25519Key(key))?.der(), intermediate].concat())
     }
 
     fn sign(
         &self,
-        identity: &Identity,
+        mut params: CertificateParams,
         key: &impl PublicKeyData,
     ) -> Result<rcgen::Certificate, CredentialsError> {
-        let mut params = CertificateParams::new(identity.names())?;
-        params.distinguished_name = common_name(&identity.to_string());
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if matches!(identity.caller, crate::node::Caller::Node(_)) {
-            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-        }
         params.serial_number = Some(serial_number(key.der_bytes()));
         if let Ok((_, own)) = x509_parser::parse_x509_certificate(&self.certificate) {
             params.not_after = params.not_after.min(own.validity().not_after.to_datetime());
         }
         Ok(params.signed_by(key, &self.issuer)?)
     }
+}
+
+/// Returns the content of a certificate without a name or an expiry.
+fn parameters(identity: &Identity) -> Result<CertificateParams, CredentialsError> {
+    let mut params = CertificateParams::new(identity.names())?;
+    params.distinguished_name = common_name(&identity.to_string());
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    if matches!(identity.caller, crate::node::Caller::Node(_)) {
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+    }
+    Ok(params)
 }
 
 struct Ed25519Key(PublicKey);
@@ -290,12 +326,6 @@ impl PublicKeyData for Ed25519Key {
 #[cfg(feature = "config")]
 pub(crate) fn generate_key() -> Result<String, CredentialsError> {
     Ok(Keys::System.generate("newcomer")?.serialize_pem())
-}
-
-struct Issued {
-    certificate: String,
-    key: String,
-    key_der: Vec<u8>,
 }
 
 fn common_name(name: &str) -> DistinguishedName {

@@ -8,13 +8,15 @@ use std::path::{Path, PathBuf};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use super::identity::holder_of;
+use crate::access::{CertificateId, Principal, Sender};
 use crate::quic::{Identity, IdentityError};
 
 /// A certificate and its private key, with the certificate authorities (CAs) that its holder trusts.
 ///
 /// Load credentials from PEM files with [`read`](Self::read), or issue them with an
 /// [`Authority`](crate::quic::Authority). The [`Identity`] in the certificate determines the
-/// [permissions](crate::guide::operating#roles) of its holder.
+/// [role](crate::guide::access#roles) of its holder.
 pub struct Credentials {
     /// Trusted authorities. There are several while an authority is being replaced.
     pub(in crate::quic) authorities: Vec<CertificateDer<'static>>,
@@ -22,6 +24,7 @@ pub struct Credentials {
     pub(in crate::quic) chain: Vec<CertificateDer<'static>>,
     pub(in crate::quic) key: PrivateKeyDer<'static>,
     identity: Identity,
+    sender: Sender,
 }
 
 /// An error in creating, reading or writing credentials.
@@ -64,19 +67,26 @@ impl Credentials {
     /// Reads credentials from the PEM files of the CA certificate, the holder's certificate, and its private key.
     ///
     /// The `authority` file may contain several CAs, as it does during a CA rotation. The `certificate` file may also
-    /// contain intermediate certificates, in any order. The key must not be encrypted.
+    /// contain intermediate certificates, in any order. The key must not be encrypted. One file may serve as all three.
     ///
     /// # Errors
     ///
     /// Fails if a file is missing or invalid, or if the certificate contains no [`Identity`]. The error names the file.
     pub fn read(authority: &Path, certificate: &Path, key: &Path) -> Result<Credentials, CredentialsError> {
-        let authorities = read_certificates(authority)?;
-        let mut chain = read_certificates(certificate)?;
-        let own = chain.iter().position(|found| Identity::of(found).is_ok()).unwrap_or(0);
-        chain[..=own].rotate_right(1);
-        let identity = Identity::of(&chain[0])
-            .map_err(|error| CredentialsError::Identity { path: certificate.to_owned(), error })?;
-        Ok(Credentials { authorities, chain, key: read_key(key)?, identity })
+        let mut authorities = read_certificates(authority)?;
+        let (mut chain, identity, sender) = read_chain(certificate)?;
+        if authority == certificate {
+            let (roots, intermediates): (Vec<_>, _) = chain.drain(1..).partition(is_self_signed);
+            chain.extend(intermediates.iter().cloned());
+            authorities = [roots, intermediates].concat();
+        }
+        if authorities.is_empty() {
+            return Err(unreadable(
+                authority,
+                "it lacks the certificate of the cluster's CA; append ca.pem".to_owned(),
+            ));
+        }
+        Ok(Credentials { authorities, chain, key: read_key(key)?, identity, sender })
     }
 
     pub(in crate::quic) fn new(
@@ -85,7 +95,9 @@ impl Credentials {
         key: PrivateKeyDer<'static>,
         identity: Identity,
     ) -> Credentials {
-        Credentials { authorities, chain, key, identity }
+        let sender =
+            chain.first().and_then(|own| holder_of(own).ok()).map_or(identity.caller.into(), |(_, it)| it);
+        Credentials { authorities, chain, key, identity, sender }
     }
 
     /// Adds the CAs that `others` trusts to these credentials, as a CA rotation requires.
@@ -110,16 +122,63 @@ impl Credentials {
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
+
+    /// Returns the name and the certificate ID by which the cluster knows the holder.
+    #[must_use]
+    pub fn sender(&self) -> Sender {
+        self.sender
+    }
+
+    /// Iterates over the labels and contents of the PEM sections of one file with everything.
+    #[cfg(feature = "config")]
+    pub(crate) fn sections(&self) -> impl Iterator<Item = (&'static str, &[u8])> {
+        let all: Vec<_> = self.chain.iter().chain(&self.authorities).collect();
+        let distinct: Vec<_> =
+            (0..all.len()).filter(|at| !all[..*at].contains(&all[*at])).map(|at| all[at]).collect();
+        let label = match self.key {
+            PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+            PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+            PrivateKeyDer::Pkcs8(_) | _ => "PRIVATE KEY",
+        };
+        distinct.into_iter().map(|der| ("CERTIFICATE", &der[..])).chain([(label, self.key.secret_der())])
+    }
+}
+
+impl CertificateId {
+    /// Returns the ID of the certificate of a node, a client or an operator in a PEM file, with the name in it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read, or has no such certificate.
+    pub fn read(path: &Path) -> Result<(CertificateId, Principal), CredentialsError> {
+        let (_, _, Sender { principal, certificate }) = read_chain(path)?;
+        Ok((certificate.expect("it was read from a certificate"), principal))
+    }
+}
+
+/// Reads a file with the certificate of a node, a client or an operator, and puts that one first.
+fn read_chain(path: &Path) -> Result<(Vec<CertificateDer<'static>>, Identity, Sender), CredentialsError> {
+    let mut chain = read_certificates(path)?;
+    let own = chain.iter().position(|found| Identity::of(found).is_ok()).unwrap_or(0);
+    chain[..=own].rotate_right(1);
+    let (identity, sender) =
+        holder_of(&chain[0]).map_err(|error| CredentialsError::Identity { path: path.to_owned(), error })?;
+    Ok((chain, identity, sender))
+}
+
+fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
+    x509_parser::parse_x509_certificate(certificate)
+        .is_ok_and(|(_, parsed)| parsed.subject() == parsed.issuer())
 }
 
 /// Returns when a certificate expires, in seconds since 1970.
-fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
+pub(in crate::quic) fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
     let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     u64::try_from(parsed.validity().not_after.timestamp()).ok()
 }
 
 /// Reads a PEM file. Some editors begin it with a byte order mark, which would hide its first line.
-fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
+pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     let mut text = fs::read(path).map_err(|error| {
         let is_missing = error.kind() == std::io::ErrorKind::NotFound;
         let advice =
@@ -184,6 +243,7 @@ impl Clone for Credentials {
             chain: self.chain.clone(),
             key: self.key.clone_key(),
             identity: self.identity.clone(),
+            sender: self.sender,
         }
     }
 }

@@ -6,8 +6,8 @@
 //! | holder | DNS names | usable as |
 //! |---|---|---|
 //! | node 3 of cluster `demo` | `node-3.demo.rivven`, `demo.rivven` | server and client |
-//! | an application | `client.demo.rivven` | client |
-//! | an operator | `operator.demo.rivven` | client |
+//! | an application | `shop.client.demo.rivven`, or `client.demo.rivven` without a name | client |
+//! | an operator | `alice.operator.demo.rivven`, or `operator.demo.rivven` without a name | client |
 //!
 //! The dialling side asks TLS for the name `demo.rivven`, so a node of another cluster under the same authority is
 //! rejected during the handshake. The accepting side reads the names after it has verified the chain, and rejects a
@@ -15,8 +15,10 @@
 
 use core::fmt;
 
+use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 
+use crate::access::{CertificateId, Principal, Sender};
 use crate::id::{ClusterName, NodeId};
 use crate::node::Caller;
 
@@ -30,8 +32,10 @@ const SUFFIX: &str = "rivven";
 /// | Holder in cluster `demo` | Subject alternative names |
 /// |---|---|
 /// | node 3 | `node-3.demo.rivven` and `demo.rivven` |
-/// | a client | `client.demo.rivven` |
-/// | an operator | `operator.demo.rivven` |
+/// | a client | `shop.client.demo.rivven`, or `client.demo.rivven` without a name |
+/// | an operator | `alice.operator.demo.rivven`, or `operator.demo.rivven` without a name |
+///
+/// [`Credentials::sender`](crate::quic::Credentials::sender) returns the name.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Identity {
     /// The role of the holder: a node with its ID, a client, or an operator.
@@ -66,23 +70,38 @@ impl Identity {
     ///
     /// Fails if the certificate cannot be parsed or contains no identity.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Identity, IdentityError> {
-        let parsed = webpki::EndEntityCert::try_from(certificate)
-            .map_err(|error| IdentityError::Unreadable(error.to_string()))?;
-        let names: Vec<&str> = parsed.valid_dns_names().collect();
-        let found = names.iter().find_map(|name| parse(name));
-        found.ok_or_else(|| IdentityError::Nameless(names.iter().map(|name| (*name).to_owned()).collect()))
+        holder_of(certificate).map(|(identity, _)| identity)
     }
 
     /// Returns the DNS names for a certificate with this identity.
     #[must_use]
     pub(in crate::quic) fn names(&self) -> Vec<String> {
-        let own = |holder: &str| format!("{holder}.{}.{SUFFIX}", self.cluster);
-        match self.caller {
-            Caller::Node(node) => vec![node_name(node, &self.cluster), server_name(&self.cluster)],
-            Caller::Client => vec![own("client")],
-            Caller::Operator => vec![own("operator")],
-        }
+        names_of(&self.caller.into(), &self.cluster)
     }
+}
+
+/// Returns the DNS names for the certificate of a principal.
+pub(super) fn names_of(holder: &Principal, cluster: &ClusterName) -> Vec<String> {
+    let server = matches!(holder.role(), Caller::Node(_)).then(|| server_name(cluster));
+    [format!("{holder}.{cluster}.{SUFFIX}")].into_iter().chain(server).collect()
+}
+
+/// Reads the role, the cluster, the name and the ID from a certificate. The caller must verify the chain.
+///
+/// Releases before 0.1.3 know only DNS names without a name. So the first of those decides the role, if there is one.
+pub(in crate::quic) fn holder_of(
+    certificate: &CertificateDer<'_>,
+) -> Result<(Identity, Sender), IdentityError> {
+    let parsed = webpki::EndEntityCert::try_from(certificate)
+        .map_err(|error| IdentityError::Unreadable(error.to_string()))?;
+    let holders: Vec<(Principal, Identity)> = parsed.valid_dns_names().filter_map(parse).collect();
+    let Some((first, identity)) = holders.iter().min_by_key(|(holder, _)| holder.name().is_some()) else {
+        return Err(IdentityError::Nameless(parsed.valid_dns_names().map(str::to_owned).collect()));
+    };
+    let named = holders.iter().find(|(holder, other)| holder.name().is_some() && other == identity);
+    let hash = digest(&SHA256, &parsed.subject_public_key_info());
+    let id = hash.as_ref().first_chunk().copied().map(CertificateId::from);
+    Ok((identity.clone(), Sender::new(named.map_or(*first, |(holder, _)| *holder), id)))
 }
 
 impl fmt::Display for Identity {
@@ -107,15 +126,12 @@ pub(in crate::quic) fn node_name(node: NodeId, cluster: &ClusterName) -> String 
     format!("node-{node}.{cluster}.{SUFFIX}")
 }
 
-fn parse(name: &str) -> Option<Identity> {
-    let (holder, rest) = name.split_once('.')?;
-    let cluster = rest.strip_suffix(SUFFIX)?.strip_suffix('.')?.parse().ok()?;
-    let caller = match holder {
-        "client" => Caller::Client,
-        "operator" => Caller::Operator,
-        node => Caller::Node(NodeId::new(node.strip_prefix("node-")?.parse().ok()?)?),
-    };
-    Some(Identity { caller, cluster })
+fn parse(name: &str) -> Option<(Principal, Identity)> {
+    let (holder, cluster) = name.strip_suffix(SUFFIX)?.strip_suffix('.')?.rsplit_once('.')?;
+    // DNS ignores case, and a name must not escape its restrictions by it.
+    let holder: Principal =
+        if holder.contains('.') { holder.to_ascii_lowercase().parse() } else { holder.parse() }.ok()?;
+    Some((holder, Identity { caller: holder.role(), cluster: cluster.parse().ok()? }))
 }
 
 #[cfg(test)]
@@ -127,10 +143,23 @@ mod tests {
     }
 
     #[test]
+    fn a_name_is_added_to_the_role_that_earlier_releases_read() {
+        let holder = |names: &[&str]| {
+            let names: Vec<String> = names.iter().map(|name| format!("{name}.demo.rivven")).collect();
+            let certificate = rcgen::generate_simple_self_signed(names).unwrap().cert;
+            holder_of(certificate.der()).map(|(_, sender)| sender.principal.to_string()).ok()
+        };
+        assert_eq!(holder(&["Shop.client"]).unwrap(), "shop.client");
+        assert_eq!(holder(&["client", "shop.client"]).unwrap(), "shop.client");
+        assert_eq!(holder(&["alice.operator", "client"]).unwrap(), "client");
+        assert_eq!(holder(&["*.operator", "a.b.operator", "a.node-1"]), None);
+    }
+
+    #[test]
     fn identity_round_trips_through_dns_names() {
         for caller in [Caller::Node(NodeId::new(3).unwrap()), Caller::Client, Caller::Operator] {
             let names = identity(caller).names();
-            assert_eq!(parse(&names[0]), Some(identity(caller)));
+            assert_eq!(parse(&names[0]), Some((caller.into(), identity(caller))));
         }
     }
 

@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
+use crate::access::Authorizer;
 use crate::id::LogIndex;
 use crate::state_machine::{Context, QueryContext, Rules, SHORT_COMMAND};
 
@@ -55,6 +56,12 @@ pub trait Database: Send + 'static {
     #[must_use]
     fn rules(&self) -> Rules {
         Rules::default()
+    }
+
+    /// See [`StateMachine::authorizer`](crate::StateMachine::authorizer).
+    #[must_use]
+    fn authorizer(&self) -> Authorizer {
+        Authorizer::default()
     }
 
     /// See [`StateMachine::raised`](crate::StateMachine::raised).

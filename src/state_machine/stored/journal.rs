@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::database::{Database, DatabaseResult, View};
+use crate::access::Principal;
 use crate::id::{LogIndex, NodeId};
 use crate::state_machine::Context;
 use crate::wire::codec;
@@ -57,6 +58,7 @@ pub(super) struct Call {
     pub(super) index: LogIndex,
     pub(super) time: Duration,
     session: Option<LogIndex>,
+    caller: Option<Principal>,
     feature_level: u16,
     pub(super) version: u16,
     pub(super) kind: Kind,
@@ -75,14 +77,14 @@ pub(super) enum Kind {
 
 impl Call {
     pub(super) fn new(context: &Context, kind: Kind) -> Call {
-        let Context { index, time, session, feature_level, version } = *context;
-        Call { index, time, session, feature_level, version, kind, answer: Bytes::new() }
+        let Context { index, time, session, caller, feature_level, version } = *context;
+        Call { index, time, session, caller, feature_level, version, kind, answer: Bytes::new() }
     }
 
     /// Makes the call, and keeps its answer.
     pub(super) fn make(&mut self, database: &mut dyn Database) -> DatabaseResult<()> {
-        let Call { index, time, session, feature_level, version, .. } = *self;
-        let context = Context { index, time, session, feature_level, version };
+        let Call { index, time, session, caller, feature_level, version, .. } = *self;
+        let context = Context { index, time, session, caller, feature_level, version };
         match &self.kind {
             Kind::Command(command) => database.apply(&context, command).map(|answer| self.answer = answer),
             Kind::SessionEnd(session) => database.session_ended(&context, *session),

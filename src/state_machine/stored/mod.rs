@@ -49,6 +49,7 @@ pub use self::journal::StateGap;
 use self::journal::{Call, FORMAT, Kind, Phase, Revision, STAMP, Stamp, seal, unseal};
 pub(crate) use self::replica::{Replica, Report, RowHasher, Upkeep};
 use super::{ApplyError, Context, Frozen, QueryContext, RestoreError, Rules, StateMachine};
+use crate::access::Authorizer;
 use crate::id::LogIndex;
 
 /// First bytes of a snapshot.
@@ -62,6 +63,7 @@ const NOT_FORWARDED: &str = "the state machine around `Stored` must forward `Sta
 pub struct Stored {
     replica: Replica,
     rules: Rules,
+    authorizer: Authorizer,
     /// Whether a node has found it. Otherwise nothing would sync the database before the log is compacted.
     is_found: AtomicBool,
 }
@@ -109,9 +111,9 @@ impl Stored {
                 Some(_) | None => unseal(&record).unwrap_or(Stamp { phase: Phase::Void, ..Stamp::default() }),
             },
         };
-        let rules = database.rules();
+        let (rules, authorizer) = (database.rules(), database.authorizer());
         let replica = Replica(Arc::new(Mutex::new(Engine::new(Box::new(database), stamp))));
-        Ok(Stored { replica, rules, is_found: AtomicBool::new(false) })
+        Ok(Stored { replica, rules, authorizer, is_found: AtomicBool::new(false) })
     }
 
     /// Sets how many bytes of recent commands and answers the database keeps. The default is 1 GiB.
@@ -200,6 +202,10 @@ impl StateMachine for Stored {
 
     fn rules(&self) -> Rules {
         self.rules.clone()
+    }
+
+    fn authorizer(&self) -> Authorizer {
+        self.authorizer.clone()
     }
 
     fn raised(&mut self, context: &Context) {

@@ -3,6 +3,7 @@
 use core::time::Duration;
 
 use bytes::Bytes;
+use rivven_cluster::access::Authorizer;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{KeyValue, WithMap};
 use rivven_cluster::state_machine::{
@@ -109,6 +110,10 @@ impl StateMachine for Binary {
 
     fn recovered(&mut self, context: &Context) {
         each!(self, machine => machine.recovered(context));
+    }
+
+    fn authorizer(&self) -> Authorizer {
+        each!(self, machine => machine.authorizer())
     }
 
     fn grows(&self, command: &[u8]) -> bool {

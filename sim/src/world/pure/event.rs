@@ -1,5 +1,6 @@
 //! The events of the pure world.
 
+use rivven_cluster::access::Sender;
 use rivven_cluster::client::Failure;
 use rivven_cluster::id::WriteId;
 use rivven_cluster::node::{Caller, Input, Message, Reply, Request};
@@ -109,7 +110,7 @@ pub(super) struct Attempt {
     pub(super) number: u64,
     /// Node that gets the request.
     pub(super) node: u64,
-    pub(super) caller: Caller,
+    pub(super) sender: Sender,
     /// Whether the client runs in the process of that node, so that there is no network between them.
     pub(super) is_local: bool,
 }
@@ -117,7 +118,7 @@ pub(super) struct Attempt {
 impl Attempt {
     /// Creates an attempt of an ordinary client, over the network.
     pub(super) fn new(client: u64, (request, number): (u64, u64), node: u64) -> Attempt {
-        Attempt { client, request, number, node, caller: Caller::Client, is_local: false }
+        Attempt { client, request, number, node, sender: Caller::Client.into(), is_local: false }
     }
 
     /// Returns the lane of its client in the report. All programs share one.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use rivven_cluster::access::Sender;
 use rivven_cluster::driver::HeldQueries;
 use rivven_cluster::effort;
 use rivven_cluster::flight::{Reason, Ring, Tape};
@@ -46,6 +47,8 @@ pub(super) struct Process<M> {
     /// Clients that wait for an answer, by request.
     pub(super) requests: BTreeMap<RequestId, Attempt>,
     pub(super) claims: Claims,
+    /// The last sender that was announced to the node.
+    pub(super) announced: Option<Sender>,
     /// Watches that the driver holds back.
     held: HeldQueries,
     /// Whether the state machine runs off the node's task, and whether the end of its order is scheduled.
@@ -111,6 +114,7 @@ impl<M: StateMachine> Process<M> {
             ring: None,
             requests: BTreeMap::new(),
             claims: Claims::default(),
+            announced: None,
             held: HeldQueries::default(),
             is_offloaded: false,
             is_executing: false,
@@ -139,6 +143,7 @@ impl<M: StateMachine> Process<M> {
             ring: None,
             requests: self.requests.clone(),
             claims: self.claims.clone(),
+            announced: self.announced,
             held: self.held.clone(),
             is_offloaded: self.is_offloaded,
             is_executing: self.is_executing,

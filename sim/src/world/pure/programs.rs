@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use rivven_cluster::access::Sender;
 use rivven_cluster::client::Failure;
 use rivven_cluster::id::PeerName;
 use rivven_cluster::node::{Caller, Reply, Request};
@@ -32,7 +33,8 @@ use crate::runtime::lock::lock;
 use crate::workload::app::Application;
 use crate::workload::programs::Programs;
 use crate::workload::stage::{Act, Site};
-use crate::world::identities::{credentials, node_id};
+use crate::workload::tenants::PROGRAMS;
+use crate::world::identities::{Holder, credentials, node_id};
 use crate::world::names::{Address, Names};
 
 /// Number of the first client of a program. The clients of the application have lower numbers.
@@ -73,7 +75,7 @@ struct Mail {
 struct Transport {
     outbox: Outbox,
     client: u64,
-    caller: Caller,
+    sender: Sender,
     is_closed: AtomicBool,
 }
 
@@ -84,7 +86,7 @@ impl SimulatedTransport for Transport {
             let mut mail = lock(&self.outbox.0);
             mail.requests += 1;
             let attempt = Attempt::new(self.client, (mail.requests, 1), Address::of(to).node);
-            mail.unsent.push((Attempt { caller: self.caller, ..attempt }, request, connected_by, sender));
+            mail.unsent.push((Attempt { sender: self.sender, ..attempt }, request, connected_by, sender));
         }
         Box::pin(async {
             receiver.await.unwrap_or_else(|_| Err(Failure::NotSent("the client is closed".to_owned())))
@@ -97,7 +99,7 @@ impl SimulatedTransport for Transport {
 }
 
 impl Site for Outbox {
-    fn client_of(&self, only: Option<PeerName>, caller: Caller, timeout: Duration, seed: Seed) -> Client {
+    fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client {
         let mut mail = lock(&self.0);
         let client = FIRST_CLIENT + mail.clients;
         mail.clients += 1;
@@ -105,13 +107,10 @@ impl Site for Outbox {
         let count = u64::try_from(mail.ids.len()).unwrap_or(1);
         let all = (0..count).map(|place| Names::default().own((client + place) % count + 1).name());
         let addresses = only.map_or_else(|| all.collect(), |only| vec![only]);
-        let transport = Transport { outbox: self.clone(), client, caller, is_closed: AtomicBool::new(false) };
-        Client::simulated(
-            Box::new(transport),
-            credentials(caller, 0),
-            ClientConfig { addresses, timeout },
-            seed,
-        )
+        let (credentials, role) = (credentials(holder, 0), holder.principal.role());
+        let sender = holder.principal.name().map_or(role.into(), |_| credentials.sender());
+        let transport = Transport { outbox: self.clone(), client, sender, is_closed: AtomicBool::new(false) };
+        Client::simulated(Box::new(transport), credentials, ClientConfig { addresses, timeout }, seed)
     }
 
     fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>> {
@@ -208,7 +207,9 @@ impl<A: Application> World<A> {
         let unsent = core::mem::take(&mut lock(&programs.outbox.0).unsent);
         for (attempt, request, connected_by, program) in unsent {
             programs.waiting.insert(attempt.request, program);
+            // Tenants send raw requests, for each other's sessions, too.
             if let Request::Propose(Proposal::Once { ticket, command }) = &request
+                && attempt.sender.principal.name().is_none_or(|name| name == PROGRAMS)
                 && let Some(number) = programs.discarded_by(attempt.request, *ticket, command.is_empty())
             {
                 let what =

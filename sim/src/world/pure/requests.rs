@@ -158,11 +158,14 @@ impl<A: Application> World<A> {
             let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
             return self.queue.push(self.now + delay, Event::Answer { attempt, outcome });
         };
-        let id = process.admit(attempt, &request);
+        let (id, from) = (process.admit(attempt, &request), attempt.sender.principal.role());
+        let is_announced = process.announced.unwrap_or_else(|| from.into()) == attempt.sender;
+        let announcement = (!is_announced).then(|| Input::sender(*process.announced.insert(attempt.sender)));
         self.connected.insert((attempt.client, node));
         self.marks.observe_request(&request);
         self.trace.draw(|picture| picture.client_reaches(attempt.lane(), node, attempt.tells()));
-        self.deliver(node, Input::Request { id, from: attempt.caller, request });
+        announcement.into_iter().for_each(|input| self.deliver(node, input));
+        self.deliver(node, Input::Request { id, from, request });
     }
 
     /// Handles the reply of a node, which the driver may hold back until a key changes.

@@ -23,7 +23,7 @@ use crate::scenario::Scenario;
 use crate::workload::app::Application;
 use crate::workload::programs::Programs;
 use crate::workload::stage::Site;
-use crate::world::identities::cluster;
+use crate::world::identities::{Holder, cluster};
 use crate::world::names::Names;
 
 /// Credentials that nodes have received in a token exchange.
@@ -39,17 +39,17 @@ struct ClientHost {
 }
 
 impl Site for ClientHost {
-    fn client_of(&self, only: Option<PeerName>, caller: Caller, timeout: Duration, seed: Seed) -> Client {
+    fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client {
         let environment =
             self.wires.environment(Host::CLIENTS, 0, seed, Turnstile::default()).expect("a port is free");
         let config = ClientConfig {
             addresses: only.map_or_else(|| self.addresses.clone(), |only| vec![only]),
             timeout,
         };
-        let client = Client::open(&environment, &self.renewals.credentials(caller), config)
+        let client = Client::open(&environment, &self.renewals.credentials(holder), config)
             .expect("the credentials are valid");
         if self.renewals.steps.is_some() {
-            tokio::spawn(self.renewals.follow(caller, client.certificate_reloader().clone(), seed));
+            tokio::spawn(self.renewals.follow(holder, client.certificate_reloader().clone(), seed));
         }
         client
     }

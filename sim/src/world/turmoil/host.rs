@@ -197,8 +197,10 @@ where
     let node = RaftNode::start_simulated(builder, (parts, own_client), spawn, machine, probe).await;
     lock(&hardware.disk).database.settle();
     let mut node = node.map_err(|error| exit_of(&shared, (host, &hardware), error))?;
-    let (stop, renewal) =
-        (Arc::new(Notify::new()), shared.renewals.follow(caller, node.certificate_reloader().clone(), seed));
+    let (stop, renewal) = (
+        Arc::new(Notify::new()),
+        shared.renewals.follow(caller.into(), node.certificate_reloader().clone(), seed),
+    );
     *lock(&hardware.stop) = Arc::downgrade(&stop);
     let (watched, is_dropped) = (node.watched(), seed.stream("shutdown", 0).chance(1, 4));
     let ended = tokio::select! {

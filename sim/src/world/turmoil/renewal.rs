@@ -1,16 +1,14 @@
 //! Replaces the certificate authority while nodes and clients work, in the steps that the guide describes for operators.
 //!
-//! After the last step, no node accepts the earlier certificates. A node or client that still uses one loses its connections
-//! with the next interruption.
+//! After the last step, no node accepts the earlier certificates. The connections that were opened with them are closed.
 
 use core::time::Duration;
 
-use rivven_cluster::node::Caller;
 use rivven_cluster::quic::{CertificateReloader, Credentials};
 use rivven_cluster::rng::Seed;
 
 use super::clock::sim_nanos;
-use crate::world::identities::credentials;
+use crate::world::identities::{Holder, credentials};
 
 /// Maximum time until a node or a client has its new certificate, in milliseconds.
 const LATE_MAX: u64 = 300;
@@ -31,24 +29,24 @@ impl Renewals {
     }
 
     /// Returns the credentials that a node or client has now.
-    pub(super) fn credentials(self, caller: Caller) -> Credentials {
-        at_step(caller, self.done())
+    pub(super) fn credentials(self, holder: impl Into<Holder>) -> Credentials {
+        at_step(holder.into(), self.done())
     }
 
     /// Replaces the credentials a little after each step that is still due. Never returns.
-    pub(super) async fn follow(self, caller: Caller, reloader: CertificateReloader, seed: Seed) {
+    pub(super) async fn follow(self, holder: Holder, reloader: CertificateReloader, seed: Seed) {
         let late = seed.stream("new certificates", 0).below(LATE_MAX);
         for (step, at) in (1..).zip(self.steps.into_iter().flatten()).skip(self.done()) {
             let wait = (at + late).saturating_sub(sim_nanos() / 1_000_000);
             tokio::time::sleep(Duration::from_millis(wait)).await;
-            reloader.renew(&at_step(caller, step)).expect("they are sound");
+            reloader.renew(&at_step(holder, step)).expect("they are sound");
         }
         core::future::pending().await
     }
 }
 
-fn at_step(caller: Caller, step: usize) -> Credentials {
-    let (old, new) = (credentials(caller, 0), credentials(caller, 1));
+fn at_step(holder: Holder, step: usize) -> Credentials {
+    let (old, new) = (credentials(holder, 0), credentials(holder, 1));
     match step {
         0 => old,
         1 => old.trusting(&new),

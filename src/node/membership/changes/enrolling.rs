@@ -19,7 +19,7 @@ use crate::knobs::Knob;
 use crate::node::context::Context;
 use crate::node::extension;
 use crate::node::features::is_raising_first_level;
-use crate::node::{Caller, Rejection, Reply};
+use crate::node::{Rejection, Reply};
 use crate::raft::{self, MEMBERS_MAX};
 use crate::session::Note;
 
@@ -39,21 +39,12 @@ pub(super) fn silence() -> Duration {
     Duration::from_millis(u64::try_from(Knob::ReplacementMillis.or(SILENCE_MILLIS)).unwrap_or(u64::MAX))
 }
 
-/// Answers a node or an operator. `active` has the members that this leader has heard recently.
-pub(in crate::node) fn answer_enrollment(
-    cx: &mut Context,
-    active: &BTreeSet<NodeId>,
-    from: Caller,
-    order: Order,
-) -> Reply {
-    let may = match &order {
-        Order::Change(Change::Create { .. } | Change::Revoke(_)) | Order::Tokens => from == Caller::Operator,
-        Order::Change(Change::Admit(..) | Change::Close(_) | Change::Tick | Change::Amend(..)) => false,
-        Order::Change(Change::Certify(_, certificate)) => certificate.len() <= CERTIFICATE_BYTES_MAX,
-        Order::Admit(_) | Order::Uncertified | Order::Preview(_) => true,
-    };
+/// Answers a member or an operator. `active` has the members that this leader has heard recently.
+pub(in crate::node) fn answer_enrollment(cx: &mut Context, active: &BTreeSet<NodeId>, order: Order) -> Reply {
     let answer = match order {
-        _ if !may => return cx.reject(Rejection::Forbidden),
+        Order::Change(Change::Certify(_, certificate)) if certificate.len() > CERTIFICATE_BYTES_MAX => {
+            return cx.reject(Rejection::Forbidden);
+        }
         Order::Uncertified => {
             let open = cx
                 .cluster_state
@@ -73,7 +64,9 @@ pub(in crate::node) fn answer_enrollment(
             Ok(Answer::Tokens(cx.cluster_state.enrollment().status(now)))
         }
         Order::Change(change) => enroll(cx, change),
-        Order::Admit(newcomer) => admit_newcomer(cx, active, newcomer),
+        Order::Admit(_) if cx.has_access_control() => Ok(Answer::NeedsProof),
+        Order::AdmitProved(newcomer, proof) if !newcomer.is_proved_by(&proof) => Err(JoinRefusal::Forged),
+        Order::Admit(newcomer) | Order::AdmitProved(newcomer, _) => admit_newcomer(cx, active, newcomer),
     };
     Reply::Answer { applied: cx.applied, answer: extension::encode(&answer.unwrap_or_else(Answer::Refused)) }
 }

@@ -25,7 +25,7 @@ impl World {
             Exchange { session: 7, bytes, wait: Duration::from_secs(5), questions: questions.collect() };
         self.requests += 1;
         let leader = &mut self.hosts.get_mut(&id(1)).unwrap().replicas;
-        assert!(leader.handle_exchange(self.now, RequestId::new(self.requests), exchange));
+        assert!(leader.handle_exchange(self.now, RequestId::new(self.requests), exchange, |_| Ok(())));
     }
 
     fn exchanged(&mut self) -> Vec<Answers> {
@@ -74,7 +74,7 @@ fn idle_sessions_make_room_for_new_ones() {
     leader.note_cluster(Some(ClusterId::new(1)));
     for session in 0..10 {
         let exchange = Exchange { session, bytes: 1, wait: Duration::ZERO, questions: Vec::new() };
-        assert!(leader.handle_exchange(world.now, RequestId::new(session), exchange));
+        assert!(leader.handle_exchange(world.now, RequestId::new(session), exchange, |_| Ok(())));
         leader.settle(world.now);
     }
 }

@@ -27,6 +27,8 @@ use crate::quic::tls::token::{JoinToken, authority_hash};
 const PROTOCOL: &[u8] = b"rivven-join/1";
 /// The protocol of the inspection before a join. Members of earlier releases select the other one.
 const INSPECTION: &[u8] = b"rivven-inspection/1";
+/// The protocol in which a proof for the leader follows the application.
+const WITH_PROOF: &[u8] = b"rivven-join/2";
 const MARK: &[u8; 8] = b"newcomer";
 /// Maximum length of a request to join, in bytes.
 pub(in crate::quic) const REQUEST_BYTES_MAX: u16 = 2048;
@@ -37,8 +39,17 @@ pub(in crate::quic) fn is_newcomer(incoming: &Incoming) -> bool {
 
 /// Checks whether both sides have agreed on an inspection.
 pub(in crate::quic) fn is_inspection(connection: &quinn::Connection) -> bool {
+    uses(connection, INSPECTION)
+}
+
+/// Checks whether both sides have agreed that the application has a proof for the leader.
+pub(in crate::quic) fn has_proof(connection: &quinn::Connection) -> bool {
+    uses(connection, WITH_PROOF)
+}
+
+fn uses(connection: &quinn::Connection, protocol: &[u8]) -> bool {
     let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
-    data.is_some_and(|data| data.protocol.as_deref() == Some(INSPECTION))
+    data.is_some_and(|data| data.protocol.as_deref() == Some(protocol))
 }
 
 impl Endpoint {
@@ -76,7 +87,8 @@ impl Endpoint {
             .with_protocol_versions(&[&rustls::version::TLS13]);
         let mut tls =
             tls.ok()?.with_no_client_auth().with_single_cert([chain, authorities].concat(), key).ok()?;
-        (tls.alpn_protocols, tls.send_tls13_tickets) = (vec![INSPECTION.to_vec(), PROTOCOL.to_vec()], 0);
+        (tls.alpn_protocols, tls.send_tls13_tickets) =
+            ([INSPECTION, WITH_PROOF, PROTOCOL].map(Vec::from).into(), 0);
         let mut config = quinn::ServerConfig::new(
             Arc::new(QuicServerConfig::try_from(tls).ok()?),
             Arc::new(secrets(entropy).1),
@@ -141,8 +153,13 @@ impl Applicant {
             .with_protocol_versions(&[&rustls::version::TLS13]);
         let mut tls =
             tls.map_err(in_tls)?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
-        tls.alpn_protocols =
-            self.inspects.then_some(INSPECTION).into_iter().chain([PROTOCOL]).map(Vec::from).collect();
+        tls.alpn_protocols = self
+            .inspects
+            .then_some(INSPECTION)
+            .into_iter()
+            .chain([WITH_PROOF, PROTOCOL])
+            .map(Vec::from)
+            .collect();
         let tls =
             QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
         let id = ConnectionId::new(

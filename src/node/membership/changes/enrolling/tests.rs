@@ -1,14 +1,15 @@
 //! Tokens, admissions and the replacement of members, on whole nodes in memory.
 
+use ring::signature::{Ed25519KeyPair, KeyPair as _};
+
 use super::*;
 use crate::enrollment::token_id;
-use crate::id::{BootId, LogIndex};
 use crate::kv::KeyValue;
 use crate::ledger::ClusterState;
 use crate::node::extension::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
-use crate::node::{CallId, Request};
-use crate::node::{Config, Input, Lane, Limits, Message, NotReady, Partitioning};
+use crate::node::{Caller, Request};
+use crate::node::{Config, Lane, Limits, NotReady, Partitioning};
 use crate::partition::metadata::{Command, Recovery, TopicSpec};
 use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::Acks;
@@ -17,8 +18,15 @@ use crate::partition::retention::Retention;
 use crate::raft::Step;
 use crate::session::Proposal;
 
-const TOKEN: [u8; 32] = [7; 32];
 const SECOND: Duration = Duration::from_secs(1);
+
+fn token_key() -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap()
+}
+
+fn token() -> [u8; 32] {
+    token_key().public_key().as_ref().try_into().unwrap()
+}
 
 fn order(cluster: &mut Cluster<KeyValue>, order: &Order) -> Answer {
     loop {
@@ -33,13 +41,14 @@ fn order(cluster: &mut Cluster<KeyValue>, order: &Order) -> Answer {
             | Answer::Admitted(..)
             | Answer::Tokens(_)
             | Answer::Uncertified(_)
-            | Answer::Preview(_)) => return answer,
+            | Answer::Preview(_)
+            | Answer::NeedsProof) => return answer,
         }
     }
 }
 
 fn create() -> Order {
-    Order::Change(Change::Create { key: TOKEN, authority: [0; 20], uses: 2, lifetime: SECOND * 100 })
+    Order::Change(Change::Create { key: token(), authority: [0; 20], uses: 2, lifetime: SECOND * 100 })
 }
 
 fn with_token() -> Cluster<KeyValue> {
@@ -51,13 +60,14 @@ fn with_token() -> Cluster<KeyValue> {
 /// Returns the ID of the newcomer with this key, at the address of this node.
 fn admit(cluster: &mut Cluster<KeyValue>, key: u8, at: u64) -> Result<u64, Answer> {
     let address = format!("node{at}:9093").parse().unwrap();
-    let answer =
-        order(cluster, &Order::Admit(Newcomer { token: TOKEN, key: [key; 32], address, replaces: None }));
+    let newcomer = Newcomer { token: token(), key: [key; 32], address, replaces: None };
+    let proof = token_key().sign(&newcomer.statement()).as_ref().to_vec();
+    let answer = order(cluster, &Order::AdmitProved(newcomer, proof));
     if let Answer::Admitted(node, ..) = answer { Ok(node.value()) } else { Err(answer) }
 }
 
 fn refused(reason: fn(String) -> JoinRefusal) -> Result<u64, Answer> {
-    Err(Answer::Refused(reason(token_id(&TOKEN))))
+    Err(Answer::Refused(reason(token_id(&token()))))
 }
 
 #[test]
@@ -135,7 +145,7 @@ fn pending(cluster: &Cluster<KeyValue>) -> Vec<String> {
 fn admission_is_corrected_until_its_node_has_started() {
     let mut cluster = with_token();
     let (address, replaces) = ("node7:9093".parse().unwrap(), Some(id(33)));
-    let preview = Order::Preview(Newcomer { token: TOKEN, key: [1; 32], address, replaces });
+    let preview = Order::Preview(Newcomer { token: token(), key: [1; 32], address, replaces });
     assert_eq!(order(&mut cluster, &preview), Answer::Refused(JoinRefusal::NoSuchNode(id(33))));
     assert_eq!(admit(&mut cluster, 1, 7), Ok(4));
     let former = lose_a_follower(&mut cluster);
@@ -266,36 +276,21 @@ fn the_newest_member_is_not_ready_until_it_has_the_replicas_of_a_removed_one() {
 }
 
 #[test]
-fn the_certificate_of_a_removed_node_has_only_the_rights_of_a_client() {
+fn the_leader_checks_the_proof_of_the_token_itself() {
     let mut cluster = with_token();
-    let (leader, removed) = (cluster.leader(), cluster.leader() % 3 + 1);
-    let address = "node9:9093".parse().unwrap();
-    let orders = [
-        Order::Admit(Newcomer { token: TOKEN, key: [1; 32], address, replaces: None }),
-        Order::Change(Change::Certify(id(4), vec![1])),
-        Order::Uncertified,
-    ];
-    let others =
-        [Request::Entries { from: LogIndex::new(2), limit: 1 }, Request::snapshot(), Request::Record];
-    let requests: Vec<Request> =
-        orders.map(NodeRequest::Enroll).map(Request::from).into_iter().chain(others).collect();
-    let forbidden = Reply::Rejected(Rejection::Forbidden);
-    let caller = Caller::Node(id(removed));
-    requests.iter().for_each(|request| assert_ne!(cluster.ask(leader, caller, request.clone()), forbidden));
-    cluster.stop(removed);
-    cluster.ask(leader, Caller::Operator, Request::ChangeMembers(vec![Step::Remove(id(removed))]));
-    for node in cluster.nodes.keys().copied().collect::<Vec<_>>() {
-        requests.iter().for_each(|request| assert_eq!(cluster.ask(node, caller, request.clone()), forbidden));
+    let newcomer = |key| Newcomer {
+        token: token(),
+        key: [key; 32],
+        address: "node9:9093".parse().unwrap(),
+        replaces: None,
+    };
+    assert_eq!(order(&mut cluster, &Order::Admit(newcomer(1))), Answer::NeedsProof);
+    let of_another = token_key().sign(&newcomer(2).statement()).as_ref().to_vec();
+    for proof in [Vec::new(), vec![0; 64], of_another] {
+        assert_eq!(
+            order(&mut cluster, &Order::AdmitProved(newcomer(1), proof)),
+            Answer::Refused(JoinRefusal::Forged)
+        );
     }
-    assert!(matches!(
-        cluster.ask(leader, caller, Request::Query { query: "key".into() }),
-        Reply::Answer { .. }
-    ));
-
-    let call = CallId { node: id(removed), boot: BootId::new(9), number: 1 };
-    let proposal = Proposal::Metadata(Box::new(Command::CancelPlan { plan: LogIndex::new(1) }));
-    let message = Message::Forward { call, term: cluster.nodes[&leader].standing().unwrap().term, proposal };
-    cluster.input(leader, Input::Message { from: id(removed), message });
-    let answer = Message::Forwarded { call, reply: Box::new(forbidden) };
-    assert!(cluster.wire.contains(&(leader, removed, answer)), "it forwards no proposal of an operator");
+    assert!(cluster.nodes[&1].cx.cluster_state.enrollment().admissions.is_empty());
 }

@@ -1,0 +1,125 @@
+//! One file with all that a client needs to connect.
+
+use core::time::Duration;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+
+use super::RENEWAL_INTERVAL;
+use crate::id::PeerName;
+use crate::quic::{
+    Client, ClientConfig, CredentialFiles, Credentials, CredentialsError, EndpointError, Environment,
+    read_pem,
+};
+
+/// Beginning of the line that lists the nodes.
+const ADDRESSES: &str = "addresses:";
+/// Request timeout of [`Client::from_file`].
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The addresses of a cluster, a certificate, its private key and the trusted CAs, in one PEM file.
+///
+/// `rivven-cluster access issue` writes such a file. With another CA, concatenate the parts in any order:
+///
+/// ```text
+/// addresses: node1:9093, node2:9093, node3:9093
+/// -----BEGIN CERTIFICATE-----
+/// …
+/// ```
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ClientFile {
+    /// Addresses of some nodes.
+    pub addresses: Vec<PeerName>,
+    /// The certificate, its key, and the CAs.
+    pub credentials: Credentials,
+}
+
+impl ClientFile {
+    /// Combines addresses and credentials.
+    #[must_use]
+    pub fn new(addresses: Vec<PeerName>, credentials: Credentials) -> ClientFile {
+        ClientFile { addresses, credentials }
+    }
+
+    /// Returns whether a file is readable and has PEM sections, unlike the configuration file of a node.
+    #[must_use]
+    pub fn is_at(path: &Path) -> bool {
+        let has_section =
+            |text: Vec<u8>| text.split(|byte| *byte == b'\n').any(|it| it.starts_with(b"-----BEGIN "));
+        read_pem(path).is_ok_and(has_section)
+    }
+
+    /// Reads a file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read, or if one of its parts is missing or invalid.
+    pub fn read(path: &Path) -> Result<ClientFile, CredentialsError> {
+        let unreadable = |reason: String| CredentialsError::Unreadable { path: path.to_owned(), reason };
+        let mut addresses = Vec::new();
+        for (number, line) in (1..).zip(String::from_utf8_lossy(&read_pem(path)?).lines()) {
+            let line = line.trim().to_ascii_lowercase();
+            let Some(list) = line.strip_prefix(ADDRESSES) else { continue };
+            let names = list
+                .split('#')
+                .next()
+                .unwrap_or_default()
+                .split([',', ' ', '\t'])
+                .filter(|it| !it.is_empty());
+            for name in names {
+                addresses.push(name.parse().map_err(|error| unreadable(format!("line {number}: {error}")))?);
+            }
+        }
+        let credentials = CredentialFiles::single(path).read()?;
+        if addresses.is_empty() {
+            return Err(unreadable(format!(
+                "it names no node; add a line such as `{ADDRESSES} node1:9093, node2:9093`"
+            )));
+        }
+        Ok(ClientFile { addresses, credentials })
+    }
+
+    /// Writes the file, or replaces it atomically. On Unix, only its owner can read it.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CredentialsError::Unwritable`] if the file cannot be written.
+    pub fn write(&self, path: &Path) -> Result<(), CredentialsError> {
+        let addresses: Vec<&str> = self.addresses.iter().map(PeerName::as_str).collect();
+        let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+        let sections: Vec<pem::Pem> =
+            self.credentials.sections().map(|(tag, der)| pem::Pem::new(tag, der)).collect();
+        let text =
+            format!("{ADDRESSES} {}\n{}", addresses.join(", "), pem::encode_many_config(&sections, config));
+        let write = || {
+            let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+            let mut file = tempfile::NamedTempFile::new_in(parent.unwrap_or(Path::new(".")))?;
+            file.write_all(text.as_bytes())?;
+            file.as_file().sync_all()?;
+            file.persist(path).map(drop).map_err(|error| error.error)
+        };
+        write().map_err(|error| CredentialsError::Unwritable {
+            path: path.to_owned(),
+            reason: error.to_string(),
+        })
+    }
+}
+
+impl Client {
+    /// Creates a client from a [`ClientFile`], with a request timeout of 10 s. Call this inside a tokio runtime.
+    ///
+    /// The client uses a renewed certificate as soon as the file is replaced.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read, if TLS rejects its credentials, or if no socket can be opened.
+    pub fn from_file(path: impl Into<PathBuf>) -> Result<Client, EndpointError> {
+        let path = path.into();
+        let ClientFile { addresses, credentials } = ClientFile::read(&path)?;
+        let config = ClientConfig { addresses, timeout: TIMEOUT };
+        let client = Client::open(&Environment::for_client()?, &credentials, config)?;
+        let reloader = client.certificate_reloader().clone();
+        client.keep_running(reloader.follow(CredentialFiles::single(&path), credentials, RENEWAL_INTERVAL));
+        Ok(client)
+    }
+}

@@ -1,0 +1,27 @@
+use super::*;
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_suppresses_only_the_refusals_of_its_caller_and_is_counted() {
+    let audit = Audit::default();
+    let [flood, other] = ["flood.client", "other.client"].map(|name| name.parse().ok());
+    assert_eq!((0..250).filter_map(|_| audit.admit(flood, Kind::Refusal)).count(), 100);
+    assert_eq!([audit.admit(other, Kind::Refusal), audit.admit(flood, Kind::Privileged)], [Some(0); 2]);
+    tokio::time::advance(PERIOD).await;
+    assert_eq!([audit.admit(flood, Kind::Refusal), audit.admit(flood, Kind::Refusal)], [Some(150), Some(0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_callers_use_bounded_memory() {
+    let audit = Audit::default();
+    let callers = (0..2 * WINDOWS_MAX).map(|number| format!("{number}.client").parse().ok());
+    assert_eq!(callers.filter_map(|caller| audit.admit(caller, Kind::Refusal)).count(), WINDOWS_MAX + 100);
+    assert_eq!(audit.0.lock().unwrap().len(), WINDOWS_MAX + 1);
+}
+
+#[test]
+fn text_stays_on_one_line_and_has_no_token() {
+    assert_eq!(text(100, "a\n\u{1b}[2Jü"), r"a\n\u{1b}[2Jü");
+    assert_eq!(text(3, "abcdef"), "abc…");
+    let revoke = Order::Change(Change::Revoke("rivven1-prod-0123456789abcdef".to_owned()));
+    assert_eq!(describe(&NodeRequest::Enroll(revoke).into()).0, "revoke token (not an ID)");
+}

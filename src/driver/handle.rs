@@ -1,0 +1,168 @@
+//! The queues through which other tasks reach a node.
+
+use core::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::{Semaphore, mpsc, oneshot};
+
+use super::ReplyTo;
+use super::audit::{Audit, Source};
+use crate::access::Sender;
+use crate::node::{Caller, Input, Rejection, Reply, Request};
+
+/// Capacity of a queue to the node's task. Senders wait while it is full.
+const INBOX_CAPACITY: usize = 1024;
+/// Maximum number of callers that wait for a slot in the queue. The rest wait for a permit first, which bounds the
+/// number of requests ahead of an input that shares the queue.
+const CALLERS_MAX: usize = 256;
+
+/// A message to a node's task. A [`Handle`] sends these, and the [`Driver`](super::Driver) receives them.
+pub enum Inbound {
+    /// An input from the transport.
+    Input(Input),
+    /// A request from a caller, in this process or another one.
+    Request {
+        /// The authenticated caller.
+        from: Caller,
+        /// Content of the request.
+        request: Request,
+        /// Callback that receives the reply.
+        reply_to: ReplyTo,
+    },
+    /// A request to shut down gracefully.
+    Shutdown,
+}
+
+/// A cloneable handle that sends inputs and requests to a node's task. [`inbox`] creates it.
+#[derive(Clone)]
+pub struct Handle {
+    inbox: mpsc::Sender<Inbound>,
+    /// Queue for the transport's inputs. It is the inbox unless `separate_inputs` was called.
+    inputs: mpsc::Sender<Inbound>,
+    /// One permit for each caller that may wait for room in the queue.
+    callers: Arc<Semaphore>,
+    /// The last sender that was announced in the inbox.
+    announced: Arc<Mutex<Option<Sender>>>,
+    audit: Arc<Audit>,
+}
+
+/// Creates the queue to a node's task.
+///
+/// Give the handle to the transport and to local callers, and the receiver to [`Driver::new`](super::Driver::new).
+#[must_use]
+pub fn inbox() -> (Handle, mpsc::Receiver<Inbound>) {
+    let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
+    let (callers, announced, audit) = (Arc::new(Semaphore::new(CALLERS_MAX)), Arc::default(), Arc::default());
+    // Prometheus would miss the first event of a counter that appears with it.
+    metrics::counter!("rivven_requests_denied_total").increment(0);
+    (Handle { inputs: sender.clone(), inbox: sender, callers, announced, audit }, receiver)
+}
+
+impl Handle {
+    /// Creates a separate queue for [`Handle::input`], so that peer messages never wait behind client requests.
+    ///
+    /// This affects this handle and its later clones. Pass the receiver to [`Driver::with_inputs`](super::Driver::with_inputs).
+    #[must_use]
+    pub fn separate_inputs(&mut self) -> mpsc::Receiver<Inbound> {
+        let (sender, receiver) = mpsc::channel(INBOX_CAPACITY);
+        self.inputs = sender;
+        receiver
+    }
+
+    /// Sends an input to the node, and waits while the queue is full. Does nothing if the node has stopped.
+    pub async fn input(&self, input: Input) {
+        let _ = self.inputs.send(Inbound::Input(input)).await;
+    }
+
+    /// Sends a request, and waits while the queue is full.
+    ///
+    /// The driver calls `reply_to` with the reply. If the node stops first, `reply_to` is dropped without being called.
+    pub async fn submit(&self, from: Caller, request: Request, reply_to: ReplyTo) {
+        self.submit_as(from.into(), None, request, reply_to).await;
+    }
+
+    /// Like [`submit`](Handle::submit), with the name and the certificate of the sender, and its address for the audit log.
+    pub async fn submit_as(
+        &self,
+        sender: Sender,
+        address: Option<SocketAddr>,
+        request: Request,
+        reply_to: ReplyTo,
+    ) {
+        drop(self.send(&self.source(sender, address), request, reply_to).await);
+    }
+
+    pub(crate) fn source(&self, sender: Sender, address: Option<SocketAddr>) -> Arc<Source> {
+        Arc::new(Source { audit: Arc::clone(&self.audit), sender, address })
+    }
+
+    /// Like [`submit_as`](Handle::submit_as), but rejects a write if the node has stopped, so that its outcome is known.
+    #[cfg(feature = "quic-core")]
+    pub(crate) async fn submit_or_reject(
+        &self,
+        source: &Arc<Source>,
+        request: Request,
+        reply_to: impl FnOnce(Reply) + Send + 'static,
+    ) {
+        self.send(source, request, reply_to).await.into_iter().for_each(reject);
+    }
+
+    /// Queues a request, and announces its sender if that is not the last one. Returns it if the node has stopped.
+    async fn send(
+        &self,
+        source: &Arc<Source>,
+        request: Request,
+        reply_to: impl FnOnce(Reply) + Send + 'static,
+    ) -> Option<Inbound> {
+        let (sender, audited) = (&source.sender, source.begin(&request));
+        let reply_to: ReplyTo = Box::new(move |reply| {
+            audited.end(&reply);
+            reply_to(reply);
+        });
+        let from = sender.principal.role();
+        let request = Inbound::Request { from, request, reply_to };
+        let _turn = self.callers.acquire().await;
+        for count in 1..=2 {
+            let Ok(mut slots) = self.inbox.reserve_many(count).await else { break };
+            // The lock keeps other requests from coming between an announcement and its request.
+            let mut announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
+            if *announced.as_ref().unwrap_or(&from.into()) != *sender {
+                if count == 1 {
+                    continue;
+                }
+                *announced = Some(*sender);
+                slots.next()?.send(Inbound::Input(Input::sender(*sender)));
+            }
+            slots.next()?.send(request);
+            return None;
+        }
+        Some(request)
+    }
+
+    /// Sends a request and waits for the reply. Returns `None` if the node has stopped.
+    pub async fn request(&self, from: Caller, request: Request) -> Option<Reply> {
+        let (sender, receiver) = oneshot::channel();
+        let reply_to: ReplyTo = Box::new(move |reply| {
+            let _ = sender.send(reply);
+        });
+        self.submit(from, request, reply_to).await;
+        receiver.await.ok()
+    }
+
+    /// Asks the node to shut down gracefully, and returns without waiting for it.
+    ///
+    /// The node transfers its leaderships and leaves gossip, which takes at most two seconds, or ten while a slow state
+    /// machine applies commands whose callers wait. Then [`Driver::run`](super::Driver::run) returns, and requests that are still pending are dropped.
+    pub async fn shutdown(&self) {
+        let _ = self.inbox.send(Inbound::Shutdown).await;
+    }
+}
+
+/// Rejects a write that the node will never see. Dropping it would leave its outcome unknown.
+pub(super) fn reject(inbound: Inbound) {
+    if let Inbound::Request { request, reply_to, .. } = inbound
+        && (matches!(request, Request::Propose(_)) || request.is_of_records())
+    {
+        reply_to(Reply::Rejected(Rejection::Halted));
+    }
+}

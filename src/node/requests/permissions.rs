@@ -1,0 +1,146 @@
+//! Checks proposals, queries and requests for records against the access policy. See [`access`](crate::access).
+
+use core::hash::Hasher as _;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
+
+use super::authority::{Rank, check_sender};
+use crate::access::{Access, Denial, Grant, Permissions, Policy, Resource, Sender};
+use crate::id::{PartitionId, TopicId};
+use crate::node::context::Context;
+use crate::node::{Rejection, Reply};
+use crate::partition::metadata::{Command, Refusal};
+use crate::partition::replicas::io::PartitionRequestError;
+use crate::raft::Position;
+use crate::session::{Proposal, Stamp};
+use crate::wire::codec;
+
+/// Asks the authorizer of the state machine about a command or a query.
+pub(in crate::node) type Authorize<'a> = &'a mut dyn FnMut(&Permissions<'_>, &[u8]) -> Result<(), Denial>;
+
+/// A proposal on its way to the log.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(in crate::node) struct Submitted {
+    /// `None` if a follower has forwarded it before it knew of access control.
+    pub(in crate::node) sender: Option<Arc<Sender>>,
+    pub(in crate::node) proposal: Proposal,
+}
+
+impl Submitted {
+    /// Checks that the proposal may be the next entry of the log. Returns the stamp of that entry, or else the reply.
+    pub(in crate::node) fn check(
+        &self,
+        cx: &mut Context,
+        authorize: Authorize<'_>,
+    ) -> Result<Option<Stamp>, Reply> {
+        let stamp = self.check_access(cx, authorize).map_err(|rejection| cx.reject(rejection))?;
+        let Proposal::Metadata(command) = &self.proposal else { return Ok(stamp) };
+        // The topic may be in the log already, with a name that the client may not touch.
+        let is_unknown = |topic: &TopicId| cx.metadata().topic(*topic).is_none();
+        let unknown =
+            topic_of(command).filter(is_unknown).filter(|_| stamp.is_some_and(|it| it.is_restricted));
+        let judged =
+            unknown.map_or_else(|| cx.metadata().judge(command), |id| Err(Refusal::TopicUnknown(id)));
+        let at = Position { index: cx.applied, term: cx.standing().map(|it| it.term).unwrap_or_default() };
+        judged.map(|()| None).map_err(|refusal| Reply::Ordered { at, answer: Box::new(Err(refusal)) })
+    }
+
+    fn check_access(&self, cx: &Context, authorize: Authorize<'_>) -> Result<Option<Stamp>, Rejection> {
+        let Some(sender) = &self.sender else {
+            return if cx.has_access_control() { Err(cx.not_leader()) } else { Ok(None) };
+        };
+        check_sender(cx, sender, Rank::Client)?;
+        let permissions = permissions_of(cx, &cx.access.policy, sender);
+        let stamp = Stamp { caller: sender.principal, is_restricted: permissions.is_some() };
+        match (&self.proposal, permissions) {
+            (Proposal::Once { ticket, .. }, _)
+                if cx.cluster_state.session_table().is_foreign(&stamp, ticket) =>
+            {
+                let (caller, session) = (sender.principal, ticket.session);
+                return Err(Denial::new(format!("session {session} does not belong to {caller}")).into());
+            }
+            (Proposal::Once { ticket, command }, Some(permissions)) if !command.is_empty() => {
+                authorize(&Permissions { session: Some(ticket.session), ..permissions }, command)?;
+            }
+            (Proposal::Command(command), Some(permissions)) => authorize(&permissions, command)?,
+            (Proposal::Metadata(command), Some(permissions)) => {
+                check_topic_command(cx, &permissions, command)?
+            }
+            (Proposal::Once { .. } | Proposal::Open { .. }, Some(_)) | (_, None) => {}
+        }
+        Ok(cx.has_access_control().then_some(stamp))
+    }
+}
+
+/// Returns the permissions of a sender under a policy, or `None` if it is unrestricted.
+fn permissions_of<'a>(cx: &Context, policy: &'a Policy, sender: &'a Sender) -> Option<Permissions<'a>> {
+    let permissions = Permissions::new(&sender.principal, policy.grants_of(&sender.principal)?);
+    Some(Permissions { version: cx.cluster_state.version(), ..permissions })
+}
+
+/// Returns the existing topic that a command of a client changes.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "`Rank::to_propose` keeps clients from the other commands"
+)]
+fn topic_of(command: &Command) -> Option<TopicId> {
+    match command {
+        Command::DeleteTopic { topic }
+        | Command::AddPartitions { topic, .. }
+        | Command::ConfigureTopic { topic, .. } => Some(*topic),
+        _ => None,
+    }
+}
+
+fn check_topic_command(cx: &Context, permissions: &Permissions<'_>, command: &Command) -> Result<(), Denial> {
+    let spec = if let Command::CreateTopic { spec, .. } = command {
+        Some(spec)
+    } else {
+        topic_of(command).and_then(|topic| cx.metadata().topic(topic)).map(|topic| &topic.spec)
+    };
+    spec.map_or(Ok(()), |spec| permissions.require(Access::Write, Resource::Topic, &spec.name))
+}
+
+/// Checks a query that is about to run on the applied state.
+pub(in crate::node) fn check_query(
+    cx: &Context,
+    sender: &Sender,
+    query: &[u8],
+    authorize: Authorize<'_>,
+) -> Result<(), Rejection> {
+    check_sender(cx, sender, Rank::Client)?;
+    let applied = (!cx.access.pending.is_empty()).then(|| cx.cluster_state.policy());
+    for policy in [&cx.access.policy].into_iter().chain(applied) {
+        policy.check_revocations(sender)?;
+        permissions_of(cx, policy, sender).map_or(Ok(()), |permissions| authorize(&permissions, query))?;
+    }
+    Ok(())
+}
+
+/// Checks a request for the records of a partition.
+pub(in crate::node) fn check_records(
+    cx: &Context,
+    sender: &Sender,
+    access: Access,
+    partition: PartitionId,
+) -> Result<(), PartitionRequestError> {
+    let Some(permissions) = permissions_of(cx, &cx.access.policy, sender) else { return Ok(()) };
+    let topic =
+        cx.metadata().topic(partition.topic).ok_or(PartitionRequestError::PartitionUnknown(partition))?;
+    let allowed = permissions.require(access, Resource::Topic, &topic.spec.name);
+    allowed.map_err(|denial| PartitionRequestError::Denied(denial.to_string()))
+}
+
+/// Returns a number that changes with the access of a sender, and that no client can predict. It is 0 for full access.
+pub(in crate::node) fn fingerprint(cx: &Context, sender: &Sender, session: u64) -> u64 {
+    let grants: Option<&[Grant]> = match check_sender(cx, sender, Rank::Client) {
+        Ok(()) => cx.access.policy.grants_of(&sender.principal),
+        Err(_) => Some(&[]),
+    };
+    let Some(grants) = grants else { return 0 };
+    let mut hasher = SipHasher13::new_with_keys(cx.access.secret, session);
+    hasher.write(&codec::encode(&(sender.principal, grants)));
+    hasher.finish() | 1
+}

@@ -1,0 +1,98 @@
+//! Changes the access policy, and passes the changes in the log on to the checks.
+
+use crate::access::{Change, Policy, PolicyError, Sender};
+use crate::id::RequestId;
+use crate::node::extension::{self, NodeRequest};
+use crate::node::features::is_raising_first_level;
+use crate::node::requests::origin::Origin;
+use crate::node::{Input, Node, Rejection, Reply, Request};
+use crate::raft::{self, Persist};
+use crate::session::Note;
+use crate::state_machine::StateMachine;
+
+/// Number of the input that announces a sender.
+const ANNOUNCEMENT: u64 = u64::MAX - 1;
+/// Maximum number of changes that are appended and not applied. They do not count as proposals, so that no client can
+/// hold up its own revocation.
+const PENDING_MAX: usize = 64;
+
+impl Input {
+    /// Creates the input that tells a node the name and the certificate behind the following requests.
+    ///
+    /// It applies to each [`Input::Request`] whose caller has the role of `sender`, until the next such input. It has
+    /// no reply. Without it, a caller has only its role. `Handle::submit_as` passes it for you.
+    #[must_use]
+    pub fn sender(sender: Sender) -> Input {
+        let request = NodeRequest::Sender(sender).into();
+        Input::Request { id: Origin::Job.id(ANNOUNCEMENT), from: sender.principal.role(), request }
+    }
+
+    /// Returns the sender that this input announces.
+    #[must_use]
+    pub fn announced_sender(&self) -> Option<Sender> {
+        let Input::Request { id, request, .. } = self else { return None };
+        let announced = (*id == Origin::Job.id(ANNOUNCEMENT)).then(|| NodeRequest::of(request))???;
+        if let NodeRequest::Sender(sender) = announced { Some(sender) } else { None }
+    }
+}
+
+impl Change {
+    /// Returns the change that a request asks for.
+    #[must_use]
+    pub fn in_request(request: &Request) -> Option<Change> {
+        if let NodeRequest::ChangePolicy(change) = NodeRequest::of(request)?? { Some(change) } else { None }
+    }
+
+    /// Returns the change in a log entry.
+    #[must_use]
+    pub fn in_entry(entry: &[u8]) -> Option<Change> {
+        if let Note::Access(change) = Note::read(entry)? { Some(*change) } else { None }
+    }
+}
+
+impl<S> Node<S> {
+    /// Returns the access policy after the last entry of the node's log, and a number that grows when it changes.
+    ///
+    /// The node enforces the policy for requests. A transport needs it to close the connections of revoked certificates.
+    #[must_use]
+    pub fn policy(&self) -> (u64, &Policy) {
+        (self.cx.access.revision, &self.cx.access.policy)
+    }
+}
+
+impl<S: StateMachine> Node<S> {
+    /// Raft -> policy: reads what has come into the log.
+    pub(super) fn note_policy_changes(&mut self, persist: &Persist) {
+        let cx = &mut self.cx;
+        let replaced = persist.entries.first().filter(|_| !cx.leads()).map(|first| first.at.index);
+        if let Some(from) = persist.snapshot.as_ref().map(|snapshot| snapshot.at.index).or(replaced) {
+            cx.access.truncate(cx.cluster_state.policy(), from);
+        }
+        cx.access.read(&persist.entries);
+    }
+
+    /// Appends an operator's change of the policy. The reply follows when it is applied.
+    pub(in crate::node) fn change_policy(&mut self, id: RequestId, operator: &Sender, change: Change) {
+        let cx = &mut self.cx;
+        if !cx.leads() {
+            return cx.refuse_request(id, cx.not_leader());
+        }
+        let may_be_behind = !cx.has_applied_decisions() || is_raising_first_level(cx);
+        let is_busy = cx.access.pending.len() >= PENDING_MAX || self.state.leaving.is_closed();
+        if is_busy || (may_be_behind && !cx.has_access_control()) {
+            return cx.refuse_request(id, Rejection::Busy);
+        }
+        let is_member = |node| cx.membership().is_some_and(|members| members.contains(node));
+        let checked = cx.has_access_control().then(|| cx.access.policy.check(operator, &change, is_member));
+        if let Err(error) = checked.unwrap_or(Err(PolicyError::FeatureLevel)) {
+            return cx.reply(id, Reply::Answer { applied: cx.applied, answer: extension::encode(&error) });
+        }
+        let (command, before) =
+            (Note::Access(Box::new(change.clone())).seal(cx.cluster_time()), cx.last_index());
+        cx.handle_raft(raft::Input::Propose(vec![raft::Proposal { id, command }]));
+        // The next commands are appended before Raft outputs this entry.
+        if cx.last_index() > before {
+            cx.access.append(cx.last_index(), change);
+        }
+    }
+}

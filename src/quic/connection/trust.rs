@@ -1,0 +1,150 @@
+//! Checks the certificates of open connections again: when they expire, when the CAs change, and after a revocation.
+//!
+//! TLS checks a certificate only during the handshake, and keep-alives hold a connection open indefinitely. It also
+//! ignores the dates of a trusted CA.
+
+use core::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quinn::Connection;
+use rustls::RootCertStore;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::time_provider::TimeProvider;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::{CloseReason, chain_of};
+use crate::access::{Policy, Sender};
+use crate::node::Caller;
+use crate::quic::tls::credentials::expiry;
+use crate::quic::tls::identity::holder_of;
+
+/// Maximum time between two readings of the wall clock, which may jump.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Whom an endpoint trusts now.
+pub(in crate::quic) struct Trust {
+    crypto: Arc<CryptoProvider>,
+    wall: Arc<dyn TimeProvider>,
+    current: Mutex<Current>,
+    changed: Notify,
+}
+
+struct Current {
+    authorities: Arc<[CertificateDer<'static>]>,
+    /// Number of times that the authorities have changed.
+    revision: u64,
+    policy: Policy,
+}
+
+impl Trust {
+    pub(super) fn new(
+        crypto: Arc<CryptoProvider>,
+        wall: Arc<dyn TimeProvider>,
+        authorities: &[CertificateDer<'static>],
+    ) -> Arc<Trust> {
+        let current = Current { authorities: authorities.into(), revision: 0, policy: Policy::default() };
+        Arc::new(Trust { crypto, wall, current: Mutex::new(current), changed: Notify::new() })
+    }
+
+    fn current(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn set_authorities(&self, authorities: &[CertificateDer<'static>]) {
+        let mut current = self.current();
+        if *current.authorities != *authorities {
+            (current.authorities, current.revision) = (authorities.into(), current.revision + 1);
+            self.changed.notify_waiters();
+        }
+    }
+
+    pub(in crate::quic) fn set_policy(&self, policy: &Policy) {
+        self.current().policy = policy.clone();
+        self.changed.notify_waiters();
+    }
+
+    /// Checks the peer of a connection whose handshake has just ended.
+    pub(in crate::quic) fn admit(self: &Arc<Trust>, connection: &Connection) -> Result<Trusted, CloseReason> {
+        let chain = chain_of(connection)?;
+        let (_, sender) = holder_of(&chain[0])?;
+        let authorities = Arc::clone(&self.current().authorities);
+        let until = chain.iter().chain(&*authorities).filter_map(expiry).min().unwrap_or(u64::MAX);
+        // After a change, the handshake may have used the earlier authorities.
+        let mut trusted = Trusted { trust: Arc::clone(self), chain, sender, revision: 0, until };
+        trusted.check().map_err(CloseReason::Untrusted)?;
+        Ok(trusted)
+    }
+}
+
+/// Returns the name and the ID in the certificate of a peer, whether it is trusted or not.
+pub(in crate::quic) fn sender_of(connection: &Connection) -> Option<Sender> {
+    holder_of(&chain_of(connection).ok()?[0]).ok().map(|(_, sender)| sender)
+}
+
+/// The peer of an open connection.
+pub(in crate::quic) struct Trusted {
+    trust: Arc<Trust>,
+    chain: Vec<CertificateDer<'static>>,
+    pub(in crate::quic) sender: Sender,
+    /// Revision of the authorities with which the chain was verified.
+    revision: u64,
+    /// Last second for which that result holds.
+    until: u64,
+}
+
+impl Trusted {
+    /// Waits until the peer is no longer trusted. This is cancel safe.
+    pub(in crate::quic) async fn lost(&mut self) -> CloseReason {
+        let trust = Arc::clone(&self.trust);
+        loop {
+            let changed = trust.changed.notified();
+            match self.check() {
+                Ok(left) => _ = timeout(left.min(CLOCK_INTERVAL), changed).await,
+                Err(reason) => return CloseReason::NoLongerTrusted(reason),
+            }
+        }
+    }
+
+    /// Returns the time until the next certificate expires, or the reason why the peer is not trusted.
+    fn check(&mut self) -> Result<Duration, String> {
+        let current = self.trust.current();
+        // The node decides about the name of a node, because it knows the members.
+        let is_node = matches!(self.sender.principal.role(), Caller::Node(_));
+        current.policy.check_certificate(&self.sender, !is_node).map_err(|denial| denial.to_string())?;
+        let (authorities, revision) = (Arc::clone(&current.authorities), current.revision);
+        drop(current);
+        let now = self.trust.wall.current_time().ok_or("the system has no time")?;
+        if revision != self.revision || now.as_secs() > self.until {
+            verify(&self.trust.crypto, &authorities, &self.chain, now).map_err(|error| {
+                format!("the certificate of {} is not accepted: {error}", self.sender.principal)
+            })?;
+            let expiries = self.chain.iter().chain(&*authorities).filter_map(expiry);
+            self.until = expiries.filter(|second| *second >= now.as_secs()).min().unwrap_or(u64::MAX);
+            self.revision = revision;
+        }
+        Ok(Duration::from_secs(self.until.saturating_sub(now.as_secs()).saturating_add(1)))
+    }
+}
+
+/// Verifies a certificate of a client or a node against those authorities that have not expired.
+pub(super) fn verify(
+    crypto: &Arc<CryptoProvider>,
+    authorities: &[CertificateDer<'static>],
+    chain: &[CertificateDer<'static>],
+    now: UnixTime,
+) -> Result<(), String> {
+    let mut roots = RootCertStore::empty();
+    for authority in authorities.iter().filter(|it| expiry(it).is_none_or(|second| second >= now.as_secs())) {
+        roots.add(authority.clone()).map_err(|error| error.to_string())?;
+    }
+    if roots.is_empty() {
+        return Err("all trusted CAs have expired".to_owned());
+    }
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(crypto)).build();
+    let verified =
+        verifier.map_err(|error| error.to_string())?.verify_client_cert(&chain[0], &chain[1..], now);
+    verified.map(drop).map_err(|error| error.to_string())
+}
