@@ -133,8 +133,9 @@ impl Permissions {
         let (commit, Some(asked)) = (process.commit, process.asked.remove(id)) else { return Ok(()) };
         let fail =
             |why: String| broken(Rule::Access, format!("node {node} answers {reply:?}, although {why}"));
-        if let (Reply::Rejected(Rejection::Denied(_)), true) =
-            (reply, asked.sender.principal.name() == Some(PROGRAMS))
+        // The programs also send what is malformed, and what only a later release understands.
+        if matches!(reply, Reply::Rejected(Rejection::Denied(why)) if !why.contains("cannot decode"))
+            && asked.sender.principal.name() == Some(PROGRAMS)
         {
             return fail("the client has the permission".to_owned());
         }

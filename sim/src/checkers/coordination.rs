@@ -148,6 +148,9 @@ impl Coordination {
         let Some((ticket, command)) = command_in(entry) else {
             return self.leases.open(index, entry);
         };
+        if ticket.is_some_and(|ticket| self.leases.is_foreign(entry, ticket.session)) {
+            return;
+        }
         let renewed = ticket.map(|ticket| self.leases.renew(index, &ticket, command, self.level));
         if let (Some(Renewed::Ends), Some(ticket)) = (renewed, ticket) {
             self.transactions.session_ended(index, ticket.session);

@@ -9,6 +9,7 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
+use rivven_cluster::access::Principal;
 use rivven_cluster::id::LogIndex;
 use rivven_cluster::knobs::Knob;
 use rivven_cluster::session::{
@@ -21,6 +22,8 @@ use crate::workload::app::SessionEnd;
 
 /// Number of the kind of entry that opens a session.
 const OPENS: u32 = 2;
+/// First byte of an entry that begins with its caller.
+const NAMES_CALLER: u8 = 7;
 
 /// The sessions, as the committed log describes them.
 #[derive(Clone, Default)]
@@ -51,6 +54,7 @@ pub enum Renewed {
 
 #[derive(Clone)]
 struct Open {
+    owner: Option<Principal>,
     lifetime: Duration,
     ends: Duration,
     /// Lowest number of a command that may still be executed.
@@ -100,7 +104,20 @@ impl Leases {
         if let Some(lifetime) = lifetime_in(entry).filter(|_| self.open.len() < Knob::Sessions.or(LEASES_MAX))
         {
             let ends = self.time + lifetime;
-            self.open.insert(index, Open { lifetime, ends, oldest: 0, executed: BTreeSet::new() });
+            let owner = split(entry).0.map(|(caller, _)| caller);
+            self.open.insert(index, Open { owner, lifetime, ends, oldest: 0, executed: BTreeSet::new() });
+        }
+    }
+
+    /// Checks whether the caller of an entry may not use a session, so that the entry has no effect.
+    pub fn is_foreign(&self, entry: &[u8], session: LogIndex) -> bool {
+        let (Some((caller, is_restricted)), Some(open)) = (split(entry).0, self.open.get(&session)) else {
+            return false;
+        };
+        match open.owner {
+            Some(owner) if owner == caller => false,
+            Some(owner) => is_restricted || owner.name().is_some() || caller.name().is_some(),
+            None => is_restricted,
         }
     }
 
@@ -215,9 +232,17 @@ impl Leases {
     }
 }
 
+/// Splits an entry into its caller, with whether that is restricted, and the rest.
+fn split(entry: &[u8]) -> (Option<(Principal, bool)>, &[u8]) {
+    match entry.strip_prefix(&[NAMES_CALLER]).and_then(|rest| codec::decode_prefix(rest).ok()) {
+        Some((caller, length)) => (Some(caller), &entry[1 + length..]),
+        None => (None, entry),
+    }
+}
+
 /// Returns the lifetime in an entry that opens a session: the kind of the entry, its time, and the lifetime.
 fn lifetime_in(entry: &[u8]) -> Option<Duration> {
-    let (kind, _, lifetime): (u32, u64, u64) = codec::decode(entry).ok()?;
+    let (kind, _, lifetime): (u32, u64, u64) = codec::decode(split(entry).1).ok()?;
     (kind == OPENS).then_some(Duration::from_millis(lifetime))
 }
 

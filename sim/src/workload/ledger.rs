@@ -7,6 +7,7 @@
 use core::time::Duration;
 
 use rivven_cluster::Replicated;
+use rivven_cluster::access::{Access, Denial, Permissions, Resource};
 use rivven_cluster::kv::KeyValue;
 use rivven_cluster::rng::Stream;
 use rivven_cluster::shared_map::SharedMap;
@@ -18,6 +19,8 @@ use super::alarms::Alarms;
 
 /// Message of the query that panics.
 pub const DEFECT: &str = "the ledger has a defect";
+/// Name of the ledger in the grants of a restricted client.
+pub const LEDGER: &str = "ledger";
 /// Number of accounts.
 const ACCOUNTS: u64 = 12;
 
@@ -133,6 +136,14 @@ impl<const RELEASE: u16> Replicated for Ledger<RELEASE> {
 
     fn needs(command: &Command) -> u16 {
         if matches!(command, Command::Close(_) | Command::Alarm(_) | Command::Scribble(_)) { 2 } else { 1 }
+    }
+
+    fn authorize_command(permissions: &Permissions<'_>, _: &Command) -> Result<(), Denial> {
+        permissions.require(Access::Write, Resource::Custom, LEDGER)
+    }
+
+    fn authorize_query(permissions: &Permissions<'_>, _: &Query) -> Result<(), Denial> {
+        permissions.require(Access::Read, Resource::Custom, LEDGER)
     }
 
     fn apply(&mut self, context: &Context, command: Command) -> u64 {

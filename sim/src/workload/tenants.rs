@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rivven_cluster::Client;
 use rivven_cluster::access::{Access, Grant, Permissions, Resource, Revocation};
 use rivven_cluster::id::{LogIndex, Offset, PeerName};
-use rivven_cluster::kv::{Command, Operation, Query, Range, Scan, Test, Transaction};
+use rivven_cluster::kv::{Command, Operation, Query, Range, SYSTEM_PREFIX, Scan, Test, Transaction};
 use rivven_cluster::node::{Caller, Rejection, Reply, Request};
 use rivven_cluster::partition::metadata::Command as Metadata;
 use rivven_cluster::partition::replica::io::Acks;
@@ -20,6 +20,7 @@ use rivven_cluster::session::{Proposal, Ticket};
 use rivven_cluster::state_machine::StateMachine as _;
 
 use super::app::Application;
+use super::ledger::LEDGER;
 use super::stage::{Actor, Phase};
 use crate::observe::coverage::Mark;
 use crate::scenario::conditions::Traffic;
@@ -75,11 +76,7 @@ async fn govern(actor: Actor) {
         let revocation = certificate.map_or(Revocation::Name(tenant.principal), Revocation::Certificate);
         let change = async {
             match actor.below(12) {
-                _ if !is_confined => {
-                    let mut grants = Grant::all(Access::Write, "");
-                    grants.retain(|grant| grant.resource != Resource::Custom);
-                    operator.restrict(programs().principal, grants).await
-                }
+                _ if !is_confined => operator.restrict(programs().principal, grants_of_programs()).await,
                 0 => operator.unrestrict(tenant.principal).await,
                 1 | 2 => operator.revoke(revocation).await,
                 3..7 => operator.reinstate(revocation).await,
@@ -93,6 +90,17 @@ async fn govern(actor: Actor) {
         actor.pause(10, 400).await;
         actor.rest(Traffic::Log).await;
     }
+}
+
+fn grants_of_programs() -> Vec<Grant> {
+    let mut grants = Grant::all(Access::Write, "");
+    grants.retain(|grant| grant.resource != Resource::Custom);
+    grants.extend([
+        Grant::new(Access::Write, Resource::Custom, LEDGER),
+        Grant::new(Access::Write, Resource::Key, format!("{SYSTEM_PREFIX}note")),
+        Grant::new(Access::Read, Resource::Key, SYSTEM_PREFIX),
+    ]);
+    grants
 }
 
 fn draw_grants(actor: &Actor) -> Vec<Grant> {

@@ -11,6 +11,7 @@ use redb::{
     Durability, ReadTransaction, ReadableDatabase as _, StorageBackend as _, TableDefinition,
     WriteTransaction,
 };
+use rivven_cluster::access::Authorizer;
 use rivven_cluster::state_machine::{
     Context, Database, DatabaseResult, JournalChange, QueryContext, Rules, StateMachine, View,
 };
@@ -84,6 +85,10 @@ impl<const RELEASE: u16> LedgerOnDisk<RELEASE> {
 impl<const RELEASE: u16> Database for LedgerOnDisk<RELEASE> {
     fn rules(&self) -> Rules {
         Ledger::<RELEASE>::rules()
+    }
+
+    fn authorizer(&self) -> Authorizer {
+        Typed::new(Ledger::<RELEASE>::default()).authorizer()
     }
 
     fn apply(&mut self, context: &Context, command: &[u8]) -> DatabaseResult<Bytes> {
