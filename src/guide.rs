@@ -3,7 +3,7 @@
 //! | Topic | Chapters |
 //! |---|---|
 //! | Use | [setting up a cluster](joining), [keys, locks and leases](coordination), [your own state machine](state_machine), [a state on disk](state_on_disk), [topics and partitions](partitions), [examples] |
-//! | Operate | [operations](operating), [backups], [troubleshooting], [kubernetes], [configuration], [metrics], [upgrades](upgrading), [disk damage](damage), [limits], [performance] |
+//! | Operate | [operations](operating), [access control](access), [backups], [troubleshooting], [kubernetes], [configuration], [metrics], [upgrades](upgrading), [disk damage](damage), [limits], [performance] |
 //! | Test | [simulation](simulating), [fuzzing], [bugs that the simulator found](found) |
 //! | Internals | [architecture](idea), [drivers](driving), [the durability gate](gate), [consensus], [membership] |
 //!
@@ -27,7 +27,7 @@ macro_rules! chapters {
 }
 
 chapters!(joining coordination state_machine state_on_disk partitions);
-chapters!(operating backups troubleshooting kubernetes);
+chapters!(operating access backups troubleshooting kubernetes);
 chapters!(configuration metrics upgrading damage limits performance);
 chapters!(simulating fuzzing found);
 chapters!(idea driving gate consensus membership);

@@ -1,4 +1,4 @@
-# A cluster of three nodes. src/guide/kubernetes.md has the commands that bootstrap it and create the Secret.
+# A cluster of three nodes. src/guide/kubernetes.md has the commands that bootstrap it and create the Secrets.
 apiVersion: v1
 kind: Service
 metadata:
@@ -21,6 +21,50 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: { app: rivven }
+---
+# Signs the certificates of joining nodes. It is the only pod with the CA key, and it listens on no port.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: rivven-signer
+spec:
+  replicas: 1
+  selector:
+    matchLabels: { app: rivven-signer }
+  template:
+    metadata:
+      labels: { app: rivven-signer }
+    spec:
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 9093
+        runAsGroup: 9093
+        fsGroup: 9093
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: signer
+          image: rivven-cluster:0.1.3
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          resources:
+            requests: { cpu: 10m, memory: 64Mi }
+            limits: { memory: 64Mi }
+          command:
+            - rivven-cluster
+            - token
+            - sign
+            - --follow
+            - --config=/authority/signer.pem
+            - --authority=/authority
+          volumeMounts:
+            - { name: authority, mountPath: /authority, readOnly: true }
+      volumes:
+        # Contains ca.pem, ca.key and signer.pem. The pod starts when you have created it.
+        - name: authority
+          secret: { secretName: rivven-authority, defaultMode: 288 } # 0440
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -73,7 +117,6 @@ spec:
             - --join=rivven:9093
             - --address=$(POD_NAME).rivven.$(POD_NAMESPACE).svc:9093
             - --token-file=/secret/token
-            - --authority=/secret
             - --metrics=[::]:9100
           env:
             - name: POD_NAME
@@ -97,7 +140,7 @@ spec:
             - { name: data, mountPath: /data }
             - { name: secret, mountPath: /secret, readOnly: true }
       volumes:
-        # Contains token, ca.pem and ca.key. It is optional because you create it after the bootstrap.
+        # Contains the token. It is optional because you create it after the bootstrap.
         - name: secret
           secret: { secretName: rivven, optional: true, defaultMode: 288 } # 0440
   volumeClaimTemplates:

@@ -60,11 +60,16 @@ fn a_full_policy_can_still_be_changed() {
     let mut policy = Policy::default();
     let restrict = |number: usize| Change::Restrict(name(&format!("{number}.client")), Vec::new());
     (0..1024).for_each(|number| policy.apply(&restrict(number)));
+    let revoke = |number: u128| Change::Revoke(Revocation::Certificate(number.to_le_bytes().into()));
+    (1..16_384).for_each(|number| policy.apply(&revoke(number)));
     let check = |change| policy.check(&name("operator").role().into(), &change, |_| false);
     assert_eq!([restrict(1024), restrict(7)].map(check), [Err(PolicyError::Full), Ok(())]);
     assert_eq!(check(Change::Revoke(Revocation::Name(name("7.client")))), Ok(()));
     let long = Grant::all(Access::Read, &"a".repeat(129));
     assert_eq!(check(Change::Restrict(name("7.client"), long)), Err(PolicyError::TooLarge));
+    policy.apply(&revoke(0));
+    let check = |change| policy.check(&name("operator").role().into(), &change, |_| false);
+    assert_eq!([revoke(16_384), revoke(7)].map(check), [Err(PolicyError::Full), Ok(())]);
     assert_eq!(check(Change::Restrict(name("node-1"), Vec::new())), Err(PolicyError::NotAClient));
 }
 

@@ -20,7 +20,7 @@
 //! Nodes and clients connect with mutual TLS 1.3, using certificates from the cluster's CA. A certificate contains an
 //! [`Identity`]: the name of the cluster, and whether the holder is a node (with its ID), a client or an operator. Only
 //! a joining node connects without a certificate, and it can send nothing but its join request. The guide describes the
-//! [roles and their permissions](crate::guide::operating#roles).
+//! [roles and their permissions](crate::guide::access#roles).
 //!
 //! # Connections
 //!

@@ -1,4 +1,4 @@
-//! The StatefulSet of the examples, with this test as the kubelet: new addresses, volumes, the Secret, signals and probes.
+//! The manifest of the examples, with this test as the kubelet: new addresses, volumes, Secrets, signals and probes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,6 +9,7 @@ use crate::lab::{Host, Lab, copy, until};
 
 struct Kubelet {
     pods: BTreeMap<u8, (Host, u8)>,
+    signer: Host,
     lab: Lab,
     container: Value,
     last_address: u8,
@@ -22,15 +23,27 @@ impl Kubelet {
     fn bootstrap() -> Option<Kubelet> {
         let lab = Lab::open()?;
         let manifest = include_str!("../../examples/deploy/kubernetes.yaml");
-        let set = manifest.rsplit("---\n").next().expect("the last document");
-        let set: Value = serde_saphyr::from_str(set).expect("YAML");
-        let container = set["spec"]["template"]["spec"]["containers"][0].clone();
-        let secret = lab.folder.path().join("secret");
-        let mut kubelet = Kubelet { pods: BTreeMap::new(), lab, container, last_address: 10 };
+        let [container, of_signer] = ["StatefulSet", "Deployment"].map(|kind| {
+            let objects =
+                manifest.split("---\n").map(|it| serde_saphyr::from_str::<Value>(it).expect("YAML"));
+            let object = objects.into_iter().find(|object| object["kind"] == kind).expect("one of each kind");
+            object["spec"]["template"]["spec"]["containers"][0].clone()
+        });
+        fs::create_dir(lab.folder.path().join("secret")).expect("a writable folder");
+        let mut kubelet =
+            Kubelet { pods: BTreeMap::new(), signer: lab.host(9, 9), lab, container, last_address: 10 };
         (0..3).for_each(|ordinal| kubelet.start(ordinal));
         kubelet.pod(0).exec(&format!("init --cluster prod {FIRST}")).expect("an empty volume");
-        copy(&kubelet.pod(0).volume().join("rivven/authority"), &secret);
         kubelet.renew_token();
+        let issue = "access issue signer.operator --ttl 3650d --address rivven:9093";
+        kubelet
+            .pod(0)
+            .exec(&format!("{issue} --out rivven/authority/signer.pem"))
+            .expect("it has the CA key");
+        let authority = kubelet.pod(0).volume().join("rivven/authority");
+        copy(&authority, &kubelet.lab.folder.path().join("authority"));
+        fs::remove_dir_all(authority).expect("a writable volume");
+        launch(&mut kubelet.signer, &of_signer, "rivven-signer");
         kubelet.ready(2).has_voters(&[1, 2, 3]);
         kubelet.ready(1).exec("kv put colour blue").expect("a cluster");
         Some(kubelet)
@@ -65,14 +78,7 @@ impl Kubelet {
         self.lab.names.set(&format!("{name}.rivven.shop.svc"), &[self.last_address]);
         let all = self.pods.values().map(|(_, address)| *address).chain([self.last_address]);
         self.lab.names.set("rivven", &Vec::from_iter(all));
-        let words =
-            self.container["command"].as_array().expect("a command").iter().skip(1).filter_map(Value::as_str);
-        let words: Vec<String> = words
-            .map(|word| {
-                word.replace("$(POD_NAME)", &name).replace("$(POD_NAMESPACE)", "shop").replace("=/", "=../")
-            })
-            .collect();
-        pod.launch(&Vec::from_iter(words.iter().map(String::as_str)));
+        launch(&mut pod, &self.container, &name);
         self.pods.insert(ordinal, (pod, self.last_address));
     }
 
@@ -95,6 +101,17 @@ impl Kubelet {
         }
         self.pod(ordinal)
     }
+}
+
+/// Runs the command of a container. Its Secrets are beside its volume.
+fn launch(pod: &mut Host, container: &Value, name: &str) {
+    let words = container["command"].as_array().expect("a command").iter().skip(1).filter_map(Value::as_str);
+    let words: Vec<String> = words
+        .map(|word| {
+            word.replace("$(POD_NAME)", name).replace("$(POD_NAMESPACE)", "shop").replace("=/", "=../")
+        })
+        .collect();
+    pod.launch(&Vec::from_iter(words.iter().map(String::as_str)));
 }
 
 #[test]
@@ -139,8 +156,9 @@ fn the_stateful_set_comes_back_from_the_loss_of_a_majority_and_of_all_volumes() 
     kubelet.assert_whole();
 
     kubelet.lose_volumes(&[0, 1, 2]);
-    let restore = format!("restore --from ../prod.backup --authority ../secret {FIRST} --unsafe --yes");
+    let restore = format!("restore --from ../prod.backup --authority ../authority {FIRST} --unsafe --yes");
     kubelet.pod(0).exec(&restore).expect("an empty volume");
+    fs::remove_dir_all(kubelet.pod(0).volume().join("rivven/authority")).expect("a copy of the CA");
     kubelet.renew_token();
     kubelet.assert_whole();
 }

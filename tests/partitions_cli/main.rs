@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use rivven_cluster::partition::metadata::FEATURE_LEVEL;
 use serde_json::Value;
 
+mod access;
 mod backups;
 mod lines;
 #[cfg(target_os = "linux")]

@@ -36,7 +36,7 @@ enum Action {
         #[command(flatten)]
         access: Access,
         #[command(flatten)]
-        issue: Issue,
+        issue: Issuance,
     },
     /// Restrict a client to these grants, which replace its earlier ones.
     ///
@@ -89,7 +89,7 @@ enum Action {
 }
 
 #[derive(clap::Args)]
-struct Issue {
+struct Issuance {
     /// Name of the holder, such as `shop.client` or `alice.operator`.
     name: Principal,
     /// Time until the certificate expires.
@@ -218,9 +218,9 @@ fn list(policy: &Policy, is_json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-impl Issue {
+impl Issuance {
     fn write(&self, access: &Access) -> Result<(), Failure> {
-        let Issue { name, ttl, out, authority, addresses } = self;
+        let Issuance { name, ttl, out, authority, addresses } = self;
         if matches!(name.role(), Caller::Node(_)) {
             return Err(Failure("a node gets its certificate with `join`, or with `certs`".to_owned()));
         }

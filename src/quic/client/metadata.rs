@@ -56,7 +56,7 @@ impl Client {
     /// count can be the effect of this very command.
     ///
     /// A client certificate can change topics. Most other commands
-    /// [require an operator certificate](crate::guide::operating#roles).
+    /// [require an operator certificate](crate::guide::access#roles).
     ///
     /// # Errors
     ///
