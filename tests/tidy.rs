@@ -28,22 +28,24 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     ("flow", &["time"]),
     ("rules", &[]),
     ("about", &["directory", "id", "rules"]),
-    ("state_machine", &["id", "rules", "wire"]),
-    ("typed", &["id", "kv", "state_machine", "wire"]),
+    ("state_machine", &["access", "id", "rules", "wire"]),
+    ("typed", &["access", "id", "kv", "state_machine", "wire"]),
     ("shared_map", &["rng", "wire"]),
+    ("access", &["id", "shared_map"]),
     ("history", &["id"]),
     ("formation", &["id", "machine", "rng", "time"]),
     ("raft", &["effort", "id", "machine", "payload", "rng", "time", "state_machine"]),
     ("swim", &["id", "machine", "rng", "time"]),
     ("partition", &["effort", "flow", "id", "machine", "payload", "rng", "time"]),
     ("wire", &["node"]),
-    ("kv", &["history", "id", "shared_map", "state_machine", "wire"]),
+    ("kv", &["access", "history", "id", "shared_map", "state_machine", "wire"]),
     ("description", &["id", "wire"]),
     ("directory", &["id"]),
-    ("enrollment", &["id"]),
+    ("enrollment", &["id", "wire"]),
     (
         "session",
         &[
+            "access",
             "directory",
             "enrollment",
             "id",
@@ -55,10 +57,14 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "wire",
         ],
     ),
-    ("ledger", &["directory", "enrollment", "id", "partition", "raft", "session", "state_machine", "wire"]),
+    (
+        "ledger",
+        &["access", "directory", "enrollment", "id", "partition", "raft", "session", "state_machine", "wire"],
+    ),
     (
         "node",
         &[
+            "access",
             "about",
             "description",
             "directory",
@@ -101,6 +107,9 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "driver",
         &[
+            "access",
+            "enrollment",
+            "session",
             "flight",
             "formation",
             "id",
@@ -118,6 +127,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "client",
         &[
+            "access",
             "flow",
             "history",
             "id",
@@ -154,6 +164,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
     (
         "quic",
         &[
+            "access",
             "client",
             "driver",
             "enrollment",
@@ -179,6 +190,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
 /// Parts without side effects.
 const CORES: &[&str] = &[
     "about",
+    "access",
     "client",
     "description",
     "directory",

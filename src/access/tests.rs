@@ -1,3 +1,5 @@
+//! Tests of names and of the policy.
+
 use super::principal::Caller;
 use super::*;
 use crate::wire::codec;

@@ -76,11 +76,13 @@ pub(super) struct Attempts {
     pub(super) may_have_happened: bool,
     /// Reason for the last failure.
     pub(super) reason: Option<String>,
+    /// Reason for the last rejection of the client's certificate, which a later failure of another node must not hide.
+    pub(super) refusal: Option<String>,
 }
 
 impl Attempts {
     pub(super) fn new(may_repeat: bool) -> Attempts {
-        Attempts { may_repeat, may_have_happened: false, reason: None }
+        Attempts { may_repeat, may_have_happened: false, reason: None, refusal: None }
     }
 
     /// Records a failed attempt. Returns whether another one is allowed.
@@ -91,7 +93,9 @@ impl Attempts {
     }
 
     pub(super) fn reason(&self) -> String {
-        self.reason.clone().unwrap_or_else(|| NO_ATTEMPT.to_owned())
+        let last = self.reason.as_deref().unwrap_or(NO_ATTEMPT);
+        let refusal = self.refusal.as_ref().filter(|refusal| *refusal != last);
+        refusal.map_or_else(|| last.to_owned(), |refusal| format!("{last}; {refusal}"))
     }
 }
 
@@ -207,6 +211,7 @@ impl Call {
             Err(Failure::NotSent(failed)) => (failed, false),
             Err(Failure::Refused(refused)) => {
                 self.refusals += 1;
+                self.attempts.refusal = Some(reason_at(address, &refused));
                 (refused, false)
             }
         };
@@ -471,6 +476,15 @@ mod tests {
         assert_eq!(call.answered(NOW, &name(2), refused(), &mut nodes), Next::Pause);
         let next = call.answered(NOW, &name(3), refused(), &mut nodes);
         assert!(matches!(next, Next::Done(Err(ClientError::Unavailable(_)))));
+    }
+
+    #[test]
+    fn a_node_that_is_down_does_not_hide_that_another_one_rejects_the_certificate() {
+        let (mut call, mut nodes) = (query(), nodes());
+        call.answered(NOW, &name(1), Err(Failure::Refused("revoked".to_owned())), &mut nodes);
+        call.answered(NOW, &name(2), Err(Failure::NotSent("down".to_owned())), &mut nodes);
+        let why = "node2:9093: down; node1:9093: revoked".to_owned();
+        assert_eq!(call.begin(call.until(), &mut nodes), Err(ClientError::Unavailable(why)));
     }
 
     #[test]

@@ -147,7 +147,11 @@ impl PartitionCall {
             Ok(Reply::Rejected(rejection)) => return Some(Err(self.over(failed(rejection.into())))),
             Ok(Reply::Unknown) => ("the node had no memory for the response".to_owned(), true),
             Ok(other) => return Some(Err(self.over(failed(ClientError::unexpected(&other))))),
-            Err(Failure::NotSent(why) | Failure::Refused(why)) => (why, false),
+            Err(Failure::NotSent(why)) => (why, false),
+            Err(Failure::Refused(why)) => {
+                self.attempts.refusal = Some(super::call::reason_at(address, &why));
+                (why, false)
+            }
             Err(Failure::Lost(why)) => (why, true),
             // The request is too large for any node, and was not sent.
             Err(Failure::TooLarge(length)) => {

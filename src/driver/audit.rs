@@ -163,6 +163,13 @@ impl Source {
         let (request, kind) = describe(request);
         Audited { source: Arc::clone(self), request, kind }
     }
+
+    /// Logs that a connection was closed because its certificate is not trusted.
+    #[cfg(feature = "quic-core")]
+    pub(crate) fn disconnected(self: Arc<Source>, reason: &str) {
+        Audited { source: self, request: "connect".into(), kind: Logged::Nothing }
+            .write(Kind::Refusal, Err(reason));
+    }
 }
 
 /// A request in progress. A privileged one that is dropped without a reply is logged with an unknown result.

@@ -123,11 +123,12 @@ pub use self::background::{BackgroundJob, Job};
 pub use self::checkpoint::Image;
 pub use self::config::{Config, Gossip, Limits, Partitioning};
 #[cfg(feature = "driver-core")]
-pub(crate) use self::executor::{Query, host::Signal};
+pub(crate) use self::executor::host::Signal;
 pub use self::observed::Said;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 #[cfg(feature = "driver-core")]
 pub(crate) use self::requests::authority::Rank;
+pub(crate) use self::requests::replies::Query;
 pub use self::start_error::{LimitError, StartError};
 pub use self::stats::Stats;
 pub use crate::about::{Difference, MachineStatus};

@@ -36,7 +36,13 @@ impl Site {
     fn spawn(&mut self, number: u64, line: &str) {
         let path = self.0.folder.path().join(format!("{number}.log"));
         let log = || File::options().create(true).append(true).open(&path).expect("a writable folder");
-        let process = self.command(line).stdout(log()).stderr(log()).spawn().expect("the program runs");
+        let process = self
+            .command(line)
+            .env("RUST_LOG", "rivven_cluster::quic=info")
+            .stdout(log())
+            .stderr(log())
+            .spawn()
+            .expect("the program runs");
         self.0.processes.insert(number, process);
     }
 
@@ -129,7 +135,7 @@ fn restricted_client_uses_only_its_keys_locks_topics_and_groups() {
     fed(&["produce", "orders", "--config", &file], "tea\n");
     assert_eq!(site.allows("shop.client", "consume orders --group shop").trim(), "tea");
     for line in
-        ["kv put shop/open yes", "kv list --prefix config/", "lock shop-stock -- true", "group describe shop"]
+        ["kv put shop/open yes", "kv list config/", "lock shop-stock -- true", "group describe shop orders"]
     {
         site.allows("shop.client", line);
     }
@@ -138,7 +144,7 @@ fn restricted_client_uses_only_its_keys_locks_topics_and_groups() {
         ("kv get secret", "read key \"secret\""),
         ("kv put config/a b", "write key \"config/a\""),
         ("kv txn txn.json", "write key \"config/a\""),
-        ("kv list --prefix sho", "read key \"sho\""),
+        ("kv list sho", "read key \"sho\""),
         ("kv watch --prefix secret", "read key \"secret\""),
         ("lock deploy -- true", "lock \"deploy\""),
         ("consume payroll", "read topic \"payroll\""),
@@ -191,9 +197,10 @@ fn revocation_ends_open_connections_and_survives_recovery_and_restore() {
             fs::remove_dir_all(site.0.folder.path().join("data-1")).expect("a directory");
         }
         site.allows("node", &format!("{step} --unsafe --yes"));
+        site.0.configure(1, &[]);
         site.spawn(1, "run --config 1.yaml");
         assert_eq!(site.allows("alice.operator", "access list --json"), policy, "{step}");
-        site.refuses("shop.client", "kv get shop/seen", "is revoked");
+        site.refuses("node", "kv get shop/seen --operator shop.client.pem", "is revoked");
     }
     let removed = rivven(&["kv", "get", "shop/seen", "--config", &site.0.config(2)]);
     assert!(text(&removed.stderr).contains("node 2 was removed"), "{}", text(&removed.stderr));

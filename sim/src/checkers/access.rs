@@ -14,6 +14,7 @@ use rivven_cluster::node::{Caller, Durable, Event, Input, Output, Rejection, Rep
 use rivven_cluster::partition::metadata::{Command, Refusal};
 use rivven_cluster::partition::replicas::exchange::Question;
 use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError};
+use rivven_cluster::raft::BIRTH;
 use rivven_cluster::raft::Content;
 use rivven_cluster::session::{Proposal, caller_in, command_in};
 
@@ -161,7 +162,7 @@ impl Permissions {
     /// Checks the next committed entry.
     pub fn committed(&mut self, index: LogIndex, content: Option<&Content>) -> Verdict {
         self.known = self.known.max(index);
-        self.is_blind |= content.is_none();
+        self.is_blind |= content.is_none() && index > BIRTH.index;
         let Some(Content::Command(entry)) = content.filter(|_| !self.is_blind) else { return Ok(()) };
         if let Some(change) = Change::in_entry(entry) {
             let (mut model, settled) = self.model_at(index);

@@ -1,3 +1,5 @@
+//! Tests of the rate limits and the text of the audit log.
+
 use super::*;
 
 #[tokio::test(start_paused = true)]

@@ -1,3 +1,5 @@
+//! Tests of the permissions that requests of the key-value store need.
+
 use super::*;
 use crate::access::{Grant, Principal};
 use crate::client::{GroupKeys, Queue};

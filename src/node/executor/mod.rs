@@ -38,22 +38,18 @@ pub(super) mod task;
 
 use core::time::Duration;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::part::Part;
 use super::requests::permissions::Submitted;
+use super::requests::replies::Query;
 use super::requests::throttle::WAIT_MAX;
 use super::{Event, Rejection, extension};
-use crate::access::Sender;
 use crate::id::{LogIndex, RequestId};
-use crate::payload;
 use crate::raft::Raft;
 use crate::session::{Lookahead, Note};
-use crate::state_machine::QueryContext;
 use crate::time::Instant;
 
 /// Maximum number of inquiries in one order.
@@ -64,23 +60,6 @@ const FROZEN_MAX: usize = 32;
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// Time after which a leader whose state machine has not returned transfers its leadership.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
-
-/// A query of the state machine.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct Query {
-    pub(crate) sender: Arc<Sender>,
-    #[serde(serialize_with = "payload::plain")]
-    pub(crate) bytes: Bytes,
-    /// If it has waited, the index up to which it has missed no change.
-    pub(crate) seen: Option<LogIndex>,
-}
-
-impl Query {
-    /// Returns the context in which this query runs.
-    pub(super) fn within(&self, context: QueryContext) -> QueryContext {
-        QueryContext { seen: self.seen, caller: Some(self.sender.principal), ..context }
-    }
-}
 
 /// A read-only call of the state machine on behalf of a caller.
 #[derive(Clone, Debug, Deserialize, Serialize)]

@@ -19,17 +19,38 @@
 //! then retries.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::access::Sender;
 use crate::id::{LogIndex, RequestId};
-use crate::node::executor::Query;
 use crate::node::{Limits, Reply};
+use crate::payload;
+use crate::state_machine::QueryContext;
 
 /// Maximum number of bytes of answers to commands in one turn.
 pub(in crate::node) const APPLIED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of status requests that wait.
 const STATUS_MAX: usize = 256;
+
+/// A query of the state machine.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(crate) struct Query {
+    pub(crate) sender: Arc<Sender>,
+    #[serde(serialize_with = "payload::plain")]
+    pub(crate) bytes: Bytes,
+    /// If it has waited, the index up to which it has missed no change.
+    pub(crate) seen: Option<LogIndex>,
+}
+
+impl Query {
+    /// Returns the context in which this query runs.
+    pub(in crate::node) fn within(&self, context: QueryContext) -> QueryContext {
+        QueryContext { seen: self.seen, caller: Some(self.sender.principal), ..context }
+    }
+}
 
 /// Request whose answer may be long.
 #[derive(Clone, Debug, Deserialize, Serialize)]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::access::Sender;
 use crate::id::{NodeId, RequestId, Term};
-use crate::node::executor::{Inquiry, Query};
+use crate::node::executor::Inquiry;
 use crate::node::extension::exchange::Direction;
 use crate::node::extension::{self, NodeRequest};
 use crate::node::features::may_raise;
@@ -15,6 +15,7 @@ use crate::node::requests::forward::with_senders;
 use crate::node::requests::origin::Origin;
 use crate::node::requests::permissions::Submitted;
 use crate::node::requests::proposals::has_command;
+use crate::node::requests::replies::Query;
 use crate::node::requests::replies::Question;
 use crate::node::{CallId, Caller, Event, Message, Node, Rejection, Reply, Request};
 use crate::raft::{Role, SoftState};

@@ -20,7 +20,6 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::failures::Failures;
-use crate::access::Sender;
 use crate::driver::audit;
 use crate::quic::connection::endpoint::IDLE_TIMEOUT;
 use crate::quic::connection::reason::Reason;
@@ -158,23 +157,12 @@ impl Admission {
     /// Counts a rejected connection, and logs it unless the same address and reason were logged within the last
     /// minute.
     pub(in crate::quic) fn record_rejection(&self, from: SocketAddr, reason: Reason, why: &dyn fmt::Display) {
-        self.record_rejection_of(None, from, reason, why);
-    }
-
-    /// The same, for a peer whose certificate may be known.
-    pub(super) fn record_rejection_of(
-        &self,
-        sender: Option<&Sender>,
-        from: SocketAddr,
-        reason: Reason,
-        why: &dyn fmt::Display,
-    ) {
         metrics::counter!("rivven_turned_away_total", "reason" => reason.name()).increment(1);
         if let Some(since) = self.log_throttle(from.ip(), reason) {
             let why = one_line(&why.to_string());
             tracing::warn!(%from, reason = reason.name(), since, "rejected a connection: {why}");
-            if reason.is_of_certificates() || reason == Reason::Untrusted {
-                audit::write((sender, Some(from)), "connect", Err(&why), since);
+            if reason.is_of_certificates() {
+                audit::write((None, Some(from)), "connect", Err(&why), since);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! A model of the access policy, and of the permissions that the requests of tenants need.
+//! (Ours) A model of the access policy, and of the permissions that the requests of tenants need.
 //!
 //! It shares no logic with the library: a request needs the permission for each of a few known keys that it touches.
 
