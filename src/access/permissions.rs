@@ -137,7 +137,7 @@ pub struct Permissions<'a> {
     pub grants: &'a [Grant],
     /// The session of the command, if it has one.
     pub session: Option<LogIndex>,
-    /// The active version of the state machine. A command may be applied under a later one.
+    /// The version of the state machine that applies the command or answers the query.
     pub version: u16,
 }
 

@@ -97,8 +97,10 @@ pub enum PolicyError {
          with `access issue`, and revoke with that one"
     )]
     OwnAccess,
-    /// The name is that of a member.
-    #[error("node {0} is a member: `member remove {0}` also ends its access")]
+    /// The name is that of a member, or a running member uses the certificate.
+    #[error(
+        "node {0} is a member: `member remove {0}` ends its access; to revoke only its certificate, renew that first"
+    )]
     Member(NodeId),
     /// The name is that of an operator or a node, which cannot be restricted.
     #[error("only clients can be restricted; revoke an operator, or remove a node")]

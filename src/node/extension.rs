@@ -107,7 +107,11 @@ impl NodeRequest {
 
     /// Like [`of`](Self::of), for the bytes of any carrier.
     pub(super) fn decode(bytes: &[u8]) -> Option<Option<NodeRequest>> {
-        Some(codec::decode_borrowed(bytes.strip_prefix(MARK)?).ok())
+        let bytes = bytes.strip_prefix(MARK)?;
+        // The first bytes of exchanges also begin the long encodings of a variant's number. No bytes may be both, or a
+        // request could be authorized as one and served as the other.
+        let is_exchange = bytes.first().is_some_and(|kind| *kind >= exchange::REPLY);
+        Some(codec::decode_borrowed(bytes).ok().filter(|_| !is_exchange))
     }
 }
 

@@ -12,16 +12,18 @@ use super::Caller;
 use crate::access::{Change, Policy, Sender};
 use crate::id::LogIndex;
 use crate::raft::Entry;
-use crate::session::Stamp;
+use crate::session::{Note, Stamp};
 
 /// The policy after all entries of the log, committed or not.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct LoggedPolicy {
     pub(super) policy: Policy,
-    /// Number of times that it has changed.
+    /// A number that grows whenever the applied policy changes.
     pub(super) revision: u64,
     /// Changes that are not applied yet.
     pub(super) pending: BTreeMap<LogIndex, Change>,
+    /// An index after which the log activates no version of the state machine.
+    pub(super) activation: LogIndex,
     /// Whether the log has had an entry that needs access control, whose feature level is therefore committed.
     pub(super) is_in_use: bool,
     /// The sender that the driver has announced last.
@@ -35,8 +37,11 @@ impl LoggedPolicy {
     pub(super) fn read(&mut self, entries: &[Entry]) {
         for (index, entry) in entries.iter().filter_map(|entry| Some((entry.at.index, entry.command()?))) {
             self.is_in_use |= Stamp::is_in(entry);
-            if let Some(change) = Change::in_entry(entry) {
-                self.append(index, change);
+            let note = Note::read(entry);
+            if let Some(Note::Access(change)) = note {
+                self.append(index, *change);
+            } else if let Some(Note::InForce(_)) = note {
+                self.activation = self.activation.max(index);
             }
         }
     }
@@ -45,12 +50,19 @@ impl LoggedPolicy {
         if !self.pending.contains_key(&index) {
             self.policy.apply(&change);
             self.pending.insert(index, change);
-            (self.revision, self.is_in_use) = (self.revision + 1, true);
+            self.is_in_use = true;
         }
+    }
+
+    /// Notes that the change at an index is applied.
+    pub(super) fn applied(&mut self, index: LogIndex) {
+        self.pending.remove(&index);
+        self.revision += 1;
     }
 
     /// Forgets the changes from an index on, which the log has lost.
     pub(super) fn truncate(&mut self, applied: &Policy, from: LogIndex) {
+        self.activation = self.activation.min(LogIndex::new(from.value().saturating_sub(1)));
         if !self.pending.split_off(&from).is_empty() {
             self.begin_with(applied, LogIndex::default());
         }

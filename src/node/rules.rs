@@ -315,6 +315,7 @@ impl Programs {
                 return;
             }
             self.ordered = Some(version);
+            cx.access.activation = cx.last_index();
         }
     }
 

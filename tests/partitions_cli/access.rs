@@ -186,7 +186,9 @@ fn revocation_ends_open_connections_and_survives_recovery_and_restore() {
     }
     site.allows("alice.operator", "access revoke operator");
     site.refuses("node", "access reinstate operator", "operator is revoked");
-    site.refuses("alice.operator", "access revoke node-2", "member remove 2");
+    for member in ["node-2", "--certificate node-2.pem"] {
+        site.refuses("alice.operator", &format!("access revoke {member}"), "member remove 2");
+    }
     let policy = site.allows("alice.operator", "access list --json");
     site.allows("alice.operator", "backup --out prod.backup");
     site.allows("node", "snapshot");

@@ -1,5 +1,7 @@
 //! Clusters whose state machines run off the node's task, and are slow or fail there.
 
+use bytes::Bytes;
+
 use super::*;
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Caller, Halt, Limits, Node, NotReady, Reply, Request};

@@ -35,6 +35,7 @@ use crate::directory::Listing;
 use crate::id::{LogIndex, NodeId, PeerName, RequestId};
 use crate::node::context::{Context, UNCLAIMED};
 use crate::node::part::Part;
+use crate::node::requests::authority::is_revoked;
 use crate::node::requests::proposals::Proposals;
 use crate::node::{Caller, MemberStatus, Members, Message, Notice, Output, Rejection, Reply, api};
 use crate::raft::{self, Change, Membership, Progress, Raft, SoftState, Step};
@@ -176,6 +177,11 @@ impl MemberTracker {
         address: PeerName,
         votes: bool,
     ) {
+        if is_revoked(cx, node) {
+            let why =
+                format!("node-{node} is revoked; use another ID, or run `access reinstate node-{node}`");
+            return cx.refuse_request(id, Rejection::Denied(why));
+        }
         let change = Change::one(Step::AddLearner(node));
         let listing = match cx.listed(node) {
             // The node has announced itself before. It votes only if both its configuration and the operator say so.

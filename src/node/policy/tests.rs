@@ -81,6 +81,45 @@ fn a_command_behind_a_change_that_is_not_applied_follows_it() {
 }
 
 #[test]
+fn a_request_cannot_pass_for_an_exchange_of_records() {
+    let mut cluster = three();
+    change(&mut cluster, "operator", restrict("shop.client", "shop/")).unwrap();
+    let mark = extension::encode(&());
+    let request =
+        extension::encode(&NodeRequest::ChangePolicy(Change::Unrestrict(sender("shop.client").principal)));
+    let (variant, rest) = request[mark.len()..].split_first().unwrap();
+    for long in [&[251, *variant, 0][..], &[252, *variant, 0, 0, 0], &[253, *variant, 0, 0, 0, 0, 0, 0, 0]] {
+        let (leader, query) = (cluster.leader(), [&mark, long, rest].concat().into());
+        ask(&mut cluster, leader, "shop.client", Request::QueryStale { query });
+        assert!(is_denied(&ask(&mut cluster, leader, "shop.client", put("secret"))), "{long:?}");
+    }
+}
+
+#[test]
+fn a_revoked_node_is_not_added() {
+    let mut cluster = three();
+    change(&mut cluster, "operator", revoke("node-4")).unwrap();
+    let add = Request::AddMember { node: id(4), address: "node4:9093".parse().unwrap(), votes: true };
+    let leader = cluster.leader();
+    assert!(is_denied(&ask(&mut cluster, leader, "operator", add)));
+}
+
+#[test]
+fn a_restricted_command_waits_until_a_new_version_is_applied() {
+    let mut cluster = three();
+    change(&mut cluster, "operator", restrict("shop.client", "shop/")).unwrap();
+    let leader = cluster.leader();
+    let rules = cluster.nodes[&leader].rules_in_force().unwrap().clone();
+    cluster.step(leader, |node, _| {
+        let entry = Note::InForce(rules).seal(node.cx.cluster_time());
+        node.cx.handle_raft(crate::raft::Input::Note(entry));
+    });
+    let replies = at_once(&mut cluster, leader, vec![("shop.client", put("shop/a")), ("client", put("a"))]);
+    assert!(matches!(replies[..], [Reply::Rejected(Rejection::Busy), Reply::Done { .. }]), "{replies:?}");
+    assert!(matches!(ask(&mut cluster, leader, "shop.client", put("shop/a")), Reply::Done { .. }));
+}
+
+#[test]
 fn one_operator_always_remains() {
     let mut cluster = three();
     let own = Change::Revoke(Revocation::Certificate(sender("alice.operator").certificate.unwrap()));
@@ -112,7 +151,9 @@ fn a_change_that_is_not_committed_ends_with_its_entry() {
     cluster.loses = Box::new(|_, _| false);
     cluster.pass(SECOND * 5);
     cluster.start(former, KeyValue::default()).unwrap();
-    assert_eq!(cluster.nodes[&former].policy().1.revocations().count(), 1, "it knows its log at once");
+    let node = &cluster.nodes[&former];
+    assert_eq!(node.cx.access.policy.revocations().count(), 1, "it knows its log at once");
+    assert_eq!(node.policy().1.revocations().count(), 0, "its transport closes no connection");
     cluster.pass(SECOND * 5);
     assert!(!is_denied(&ask(&mut cluster, former, "shop.client", Request::Status)));
 }

@@ -61,6 +61,12 @@ impl Submitted {
                 let (caller, session) = (sender.principal, ticket.session);
                 return Err(Denial::new(format!("session {session} does not belong to {caller}")).into());
             }
+            // The authorizer would read the command as an earlier version than the one that applies it.
+            (Proposal::Once { command, .. } | Proposal::Command(command), Some(_))
+                if !command.is_empty() && cx.applied < cx.access.activation =>
+            {
+                return Err(Rejection::Busy);
+            }
             (Proposal::Once { ticket, command }, Some(permissions)) if !command.is_empty() => {
                 authorize(&Permissions { session: Some(ticket.session), ..permissions }, command)?;
             }

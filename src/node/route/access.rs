@@ -51,12 +51,13 @@ impl Change {
 }
 
 impl<S> Node<S> {
-    /// Returns the access policy after the last entry of the node's log, and a number that grows when it changes.
+    /// Returns the access policy that the node has applied, and a number that grows when it changes.
     ///
     /// The node enforces the policy for requests. A transport needs it to close the connections of revoked certificates.
+    /// A change that is not committed must close none, since the node may need them to learn that the change was lost.
     #[must_use]
     pub fn policy(&self) -> (u64, &Policy) {
-        (self.cx.access.revision, &self.cx.access.policy)
+        (self.cx.access.revision, self.cx.cluster_state.policy())
     }
 }
 

@@ -178,7 +178,7 @@ impl<S: StateMachine> Node<S> {
                 self.report_audit();
             }
             Note::Enroll(_) => state.tracker.plan_review(cx),
-            Note::Access(_) => _ = cx.access.pending.remove(&cx.applied),
+            Note::Access(_) => cx.access.applied(cx.applied),
             Note::Introduction { .. } | Note::Behind | Note::InitialState(_) | Note::Identify(_) => {}
         }
     }

@@ -1,10 +1,17 @@
 //! Requests that read and change the access policy.
 
-use super::Client;
-use crate::access::{Change, Grant, Policy, PolicyError, Principal, Revocation};
+use core::time::Duration;
+
+use tokio::time::timeout;
+
+use super::{Client, Wire};
+use crate::access::{CertificateId, Change, Grant, Policy, PolicyError, Principal, Revocation};
 use crate::client::ClientError;
 use crate::node::Reply;
 use crate::node::extension::{self, NodeRequest};
+
+/// Maximum time to wait for the certificate of one member.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason why a request about the access policy failed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
@@ -58,9 +65,27 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails if this would revoke the caller itself or the name of a member, or like [`Client::policy`].
+    /// Fails if this would revoke the caller itself, the name of a member or the certificate that a running member
+    /// uses, or like [`Client::policy`].
     pub async fn revoke(&self, revocation: Revocation) -> Result<(), AccessError> {
+        if let Revocation::Certificate(certificate) = revocation {
+            self.check_unused(certificate).await?;
+        }
         self.change_policy(Change::Revoke(revocation)).await
+    }
+
+    /// Checks that no member presents a certificate, since cutting one off could cost the quorum. The log does not record
+    /// the certificates of members, so the leader cannot check this.
+    async fn check_unused(&self, certificate: CertificateId) -> Result<(), AccessError> {
+        let Wire::Quic(connections) = &self.shared.wire else { return Ok(()) };
+        for member in self.members_of_any_node().await?.members {
+            let Some(address) = &member.address else { continue };
+            if timeout(HANDSHAKE_TIMEOUT, connections.certificate_at(address)).await == Ok(Some(certificate))
+            {
+                return Err(PolicyError::Member(member.node).into());
+            }
+        }
+        Ok(())
     }
 
     /// Withdraws a revocation.

@@ -11,12 +11,14 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::request_stream::RequestStream;
+use crate::access::CertificateId;
 use crate::client::Failure;
 use crate::id::{ClusterName, NodeId, PeerName};
 use crate::node::extension::exchange::Direction;
 use crate::node::{Caller, Members, Request};
 use crate::quic::connection::dial::{DialError, dial};
 use crate::quic::connection::endpoint::Endpoint;
+use crate::quic::connection::trust::sender_of;
 use crate::quic::connection::{BULK_PRIORITY, CloseReason, identify};
 
 /// Maximum number of streams per connection that are kept for long polls. A node without exchanges allows a client four
@@ -150,6 +152,12 @@ impl Connections {
             let is_wrong = expected.clone().next().is_some() && expected.all(|member| member.node != found);
             !is_wrong && !members.removed.contains(&found)
         });
+    }
+
+    /// Returns the certificate that the node at this address presents to a new connection.
+    pub(super) async fn certificate_at(&self, address: &PeerName) -> Option<CertificateId> {
+        let connection = dial(&self.endpoint, address, &self.cluster).await.ok()?;
+        sender_of(&connection)?.certificate
     }
 
     /// Returns why there is no connection to this address yet.

@@ -19,6 +19,7 @@ use crate::knobs::Knob;
 use crate::node::context::Context;
 use crate::node::extension;
 use crate::node::features::is_raising_first_level;
+use crate::node::requests::authority::is_revoked;
 use crate::node::{Rejection, Reply};
 use crate::raft::{self, MEMBERS_MAX};
 use crate::session::Note;
@@ -157,7 +158,8 @@ fn admit_newcomer(
     let gone = membership.removed().iter().chain(membership.suspended().keys()).copied();
     let known =
         membership.members().chain(gone).chain(directory.iter().map(|(node, _)| node)).chain(enrollment.last);
-    let next = known.max().and_then(|last| NodeId::new(last.value().checked_add(1)?));
+    let later = core::iter::successors(known.max(), |last| NodeId::new(last.value().checked_add(1)?));
+    let next = later.skip(1).find(|node| !is_revoked(cx, *node));
     let node = next.filter(|_| membership.members().count() < MEMBERS_MAX).ok_or(JoinRefusal::Full)?;
     enroll(cx, Change::Admit(node, newcomer))
 }

@@ -84,6 +84,15 @@ fn each_key_consumes_one_token_use_and_gets_one_unused_id() {
 }
 
 #[test]
+fn a_newcomer_gets_no_revoked_id() {
+    let mut cluster = with_token();
+    let revocation = crate::access::Revocation::Name("node-4".parse().unwrap());
+    let request = NodeRequest::ChangePolicy(crate::access::Change::Revoke(revocation)).into();
+    cluster.ask(cluster.leader(), Caller::Operator, request);
+    assert_eq!(admit(&mut cluster, 1, 20), Ok(5));
+}
+
+#[test]
 fn a_token_stays_expired_after_a_restart_of_all_nodes() {
     let mut cluster = with_token();
     cluster.pass(SECOND * 101);
