@@ -250,6 +250,7 @@ fn result_in(kind: Logged, reply: &Reply) -> Option<String> {
 }
 
 /// Describes a request without its data.
+#[expect(clippy::wildcard_enum_match_arm, reason = "every other metadata command is privileged")]
 fn describe(request: &Request) -> (Cow<'static, str>, Logged) {
     let ordinary = |text: &'static str| (Cow::Borrowed(text), Logged::Nothing);
     let privileged = |text: String| (Cow::Owned(text), Logged::Plain);

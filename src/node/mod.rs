@@ -128,6 +128,7 @@ pub use self::observed::Said;
 pub use self::recovery::{Durable, ForcedRecovery, Holdings};
 #[cfg(feature = "driver-core")]
 pub(crate) use self::requests::authority::Rank;
+#[cfg(feature = "driver-core")]
 pub(crate) use self::requests::replies::Query;
 pub use self::start_error::{LimitError, StartError};
 pub use self::stats::Stats;

@@ -12,6 +12,8 @@ use super::Checkers;
 impl Checkers {
     /// Checks an output of `node`, unless it runs an earlier release.
     pub(super) fn judge_conduct(&mut self, node: u64, output: &Output) {
+        let verdict = self.access.output(node, output);
+        self.note(verdict);
         self.steps.output(node, output);
         self.machines.output(node, output);
         self.compaction.output(node, output);

@@ -681,8 +681,6 @@ impl Checkers {
         }
         let verdict = self.read_indexes.output(node, output, self.commit);
         self.note(verdict);
-        let verdict = self.access.output(node, output);
-        self.note(verdict);
         self.judge_conduct(node, output);
         match output {
             Output::Reply { reply: Reply::Opened { session }, .. } => {

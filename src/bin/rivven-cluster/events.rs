@@ -100,6 +100,7 @@ fn describe(event: &Event) -> String {
             "many nodes seem to have failed at once: they are fenced one at a time".to_owned()
         }
         Event::Metadata { at, .. } => format!("the metadata changed at {at}"),
+        Event::MessageDenied { from } => format!("dropped a message of node {from}, which may not send it"),
         other => format!("{other:?}"),
     }
 }

@@ -1,4 +1,5 @@
 //! Changes of the policy on whole nodes in memory: their order in the log, restarts, snapshots and recovery.
+#![expect(clippy::wildcard_enum_match_arm, reason = "a test looks for a few replies and messages")]
 
 use core::time::Duration;
 
@@ -31,10 +32,12 @@ fn ask<S: StateMachine>(
 }
 
 fn change<S: StateMachine>(cluster: &mut Cluster<S>, by: &str, change: Change) -> Result<(), PolicyError> {
-    match ask(cluster, cluster.leader(), by, NodeRequest::ChangePolicy(change)) {
-        Reply::Answer { answer, .. } => Err(extension::decode(&answer).unwrap()),
-        reply => Ok(assert!(matches!(reply, Reply::Done { .. }), "{reply:?}")),
+    let reply = ask(cluster, cluster.leader(), by, NodeRequest::ChangePolicy(change));
+    if let Reply::Answer { answer, .. } = reply {
+        return Err(extension::decode(&answer).unwrap());
     }
+    assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
+    Ok(())
 }
 
 fn revoke(name: &str) -> Change {

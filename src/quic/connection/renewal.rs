@@ -100,7 +100,7 @@ impl CredentialFiles {
 async fn read_aside(files: CredentialFiles) -> Option<Result<Credentials, CredentialsError>> {
     let (sender, read) = oneshot::channel();
     let thread = std::thread::Builder::new().name("rivven certificates".to_owned());
-    thread.spawn(move || sender.send(files.read())).ok()?;
+    thread.spawn(move || drop(sender.send(files.read()))).ok()?;
     read.await.ok()
 }
 

@@ -25,7 +25,7 @@ impl Model {
         match change.clone() {
             Change::Restrict(client, grants) => _ = self.grants.insert(client, grants),
             Change::Revoke(revocation) => _ = self.revoked.insert(revocation),
-            other => self.widen(&other),
+            Change::Unrestrict(_) | Change::Reinstate(_) | _ => self.widen(change),
         }
     }
 
@@ -37,7 +37,7 @@ impl Model {
             }
             Change::Unrestrict(client) => _ = self.grants.remove(client),
             Change::Reinstate(revocation) => _ = self.revoked.remove(revocation),
-            _ => {}
+            Change::Revoke(_) | _ => {}
         }
     }
 

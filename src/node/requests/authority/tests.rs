@@ -1,6 +1,7 @@
 //! Every kind of request against every kind of caller, and every kind of message against every kind of node.
 //!
 //! [`kinds!`] generates a match without a wildcard from the rows, so a new variant does not compile without one.
+#![expect(clippy::wildcard_enum_match_arm, reason = "a test looks for a few replies and messages")]
 
 use core::time::Duration;
 
