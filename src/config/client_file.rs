@@ -44,9 +44,9 @@ impl ClientFile {
     /// Returns whether a file is readable and has PEM sections, unlike the configuration file of a node.
     #[must_use]
     pub fn is_at(path: &Path) -> bool {
-        let has_section =
-            |text: Vec<u8>| text.split(|byte| *byte == b'\n').any(|it| it.starts_with(b"-----BEGIN "));
-        read_pem(path).is_ok_and(has_section)
+        // A file that has lost its line breaks counts, too: an error about its YAML would quote the private key.
+        let has_section = |line: &str| line.split('#').next().is_some_and(|it| it.contains("-----BEGIN "));
+        read_pem(path).is_ok_and(|text| String::from_utf8_lossy(&text).lines().any(has_section))
     }
 
     /// Reads a file.
@@ -56,6 +56,8 @@ impl ClientFile {
     /// Fails if the file cannot be read, or if one of its parts is missing or invalid.
     pub fn read(path: &Path) -> Result<ClientFile, CredentialsError> {
         let unreadable = |reason: String| CredentialsError::Unreadable { path: path.to_owned(), reason };
+        // This comes first, so that no error about an address quotes a key that is on the same line.
+        let credentials = CredentialFiles::single(path).read()?;
         let mut addresses = Vec::new();
         for (number, line) in (1..).zip(String::from_utf8_lossy(&read_pem(path)?).lines()) {
             let line = line.trim().to_ascii_lowercase();
@@ -70,7 +72,6 @@ impl ClientFile {
                 addresses.push(name.parse().map_err(|error| unreadable(format!("line {number}: {error}")))?);
             }
         }
-        let credentials = CredentialFiles::single(path).read()?;
         if addresses.is_empty() {
             return Err(unreadable(format!(
                 "it names no node; add a line such as `{ADDRESSES} node1:9093, node2:9093`"

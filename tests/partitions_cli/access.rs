@@ -5,6 +5,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
+use rivven_cluster::config::ClientFile;
 
 use crate::processes::{Nodes, PATIENCE, rivven, text};
 use crate::{PARTITIONING, active, fed};
@@ -122,7 +123,7 @@ impl Site {
 
 #[test]
 fn restricted_client_uses_only_its_keys_locks_topics_and_groups() {
-    let site = Site::start();
+    let mut site = Site::start();
     ["shop.client", "other.client", "alice.operator"].into_iter().for_each(|name| site.issue(name));
     site.allows("other.client", "topic create payroll --partitions 1");
     let grants =
@@ -155,6 +156,13 @@ fn restricted_client_uses_only_its_keys_locks_topics_and_groups() {
         site.refuses("shop.client", line, missing);
     }
 
+    site.allows("shop.client", "elect shop-lead -- true");
+    site.allows("shop.client", "access list --operator operator");
+    site.spawn(10, "lock shop-stock --json --config shop.client.pem");
+    site.logs(&[10], &["held"]);
+    site.allows("alice.operator", "access restrict shop.client --nothing");
+    site.logs(&[10], &["lost"]);
+
     site.allows("other.client", "kv put secret 1");
     site.allows("alice.operator", "access restrict client --nothing");
     site.refuses("other.client", "kv get secret", "other.client may not read");
@@ -167,6 +175,26 @@ fn restricted_client_uses_only_its_keys_locks_topics_and_groups() {
     site.logs(&nodes, &["INFO", "audit", "alice.operator", "restrict client to []", "done at index"]);
     site.logs(&nodes, &["INFO", "audit", "other.client", "create topic", "payroll"]);
     assert!(nodes.iter().all(|node| !site.read(&format!("{node}.log")).contains('\x1b')));
+}
+
+#[test]
+fn client_file_is_read_however_it_was_saved_and_never_quoted() {
+    let site = Site(Nodes::prepare(""));
+    site.0.configure(1, &[2]);
+    site.issue("shop.client");
+    let (file, path) = (site.read("shop.client.pem"), site.0.folder.path().join("saved.pem"));
+    let utf16 =
+        format!("\u{feff}{file}").replace('\n', "\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for saved in [utf16, file.replace('\n', "\r").into_bytes(), file.replace('\n', "\n  ").into_bytes()] {
+        fs::write(&path, saved).expect("a writable folder");
+        assert_eq!(ClientFile::read(&path).expect("a client's file").addresses.len(), 2);
+    }
+    let key = file.lines().skip_while(|line| !line.contains("PRIVATE")).nth(1).expect("a key");
+    for separator in [" ", "\\n"] {
+        site.write("saved.pem", &file.replace('\n', separator));
+        let error = text(&site.run("saved", "kv get a").stderr);
+        assert!(error.contains("PEM") && !error.to_lowercase().contains(&key.to_lowercase()), "{error}");
+    }
 }
 
 #[test]

@@ -56,9 +56,13 @@ impl Access {
         let own = self.operator.as_ref().filter(|path| ClientFile::is_at(path));
         let is_node = !ClientFile::is_at(&self.config) && (own.is_none() || self.config.exists());
         if !is_node {
-            let path = self.operator.as_ref().unwrap_or(&self.config);
-            let ClientFile { addresses, credentials, .. } = ClientFile::read(path)?;
-            return Ok(Cluster { addresses, credentials, files: CredentialFiles::single(path), node: None });
+            let path = own.unwrap_or(&self.config);
+            let mut files = CredentialFiles::single(path);
+            if let (None, Some(holder)) = (own, &self.operator) {
+                [files.certificate, files.key] = ["pem", "key"].map(|it| holder.with_added_extension(it));
+            }
+            let addresses = ClientFile::read(path)?.addresses;
+            return Ok(Cluster { addresses, credentials: files.read()?, files, node: None });
         }
         let node = NodeFile::read(&self.config)?;
         let tls = &node.runnable.tls;

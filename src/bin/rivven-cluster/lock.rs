@@ -19,6 +19,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rivven_cluster::config::ClientFile;
 use rivven_cluster::kv::{Operation, Range, Transaction};
 use rivven_cluster::proto::client::Queue;
 use rivven_cluster::quic::{Client, ClientError, Lease, LockGuard};
@@ -199,6 +200,9 @@ pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
     let elected = async {
         let value = match value {
             Some(value) => bytes(value),
+            None if ClientFile::is_at(&access.config) => {
+                access.cluster()?.credentials.sender().principal.to_string().into()
+            }
             None => settings(&access.config)?.1.advertise_address.to_string().into(),
         };
         hold(access, name, &Wish::Leadership(value), terms, command).await

@@ -25,6 +25,7 @@ use super::watch::Watch;
 use crate::client::{Answered, Holding, Place, Queue, Rule, is_place, shares};
 use crate::id::LogIndex;
 use crate::kv::{Entry, Operation, Outcome, Range, Test, Transaction, system};
+use crate::node::Rejection;
 use crate::quic::signal::Signal;
 use crate::quic::{Client, ClientError};
 
@@ -169,7 +170,7 @@ impl Drop for LockGuard {
     }
 }
 
-/// Watches the key of a guard until it is deleted.
+/// Watches the key of a guard until it is deleted, or until the client may no longer see whether it is.
 async fn follow_key(client: Client, mut holding: Holding, gone: Signal<bool>) {
     sleep(FOLLOWED_AFTER).await;
     loop {
@@ -177,7 +178,9 @@ async fn follow_key(client: Client, mut holding: Holding, gone: Signal<bool>) {
         let answer = |answer: &Answered| Ok(((), holding.answered(answer.applied, &answer.answer)?));
         match client.ask_map_for(&query, answer).await {
             Ok(()) => {}
-            Err(ClientError::LeaseLost) => return gone.set(true),
+            Err(ClientError::LeaseLost | ClientError::Rejected(Rejection::Denied(_))) => {
+                return gone.set(true);
+            }
             Err(_) => sleep(PAUSE).await,
         }
     }
@@ -204,9 +207,12 @@ impl Drop for Taken {
             return;
         }
         let (lease, place) = (self.lease.clone(), self.place.clone());
-        // This task keeps the lease alive, so it must retry until the key is removed or the lease is lost.
+        // This task keeps the lease alive, so it must retry until the key is removed, the lease is lost, or that is denied.
         self.lease.runtime().spawn(async move {
-            while lease.session().leave(place.clone(), false).await.is_err() && lease.remaining().is_some() {
+            while let Err(error) = lease.session().leave(place.clone(), false).await
+                && !matches!(error, ClientError::Rejected(Rejection::Denied(_)))
+                && lease.remaining().is_some()
+            {
                 sleep(PAUSE).await;
             }
         });

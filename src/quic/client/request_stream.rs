@@ -94,7 +94,7 @@ impl RequestStream {
         let pending = {
             let mut waiting = lock(&self.waiting);
             if waiting.is_lost {
-                return Err(Failure::NotSent(self.why_lost()));
+                return Err(self.unsent());
             }
             waiting.last_id += 1;
             let id = waiting.last_id;
@@ -109,16 +109,19 @@ impl RequestStream {
             Err(error) => return Err(Failure::NotSent(error.to_string())),
         };
         let sent = self.frames.send(frame).await;
-        sent.map_err(|_| Failure::NotSent(self.why_lost()))?;
+        sent.map_err(|_| self.unsent())?;
         answered.await.map_err(|_| {
             let closed = self.connection.close_reason();
-            if closed.as_ref().is_some_and(was_rejected_for_certificate) {
-                return Failure::Refused(self.why_lost());
-            }
             let is_unread =
                 lock(&self.waiting).has_goodbye || closed.as_ref().is_some_and(was_rejected_before_request);
-            if is_unread { Failure::NotSent(self.why_lost()) } else { Failure::Lost(self.why_lost()) }
+            if is_unread { self.unsent() } else { Failure::Lost(self.why_lost()) }
         })
+    }
+
+    /// Returns the failure of a request that the node has not read.
+    fn unsent(&self) -> Failure {
+        let is_refused = self.connection.close_reason().as_ref().is_some_and(was_rejected_for_certificate);
+        if is_refused { Failure::Refused(self.why_lost()) } else { Failure::NotSent(self.why_lost()) }
     }
 
     fn why_lost(&self) -> String {

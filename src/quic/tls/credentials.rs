@@ -177,18 +177,20 @@ pub(in crate::quic) fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
     u64::try_from(parsed.validity().not_after.timestamp()).ok()
 }
 
-/// Reads a PEM file. Some editors begin it with a byte order mark, which would hide its first line.
+/// Reads a PEM file. It may be indented, and have a byte order mark, UTF-16 or any line endings.
 pub(crate) fn read_pem(path: &Path) -> Result<Vec<u8>, CredentialsError> {
-    let mut text = fs::read(path).map_err(|error| {
+    let bytes = fs::read(path).map_err(|error| {
         let is_missing = error.kind() == std::io::ErrorKind::NotFound;
         let advice =
             if is_missing { "; `rivven-cluster certs` creates the certificates of a cluster" } else { "" };
         unreadable(path, format!("{error}{advice}"))
     })?;
-    if text.starts_with("\u{feff}".as_bytes()) {
-        text.drain(..3);
-    }
-    Ok(text)
+    // PEM is ASCII, so dropping the zero bytes decodes UTF-16 in either byte order.
+    let marks = [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b"\xfe\xff"];
+    let text = marks.iter().find_map(|mark| bytes.strip_prefix(*mark)).unwrap_or(&bytes);
+    let text: Vec<u8> = text.iter().copied().filter(|byte| *byte != 0).collect();
+    let separator = if text.contains(&b'\n') { b'\n' } else { b'\r' };
+    Ok(text.split(|byte| *byte == separator).map(<[u8]>::trim_ascii).collect::<Vec<_>>().join(&b'\n'))
 }
 
 /// Reads all certificates of a file, of which there is at least one.
