@@ -19,6 +19,7 @@ mod report;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use rivven_cluster::access::{Access, Grant, Resource};
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::Client;
 
@@ -98,6 +99,9 @@ pub struct Options {
     /// Compare each row with a cluster that has no flight recorder.
     #[arg(long, conflicts_with = "under_attack")]
     recorder_cost: bool,
+    /// Repeat each row with clients that are restricted to their keys and topics, and show the remaining throughput.
+    #[arg(long, conflicts_with_all = ["under_attack", "recorder_cost", "against"])]
+    restriction_cost: bool,
     /// Compare each row with another `rivven-cluster` binary.
     ///
     /// Shows the ratio of this build's throughput to the other's, and the same ratio for the nodes' CPU time per
@@ -221,6 +225,15 @@ async fn measure(
             let after = bench.row(work, clients, timing).await?;
             let by = format!("{attack:?}").to_lowercase();
             rows.extend(compared(before, row, after, |share| Against::Attack { by, acts, share }));
+        } else if options.restriction_cost {
+            let grants = [(Resource::Key, "key-"), (Resource::Topic, "")];
+            let grants = grants.map(|(resource, prefix)| Grant::new(Access::Write, resource, prefix));
+            let before = bench.row(work, clients, timing).await?;
+            bench.operator.restrict(Caller::Client.into(), grants.into()).await?;
+            let row = bench.row(work, clients, timing).await?;
+            bench.operator.unrestrict(Caller::Client.into()).await?;
+            let after = bench.row(work, clients, timing).await?;
+            rows.extend(compared(before, row, after, |share| Against::Unrestricted { share }));
         } else {
             rows.push(bench.row(work, clients, timing).await?);
         }

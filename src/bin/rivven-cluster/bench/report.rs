@@ -46,6 +46,11 @@ pub enum Against {
         /// Rate of this row, divided by the mean rate before and after.
         share: f64,
     },
+    /// The same clients without restrictions.
+    Unrestricted {
+        /// Rate of this row, divided by the mean rate before and after.
+        share: f64,
+    },
     /// A cluster without a recorder.
     Unrecorded {
         /// Rate of this row, divided by the mean rate before and after.
@@ -112,6 +117,13 @@ impl fmt::Display for Report {
                     "  under attack ({by}, {acts} actions): {:.0} % of the baseline throughput",
                     share * 100.0
                 )?,
+                Some(Against::Unrestricted { share }) => {
+                    writeln!(
+                        f,
+                        "  restricted: {:.1} % of the throughput without restrictions",
+                        share * 100.0
+                    )?;
+                }
                 Some(Against::Unrecorded { share }) => {
                     writeln!(f, "  recorded: {:.1} % of the throughput without a recorder", share * 100.0)?;
                 }
