@@ -158,7 +158,7 @@ fn restricted_client_uses_only_its_keys_locks_topics_and_groups() {
 
     site.allows("shop.client", "elect shop-lead -- true");
     site.allows("shop.client", "access list --operator operator");
-    site.spawn(10, "lock shop-stock --json --config shop.client.pem");
+    site.spawn(10, "lock shop-stock --json --config shop.client.pem -- sleep 1000");
     site.logs(&[10], &["held"]);
     site.allows("alice.operator", "access restrict shop.client --nothing");
     site.logs(&[10], &["lost"]);

@@ -514,7 +514,8 @@ async fn certificates_are_reloaded_without_a_restart() {
     timeout(PATIENCE, of_old.knock(cluster.address())).await.expect("it is refused");
     let client = cluster.nodes.client(&issue(&new, "test", Caller::Client));
     assert_eq!(client.get("k").await.expect("let in"), Some("v".into()));
-    assert_eq!(before.close_reason(), None, "who was there stays");
+    let closed = timeout(PATIENCE, before.closed()).await.expect("its CA is no longer trusted");
+    assert!(closed.to_string().contains("access has ended"), "{closed}");
     assert_eq!(cluster.count("rivven_certificates_renewed_total", ""), 1);
 }
 

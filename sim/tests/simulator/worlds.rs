@@ -157,6 +157,7 @@ fn on_the_way(events: u64) -> World<DefaultApp> {
     let mut scenario = scenario.expect("one of so many");
     let shape = &mut scenario.shape;
     (shape.beat_interval, shape.coordinators, shape.group_members, shape.think) = (0, 0, 0, (10, 50));
+    shape.restricts = false;
     scenario.faults.retain(|window| !window.fault.kind().is_request() && !window.fault.kind().is_operation());
     let app = DefaultApp::new(&scenario.shape);
     let mut world = World::new(scenario, app, Options::default());

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use rivven_cluster::driver::AUDIT_TARGET;
 use rivven_cluster::id::{ClusterName, NodeId, PeerName};
 use rivven_cluster::node::{Caller, Event};
 use rivven_cluster::quic::{
@@ -73,6 +74,11 @@ impl Cluster {
         let mut process = Command::new(&self.program)
             .args(["run", "--json", "--config"])
             .arg(self.config_path(node))
+            // The audit log of this program's own requests would bury its output.
+            .env(
+                "RUST_LOG",
+                std::env::var("RUST_LOG").unwrap_or_else(|_| format!("warn,{AUDIT_TARGET}=warn")),
+            )
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .kill_on_drop(true)
