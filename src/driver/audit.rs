@@ -223,7 +223,7 @@ fn refusal_in(reply: &Reply) -> Option<String> {
     is_forbidden.then(|| "its role does not allow the request".to_owned()).or_else(|| reply.denied_question())
 }
 
-/// Describes the result of a privileged request, or returns `None` if the caller is only told to try again.
+/// Describes the result of a privileged request, or returns `None` if the reply only asks for a retry.
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other reply carries what was asked for")]
 fn result_in(kind: Logged, reply: &Reply) -> Option<String> {
     let failed = |reason: &dyn fmt::Display| format!("failed: {reason}");

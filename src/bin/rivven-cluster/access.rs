@@ -25,7 +25,9 @@ pub struct Access {
     /// Operator certificate and key, as a path without extension.
     ///
     /// For example, `certs/operator` selects `certs/operator.pem` and `certs/operator.key`, and the node's key is then
-    /// not needed. A client certificate also works, and so does the whole name of a file from `access issue`. By default, administrative commands use `operator.pem` next to the
+    /// not needed. A client certificate also works, and so does a file from `access issue`, with its extension.
+    ///
+    /// By default, administrative commands use `operator.pem` next to the
     /// configuration file if it exists. Otherwise the node's own certificate is used, which can use keys, locks and
     /// topics, but cannot administer the cluster.
     #[arg(long, value_name = "PATH")]

@@ -24,7 +24,7 @@ use crate::quic::tls::identity::holder_of;
 /// Maximum time between two readings of the wall clock, which may jump.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Whom an endpoint trusts now.
+/// The current CAs and revocations of an endpoint.
 pub(in crate::quic) struct Trust {
     crypto: Arc<CryptoProvider>,
     wall: Arc<dyn TimeProvider>,

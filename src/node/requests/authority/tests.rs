@@ -66,7 +66,7 @@ const WITH_GRANT: [Verdict; 8] = [S, D, D, S, S, D, S, D];
 const OWNER: [Verdict; 8] = [S, D, D, S, S, D, D, D];
 const MEMBERS: [Verdict; 8] = [F, F, D, F, S, D, S, D];
 const OPERATORS: [Verdict; 8] = [F, F, D, F, F, D, S, D];
-const NOBODY: [Verdict; 8] = [F, F, D, F, F, D, F, D];
+const INTERNAL: [Verdict; 8] = [F, F, D, F, F, D, F, D];
 
 /// Returns the rows for one enum: each has a pattern, a value that matches it, and its verdicts.
 macro_rules! kinds {
@@ -209,17 +209,17 @@ fn extensions() -> Rows {
         NodeRequest::Export(..) => NodeRequest::Export(1, ExportRequest::End), OPERATORS;
         NodeRequest::Policy => NodeRequest::Policy, OPERATORS;
         NodeRequest::ChangePolicy(_) => NodeRequest::ChangePolicy(unrestrict), OPERATORS;
-        NodeRequest::RoomIsBack => NodeRequest::RoomIsBack, NOBODY;
-        NodeRequest::Executed { .. } => NodeRequest::Executed { count: 1 }, NOBODY;
-        NodeRequest::Audited(_) => NodeRequest::Audited(None), NOBODY;
-        NodeRequest::NotRun => NodeRequest::NotRun, NOBODY;
-        NodeRequest::Tended(_) => NodeRequest::Tended(None), NOBODY;
-        NodeRequest::Served(_) => NodeRequest::Served(node), NOBODY;
-        NodeRequest::DatabaseFailed => NodeRequest::DatabaseFailed, NOBODY;
-        NodeRequest::Exported(..) => NodeRequest::Exported(1, ExportResult::Opened), NOBODY;
-        NodeRequest::UpkeepDone(_) => NodeRequest::UpkeepDone(UpkeepResult::Declined), NOBODY;
-        NodeRequest::Sender(_) => NodeRequest::Sender(sender), NOBODY;
-        NodeRequest::Again(..) => NodeRequest::Again(index, sender), NOBODY;
+        NodeRequest::RoomIsBack => NodeRequest::RoomIsBack, INTERNAL;
+        NodeRequest::Executed { .. } => NodeRequest::Executed { count: 1 }, INTERNAL;
+        NodeRequest::Audited(_) => NodeRequest::Audited(None), INTERNAL;
+        NodeRequest::NotRun => NodeRequest::NotRun, INTERNAL;
+        NodeRequest::Tended(_) => NodeRequest::Tended(None), INTERNAL;
+        NodeRequest::Served(_) => NodeRequest::Served(node), INTERNAL;
+        NodeRequest::DatabaseFailed => NodeRequest::DatabaseFailed, INTERNAL;
+        NodeRequest::Exported(..) => NodeRequest::Exported(1, ExportResult::Opened), INTERNAL;
+        NodeRequest::UpkeepDone(_) => NodeRequest::UpkeepDone(UpkeepResult::Declined), INTERNAL;
+        NodeRequest::Sender(_) => NodeRequest::Sender(sender), INTERNAL;
+        NodeRequest::Again(..) => NodeRequest::Again(index, sender), INTERNAL;
     };
     let orders = kinds! { Order, |order| Request::from(NodeRequest::Enroll(order));
         Order::Admit(_) => Order::Admit(newcomer()), MEMBERS;
@@ -230,10 +230,10 @@ fn extensions() -> Rows {
         Order::Change(Change::Certify(..)) => Order::Change(Change::Certify(node, vec![1])), MEMBERS;
         Order::Change(Change::Create { .. }) => Order::Change(Change::Create { key: [3; 32], authority: [0; 20], uses: 1, lifetime: SECOND }), OPERATORS;
         Order::Change(Change::Revoke(_)) => Order::Change(Change::Revoke("0".to_owned())), OPERATORS;
-        Order::Change(Change::Admit(..)) => Order::Change(Change::Admit(node, newcomer())), NOBODY;
-        Order::Change(Change::Amend(..)) => Order::Change(Change::Amend(node, newcomer())), NOBODY;
-        Order::Change(Change::Close(_)) => Order::Change(Change::Close(node)), NOBODY;
-        Order::Change(Change::Tick) => Order::Change(Change::Tick), NOBODY;
+        Order::Change(Change::Admit(..)) => Order::Change(Change::Admit(node, newcomer())), INTERNAL;
+        Order::Change(Change::Amend(..)) => Order::Change(Change::Amend(node, newcomer())), INTERNAL;
+        Order::Change(Change::Close(_)) => Order::Change(Change::Close(node)), INTERNAL;
+        Order::Change(Change::Tick) => Order::Change(Change::Tick), INTERNAL;
     };
     [requests, orders].concat()
 }
@@ -253,7 +253,7 @@ fn commands(topic: TopicId) -> Rows {
         Command::SetFeatureLevel { to: ..=3, .. } => Command::SetFeatureLevel { from: 1, to: 3 }, CLIENTS;
         Command::SetFeatureLevel { .. } => Command::SetFeatureLevel { from: 1, to: 4 }, OPERATORS;
         Command::FenceNode { reason: FenceReason::Operator, .. } => Command::FenceNode { node, epoch, seen, reason: FenceReason::Operator }, OPERATORS;
-        Command::FenceNode { .. } => Command::FenceNode { node, epoch, seen, reason: FenceReason::Dead }, NOBODY;
+        Command::FenceNode { .. } => Command::FenceNode { node, epoch, seen, reason: FenceReason::Dead }, INTERNAL;
         Command::SetDraining { .. } => Command::SetDraining { node, seen, is_draining: true }, OPERATORS;
         Command::SetShare { .. } => Command::SetShare { node, seen, weight: 1, rack: None }, OPERATORS;
         Command::DeregisterNode { .. } => Command::DeregisterNode { node, epoch }, OPERATORS;
@@ -262,12 +262,12 @@ fn commands(topic: TopicId) -> Rows {
         Command::CancelReassignment { .. } => Command::CancelReassignment { partition, epoch: of_partition }, OPERATORS;
         Command::SubmitPlan { .. } => Command::SubmitPlan { part: PlanPart::Further { plan, from: 9 }, changes: Vec::new(), is_last: true }, OPERATORS;
         Command::CancelPlan { .. } => Command::CancelPlan { plan }, OPERATORS;
-        Command::RegisterNode(_) => Command::RegisterNode(registration()), NOBODY;
-        Command::UnfenceNode { .. } => Command::UnfenceNode { node, epoch, seen, applied: seen }, NOBODY;
-        Command::BeginShutdown { .. } => Command::BeginShutdown { node, epoch, seen }, NOBODY;
-        Command::AlterPartition(_) => Command::AlterPartition(alteration), NOBODY;
-        Command::AlterPartitions(_) => Command::AlterPartitions(Vec::new()), NOBODY;
-        Command::FinishPlan { .. } => Command::FinishPlan { plan }, NOBODY;
+        Command::RegisterNode(_) => Command::RegisterNode(registration()), INTERNAL;
+        Command::UnfenceNode { .. } => Command::UnfenceNode { node, epoch, seen, applied: seen }, INTERNAL;
+        Command::BeginShutdown { .. } => Command::BeginShutdown { node, epoch, seen }, INTERNAL;
+        Command::AlterPartition(_) => Command::AlterPartition(alteration), INTERNAL;
+        Command::AlterPartitions(_) => Command::AlterPartitions(Vec::new()), INTERNAL;
+        Command::FinishPlan { .. } => Command::FinishPlan { plan }, INTERNAL;
         Command::DeleteTopic { .. } => Command::DeleteTopic { topic }, WITH_GRANT;
     }
 }
