@@ -2,47 +2,23 @@
 //!
 //! In production, a thread owns the [`Storage`], because syncing blocks. A simulation writes inline and reports the
 //! completion later, on its own clock.
-//!
-//! The node has at most one batch in flight, but hundreds of reads can be queued, from consumers that start at the
-//! beginning of a log and from followers that are catching up. If a batch waited for all of them, the disk would appear
-//! to have stalled. The thread therefore alternates between writes and reads.
 
 use core::future::Future;
 use core::pin::Pin;
-use core::time::Duration;
-use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::mpsc::{self as orders, RecvTimeoutError};
 
-use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use super::executor::{ExecutorThread, in_context};
 use super::pool::Pool;
 use super::storage::{SnapshotSaver, Storage, StorageError};
+use super::storage_thread::{Completion, Order, StorageThread};
 use crate::id::{ReadId, WriteId};
 use crate::node::{BackgroundJob, Input, WriteBatch};
 use crate::partition::log::Read;
-use crate::partition::replica::io::Batch;
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::Snapshot;
 use crate::state_machine::Frozen;
-
-/// Idle time after which a storage thread starts maintenance, in small steps.
-const IDLE_TIME: Duration = Duration::from_millis(20);
-
-/// The result of a [`Disk`] operation.
-#[derive(Debug)]
-pub enum Completion {
-    /// The result of [`Disk::submit`], with the ID of the batch.
-    Written(WriteId, Result<(), StorageError>),
-    /// The result of [`Disk::read`].
-    Read(ReadId, Result<Vec<Batch>, StorageError>),
-    /// The result of [`Disk::save`].
-    Saved(Result<(), StorageError>),
-    /// The result of [`Disk::build`].
-    Built(Bytes),
-}
 
 /// A running background job. It resolves to the input that the driver passes to the node.
 pub type PendingInput = Pin<Box<dyn Future<Output = Input> + Send>>;
@@ -68,6 +44,13 @@ pub type PendingUpkeep = Pin<Box<dyn Future<Output = UpkeepResult> + Send>>;
 pub trait Disk {
     /// Starts writing a batch. See [`Storage::write`].
     fn submit(&mut self, batch: WriteBatch);
+
+    /// Starts writing a short batch, during which the node will probably have nothing else to do.
+    ///
+    /// The contract is that of [`submit`](Disk::submit), which the default implementation calls.
+    fn submit_while_idle(&mut self, batch: WriteBatch) {
+        self.submit(batch);
+    }
 
     /// Starts reading record batches from the log of a partition. See [`Storage::read`].
     ///
@@ -118,66 +101,16 @@ pub trait Disk {
     }
 }
 
-/// Operation for the storage thread.
-enum Order {
-    Write(WriteBatch),
-    Read(ReadId, Read),
-    Save(Snapshot),
-    CheckRoom(oneshot::Sender<bool>),
-    Upkeep(Upkeep, oneshot::Sender<UpkeepResult>),
-    VerifyAtNextStart,
-}
-
-/// Operations that wait for the storage thread.
-#[derive(Default)]
-struct Queue {
-    /// Batches and snapshots, in order.
-    writes: VecDeque<Order>,
-    /// Reads, each with the number of writes that were queued before it.
-    reads: VecDeque<(u64, ReadId, Read)>,
-    begun: u64,
-    done: u64,
-    /// Whether the last operation was a write.
-    has_written: bool,
-}
-
-impl Queue {
-    fn push(&mut self, order: Order) {
-        match order {
-            Order::Read(id, read) => self.reads.push_back((self.begun, id, read)),
-            write @ (Order::Write(_)
-            | Order::Save(_)
-            | Order::CheckRoom(_)
-            | Order::Upkeep(..)
-            | Order::VerifyAtNextStart) => {
-                self.begun += 1;
-                self.writes.push_back(write);
-            }
-        }
-    }
-
-    /// Takes the next operation, alternating between writes and reads.
-    fn take(&mut self) -> Option<Order> {
-        let is_turn = self.has_written || self.writes.is_empty();
-        self.has_written = false;
-        if let Some((_, id, read)) = self.reads.pop_front_if(|(before, ..)| is_turn && *before <= self.done) {
-            return Some(Order::Read(id, read));
-        }
-        let write = self.writes.pop_front()?;
-        self.done += 1;
-        self.has_written = true;
-        Some(write)
-    }
-}
-
 /// A [`Disk`] that runs a [`Storage`] on a dedicated thread.
 ///
 /// The thread alternates between writes and reads, so that a backlog of reads cannot starve writes, and calls
 /// [`Storage::tidy`] while it is idle. It ends when the disk is closed or dropped. Snapshot jobs and background jobs
 /// run on their own threads, and those of the state machine share one.
+///
+/// Inside [`run_dedicated`](super::run_dedicated), the runtime's own thread performs some of the writes.
 pub struct ThreadDisk {
     /// `None` once closed.
-    orders: Option<orders::Sender<Order>>,
+    orders: Option<StorageThread>,
     /// Channel to the thread that saves snapshots, if there is a separate one.
     saves: Option<mpsc::UnboundedSender<Snapshot>>,
     /// Closes when that thread has ended.
@@ -202,18 +135,10 @@ impl ThreadDisk {
     ///
     /// If the operating system cannot start a thread.
     pub fn start(mut storage: impl Storage + 'static) -> std::io::Result<ThreadDisk> {
-        let (orders, inbox) = orders::channel::<Order>();
         let (outbox, results) = mpsc::unbounded_channel();
-        let (alive, gone) = oneshot::channel::<()>();
-        let outbox_of_thread = outbox.clone();
         let saver = storage.detach_saver().map(|saver| start_saver(saver, outbox.clone())).transpose()?;
         let (saves, saver_gone) = saver.unzip();
-        std::thread::Builder::new().name("rivven storage".to_owned()).spawn(move || {
-            carry_out(&mut storage, &inbox, &outbox_of_thread);
-            // The order matters: as soon as the thread is known to have ended, the store may be opened again.
-            drop(storage);
-            drop(alive);
-        })?;
+        let (orders, gone) = StorageThread::start(Box::new(storage), outbox.clone())?;
         Ok(ThreadDisk {
             orders: Some(orders),
             saves,
@@ -241,62 +166,7 @@ impl ThreadDisk {
     fn order(&self, order: Order) {
         // If the thread has ended, `completed` reports it.
         if let Some(orders) = &self.orders {
-            let _ = orders.send(order);
-        }
-    }
-}
-
-/// Executes operations until the channel closes, and does maintenance while there are none.
-fn carry_out(
-    storage: &mut impl Storage,
-    inbox: &orders::Receiver<Order>,
-    outbox: &mpsc::UnboundedSender<Completion>,
-) {
-    // Whether more maintenance may be possible, or the first error of a write. After an error no write may follow.
-    let mut tidiness = Ok(true);
-    let mut queue = Queue::default();
-    loop {
-        inbox.try_iter().for_each(|order| queue.push(order));
-        let order = match (queue.take(), &tidiness) {
-            (Some(order), _) => Ok(order),
-            (None, Ok(true)) => inbox.recv_timeout(IDLE_TIME),
-            (None, Ok(false) | Err(_)) => inbox.recv().map_err(RecvTimeoutError::from),
-        };
-        let completion = match order {
-            Ok(Order::Write(batch)) => {
-                let written = tidiness.and_then(|_| storage.write(&batch));
-                tidiness = written.clone().map(|()| true);
-                Completion::Written(batch.id, written)
-            }
-            Ok(Order::Read(id, read)) => Completion::Read(id, storage.read(&read)),
-            Ok(Order::Save(snapshot)) => Completion::Saved(storage.save(&snapshot)),
-            Ok(Order::CheckRoom(result)) => {
-                let _ = result.send(tidiness.is_ok() && storage.regains_room());
-                continue;
-            }
-            Ok(Order::Upkeep(task, result)) => {
-                tidiness = tidiness
-                    .and_then(|_| storage.upkeep(&task))
-                    .map(|done| _ = result.send(done))
-                    .map(|()| true);
-                continue;
-            }
-            Ok(Order::VerifyAtNextStart) => {
-                storage.verify_at_next_start();
-                continue;
-            }
-            Err(RecvTimeoutError::Timeout) => {
-                tidiness = storage.tidy();
-                continue;
-            }
-            Err(RecvTimeoutError::Disconnected) => {
-                let finished = tidiness.and_then(|_| storage.finish());
-                return finished
-                    .unwrap_or_else(|error| tracing::warn!("the store was not closed cleanly: {error}"));
-            }
-        };
-        if outbox.send(completion).is_err() {
-            return;
+            orders.order(order);
         }
     }
 }
@@ -332,6 +202,13 @@ impl Disk for ThreadDisk {
     fn submit(&mut self, batch: WriteBatch) {
         self.in_flight = Some(batch.id);
         self.order(Order::Write(batch));
+    }
+
+    fn submit_while_idle(&mut self, batch: WriteBatch) {
+        self.in_flight = Some(batch.id);
+        if let Some(orders) = &self.orders {
+            orders.write_here_if_fast(batch);
+        }
     }
 
     fn read(&mut self, id: ReadId, read: Read) {

@@ -10,6 +10,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::dsync;
 use super::storage::StorageError;
 
 /// A flat directory of files, in which [`SegmentStorage`](super::SegmentStorage) keeps its log.
@@ -44,6 +45,13 @@ pub trait Folder: Send + 'static {
     /// synced them. The default implementation does nothing, which is correct for a directory that has always existed.
     fn sync_name(&self) -> io::Result<()> {
         Ok(())
+    }
+
+    /// Writes `bytes` at `offset` of a file that has no unsynced writes, and makes them durable.
+    ///
+    /// The default implementation calls [`Bytes::write`] and [`Bytes::sync`].
+    fn write_synced(&self, file: &mut Self::File, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        file.write(offset, bytes).and_then(|()| file.sync())
     }
 
     /// Runs a slow job, concurrently with the caller if possible. The default implementation runs it inline.
@@ -105,6 +113,8 @@ pub struct SystemFolder {
     /// `None` if the directory is opened only to read it and has no lock file, or if it comes from `of_others`.
     _lock: Option<Arc<fs::File>>,
     is_writable: bool,
+    /// Whether the file system can write and sync in one call.
+    has_dsync: bool,
 }
 
 impl SystemFolder {
@@ -127,7 +137,12 @@ impl SystemFolder {
         // The process ID is only for the error messages of other processes. The lock works without it, as on a full
         // disk.
         let _ = lock.set_len(0).and_then(|()| (&lock).write_all(std::process::id().to_string().as_bytes()));
-        Ok(SystemFolder { path: path.to_owned(), _lock: Some(Arc::new(lock)), is_writable: true })
+        Ok(SystemFolder {
+            path: path.to_owned(),
+            _lock: Some(Arc::new(lock)),
+            is_writable: true,
+            has_dsync: dsync::is_supported(path),
+        })
     }
 
     /// Opens the directory for [`SystemFolder::look`].
@@ -143,13 +158,13 @@ impl SystemFolder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(cannot_open(path, &error)),
         };
-        Ok(SystemFolder { path: path.to_owned(), _lock: lock, is_writable: false })
+        Ok(SystemFolder { path: path.to_owned(), _lock: lock, is_writable: false, has_dsync: false })
     }
 
     /// Returns a directory that is neither created nor locked, such as one for backups or one that holds a redb file.
     pub(super) fn of_others(path: &Path) -> SystemFolder {
         let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
-        SystemFolder { path: path.to_owned(), _lock: None, is_writable: true }
+        SystemFolder { path: path.to_owned(), _lock: None, is_writable: true, has_dsync: false }
     }
 
     /// Creates and locks one file instead of the directory. Returns `None` if another handle has locked it.
@@ -242,6 +257,13 @@ impl Folder for SystemFolder {
             }
         }
         Ok(())
+    }
+
+    fn write_synced(&self, file: &mut fs::File, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if self.has_dsync && dsync::write(&*file, offset, bytes)? {
+            return Ok(());
+        }
+        file.write_all_at(bytes, offset).and_then(|()| file.sync_data())
     }
 
     fn run(&self, job: Box<dyn FnOnce() + Send>) {

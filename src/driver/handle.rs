@@ -121,6 +121,14 @@ impl Handle {
         });
         let from = sender.principal.role();
         let request = Inbound::Request { from, request, reply_to };
+        // Usually the queue has room, and the sender is announced already.
+        if let Ok(slot) = self.inbox.try_reserve() {
+            let announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner);
+            if announced.as_ref() == Some(sender) {
+                slot.send(request);
+                return None;
+            }
+        }
         let _turn = self.callers.acquire().await;
         for count in 1..=2 {
             let Ok(mut slots) = self.inbox.reserve_many(count).await else { break };

@@ -18,7 +18,9 @@
 pub(crate) mod audit;
 pub mod backup;
 mod clock;
+mod demand;
 mod disk;
+mod dsync;
 mod executor;
 mod folder;
 mod handle;
@@ -31,9 +33,12 @@ mod read_only;
 pub mod recorder;
 #[cfg(feature = "driver")]
 mod redb_store;
+mod runtime;
 mod segments;
 mod starting;
 mod storage;
+mod storage_thread;
+mod timer;
 pub mod watch;
 
 use core::task::{Context, Poll};
@@ -41,10 +46,12 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant as TokioInstant, sleep_until};
+use tokio::time::Instant as TokioInstant;
 
 use self::audit::Audit;
+use self::demand::Demand;
 use self::handle::reject;
+use self::timer::Timer;
 use crate::access::Policy;
 use crate::id::{NodeId, PeerName, RequestId};
 use crate::machine::Machine;
@@ -55,7 +62,7 @@ use crate::time::Instant;
 
 pub use self::audit::AUDIT_TARGET;
 pub use self::clock::{Clock, TokioClock};
-pub use self::disk::{Completion, Disk, PendingInput, PendingUpkeep, ThreadDisk};
+pub use self::disk::{Disk, PendingInput, PendingUpkeep, ThreadDisk};
 pub use self::folder::{Bytes as FileBytes, Folder, SystemFolder};
 pub use self::handle::{Handle, Inbound, inbox};
 pub use self::held_queries::{HeldQueries, ReplyTo};
@@ -67,9 +74,11 @@ pub use self::quarantine::{is_being_set_aside, open_or_set_aside, set_aside};
 pub use self::read_only::{ReadOnly, ReadOnlyFile};
 #[cfg(feature = "driver")]
 pub use self::redb_store::RedbStorage;
+pub use self::runtime::run_dedicated;
 pub use self::segments::{Progress, Salvage, SegmentStorage, Survey};
 pub use self::starting::StartReport;
 pub use self::storage::{Owner, SnapshotSaver, Storage, StorageError};
+pub use self::storage_thread::Completion;
 /// The version of the `metrics` crate that this library uses. An application's exporter must use the same one.
 pub use ::metrics;
 /// The version of the `redb` crate that [`RedbStorage`] uses.
@@ -277,6 +286,7 @@ pub struct Driver<S, C, T, D, O> {
     /// Revision of the policy that the transport has.
     policy: Option<u64>,
     audit: Audit,
+    demand: Demand,
 }
 
 impl<S, C, T, D, O> Driver<S, C, T, D, O>
@@ -312,6 +322,7 @@ where
             jobs: Vec::new(),
             policy: None,
             audit: Audit::default(),
+            demand: Demand::default(),
         };
         driver.pass_on_policy();
         driver
@@ -368,6 +379,7 @@ where
         let mut room_at = Some(wall_at);
         // Deadline for leaving, once the node leaves.
         let mut leaves_by: Option<TokioInstant> = None;
+        let mut timer = Timer::new();
         loop {
             if TokioInstant::now() >= wall_at {
                 self.handle(Input::WallClock(self.clock.wall()))?;
@@ -402,7 +414,7 @@ where
                     }
                 }
                 reason = self.transport.failed() => return Err(DriverError::Disconnected(reason)),
-                () = sleep_until(wake_at) => {}
+                () = timer.wait_until(wake_at) => {}
             }
         }
     }
@@ -437,6 +449,7 @@ where
     fn handle(&mut self, input: Input) -> Result<(), DriverError> {
         let now = self.clock.now();
         self.observer.input(now, &input);
+        self.demand.note(&input, || self.node.indexes());
         let node = &mut self.node;
         catch_panic(|| node.handle(now, input))
     }
@@ -510,6 +523,9 @@ where
         while let Some(output) = catch_panic(|| node.poll())? {
             self.observer.output(now, &output);
             match output {
+                Output::Write(batch) if self.demand.is_idle_during(&batch) => {
+                    self.disk.submit_while_idle(batch)
+                }
                 Output::Write(batch) => self.disk.submit(batch),
                 Output::Read { id, read } => self.disk.read(id, read),
                 Output::SaveSnapshot(snapshot) => self.disk.save(snapshot),

@@ -18,7 +18,7 @@ pub struct Owner {
 
 /// The durable store of one node: its Raft state, snapshot and partition logs.
 ///
-/// All methods block. [`ThreadDisk`](super::ThreadDisk) calls them one at a time on a dedicated thread.
+/// All methods block. [`ThreadDisk`](super::ThreadDisk) calls them one at a time, outside of the node's task.
 ///
 /// # Contract
 ///

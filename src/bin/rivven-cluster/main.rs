@@ -60,8 +60,7 @@ use std::process::ExitCode;
 use std::{fmt, io};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use rivven_cluster::driver::AUDIT_TARGET;
-use tokio::runtime::Runtime;
+use rivven_cluster::driver::{AUDIT_TARGET, run_dedicated};
 
 use self::lines::{EVENTS, LOG, Writer};
 
@@ -200,12 +199,7 @@ fn main() -> ExitCode {
     if !handles_signals {
         signals::end_as_first_process();
     }
-    let done = start().and_then(|runtime| {
-        let done = runtime.block_on(carry_out(arguments.command));
-        // The remaining tasks may be blocked in a DNS lookup.
-        runtime.shutdown_background();
-        done
-    });
+    let done = start(arguments.command);
     let code = done.and_then(|code| output::check().map(|()| code)).unwrap_or_else(|failure| {
         // The exit code reports the failure even if nothing reads standard error.
         LOG.say(format!("error: {failure}\n").into_bytes());
@@ -219,22 +213,26 @@ fn main() -> ExitCode {
 /// Maximum number of files that a command has open at its start. A node needs more, for its log and its peers.
 const FILES: usize = 16;
 
-/// Starts the runtime. Tokio panics if it runs out of file descriptors, so this first checks that enough are free.
-fn start() -> Result<Runtime, Failure> {
+/// Runs a command. Tokio panics if it runs out of file descriptors, so this first checks that enough are free.
+fn start(command: Command) -> Result<ExitCode, Failure> {
     let spare: Result<Vec<File>, io::Error> = (0..FILES).map(|_| File::open("/dev/null")).collect();
     drop(spare.map_err(|error| {
         Failure(format!("cannot open {FILES} files: {error}; raise the limit (`ulimit -n`)"))
     })?);
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    // By default the runtime runs 61 tasks before it polls sockets and timers again. That delays heartbeats too much
-    // when each task has a megabyte of records to send.
-    Ok(runtime.event_interval(8).enable_all().build()?)
+    if let Command::Run(options) = command {
+        return run_dedicated(async move { run::run(&options).await })?;
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(carry_out(command));
+    // The remaining tasks may be blocked in a DNS lookup.
+    runtime.shutdown_background();
+    done
 }
 
 async fn carry_out(command: Command) -> Result<ExitCode, Failure> {
     let done = match command {
         Command::Kv(options) => return kv::kv(&options).await,
-        Command::Run(options) => return run::run(&options).await,
+        Command::Run(_) => unreachable!("a node has its own runtime"),
         Command::Lock(options) => return lock::lock(&options).await,
         Command::Elect(options) => return lock::elect(&options).await,
         Command::Guard(options) => return lock::guard(&options).await,

@@ -86,9 +86,18 @@ impl<F: Folder> Current<F> {
 
     /// Writes the record in `buffer` after the last one, without a sync.
     pub(super) fn put(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
+        self.put_with(buffer, F::File::write)
+    }
+
+    /// Passes the record in `buffer` to `write`, with the offset after the last one.
+    pub(super) fn put_with(
+        &mut self,
+        buffer: &mut Vec<u8>,
+        write: impl FnOnce(&mut F::File, u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
         let serial = self.serial + 1;
         let checksum = self.segment.seal(self.end, serial, self.checksum, buffer);
-        self.file.write(self.end, buffer)?;
+        write(&mut self.file, self.end, buffer)?;
         (self.serial, self.checksum) = (serial, checksum);
         self.end += u64::try_from(buffer.len()).unwrap_or(u64::MAX);
         Ok(())

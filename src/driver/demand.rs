@@ -1,0 +1,103 @@
+//! Detects that a node serves one write after the other, and nothing else.
+//!
+//! Such a node can wait for its disk instead of handing the write to another thread. Any other node must not: reads would
+//! wait behind the sync, and concurrent writes would no longer be pipelined.
+
+use crate::node::{Input, Lane, Message, Request, WriteBatch};
+use crate::raft::{Body, Indexes};
+
+/// Number of batches after any other work for which more of it is expected.
+const BUSY_BATCHES: u8 = 4;
+/// Maximum number of entries in the batch of an idle node. The slower of two followers often receives two at once.
+const ENTRIES_MAX: usize = 2;
+/// Maximum size of such an entry in bytes.
+const ENTRY_BYTES_MAX: usize = 16 * 1024;
+
+/// The recent work of a node.
+#[derive(Default)]
+pub(super) struct Demand {
+    /// Number of further batches for which the node counts as busy.
+    busy_for: u8,
+}
+
+impl Demand {
+    /// Notes an input that a node with these indexes is about to handle.
+    pub(super) fn note(&mut self, input: &Input, indexes: impl FnOnce() -> Option<Indexes>) {
+        if self.busy_for == BUSY_BATCHES {
+            return;
+        }
+        let is_concurrent = || indexes().is_none_or(|indexes| indexes.commit < indexes.last);
+        let is_busy = if let Input::Request { request, .. } = input {
+            !matches!(request, Request::Propose(_)) || is_concurrent()
+        } else if let Input::Message { message, .. } = input {
+            let is_proposal = matches!(message, Message::Forward { .. } | Message::Forwards { .. });
+            is_read_or_bulk(message) || is_proposal && is_concurrent()
+        } else {
+            false
+        };
+        if is_busy {
+            self.busy_for = BUSY_BATCHES;
+        }
+    }
+
+    /// Notes a batch, and returns whether the node will probably be idle until it is durable.
+    pub(super) fn is_idle_during(&mut self, batch: &WriteBatch) -> bool {
+        let is_short = (1..=ENTRIES_MAX).contains(&batch.entries.len())
+            && batch.entries.iter().all(|entry| entry.length() <= ENTRY_BYTES_MAX);
+        let has_more = batch.snapshot.is_some() || batch.compact.is_some() || !batch.logs.is_empty();
+        let was_busy = self.busy_for > 0;
+        self.busy_for = self.busy_for.saturating_sub(1);
+        is_short && !has_more && !was_busy
+    }
+}
+
+fn is_read_or_bulk(message: &Message) -> bool {
+    if let Message::Raft(message) = message {
+        return matches!(&message.body, Body::Heartbeat { context, .. } if !context.is_empty());
+    }
+    matches!(message, Message::ReadIndex(_)) || matches!(message.lane(), Lane::Records | Lane::Snapshot)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::id::{LogIndex, NodeId, RequestId, Term};
+    use crate::node::Caller;
+    use crate::raft::{self, Entry, Position};
+    use crate::session::Proposal;
+
+    fn batch(entries: usize, bytes: usize) -> WriteBatch {
+        let entry = Entry::of_command(Position::default(), vec![0; bytes]);
+        WriteBatch { entries: vec![entry; entries], ..WriteBatch::default() }
+    }
+
+    /// Returns for how many short batches a node is busy after this input.
+    fn busy_for(input: &Input, uncommitted: u64) -> Option<u8> {
+        let (commit, last) = (LogIndex::new(7), LogIndex::new(7 + uncommitted));
+        let mut demand = Demand::default();
+        demand.note(input, || Some(Indexes { last, persisted: last, commit, applied: commit }));
+        (0..100).find(|_| demand.is_idle_during(&batch(1, 10)))
+    }
+
+    #[test]
+    fn reads_and_concurrent_writes_make_a_node_busy() {
+        let request = |request| Input::Request { id: RequestId::new(1), from: Caller::Client, request };
+        let write = request(Request::Propose(Proposal::Command("put".into())));
+        assert_eq!(busy_for(&write, 0), Some(0));
+        assert_eq!(busy_for(&write, 1), Some(BUSY_BATCHES));
+        assert_eq!(busy_for(&request(Request::Query { query: "get".into() }), 0), Some(BUSY_BATCHES));
+        let heartbeat = |context: &'static str| {
+            let (from, term) = (NodeId::new(1).unwrap(), Term::new(1));
+            let body = Body::Heartbeat { commit: LogIndex::new(7), context: context.into() };
+            Input::Message { from, message: Message::Raft(raft::Message { to: from, term, body }) }
+        };
+        assert_eq!(busy_for(&heartbeat(""), 1), Some(0));
+        assert_eq!(busy_for(&heartbeat("a read"), 1), Some(BUSY_BATCHES));
+    }
+
+    #[test]
+    fn node_does_not_wait_for_a_large_batch() {
+        assert!(!Demand::default().is_idle_during(&batch(ENTRIES_MAX + 1, 10)));
+        assert!(!Demand::default().is_idle_during(&batch(1, ENTRY_BYTES_MAX + 1)));
+    }
+}

@@ -1,0 +1,274 @@
+//! A single-threaded runtime whose thread may sync a write itself, while a second thread stands by.
+//!
+//! # The problem
+//!
+//! A sync blocks, so a node hands each write to its storage thread, which hands the result back. On a fast disk, these two
+//! wake-ups take about as long as the sync. A node with a single caller has nothing else to do in the meantime.
+//!
+//! # The idea
+//!
+//! The *primary* thread runs the tasks that are ready, so that a leader's appends are sent. Then it leaves the runtime,
+//! writes, and enters the runtime again with the result. If it is away for [`TAKEOVER`], the *standby* thread runs the
+//! tasks until it returns. Go's scheduler treats blocking system calls in the same way.
+//!
+//! ```text
+//!   primary   tasks ─ write ─ tasks ─ write on a hung disk ───────────── tasks
+//!   standby                           ├─ TAKEOVER ─┤ tasks ───────────┘
+//! ```
+//!
+//! The standby thread wakes up once per `TAKEOVER` while there are such writes, and not at all otherwise.
+//!
+//! io_uring would not help: it passes a synced write to a kernel thread, which costs the same wake-ups.
+#![expect(clippy::disallowed_types, reason = "a thread is blocked in real time")]
+
+use core::cell::RefCell;
+use core::future::poll_fn;
+use core::pin::Pin;
+use core::task::{Poll, Waker};
+use core::time::Duration;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
+use std::time::Instant;
+use std::{io, panic, thread};
+
+use tokio::runtime::{Builder, Runtime};
+
+/// Time for which the primary thread may be away before the standby thread runs the tasks.
+const TAKEOVER: Duration = Duration::from_millis(20);
+/// Number of tasks after which the runtime polls sockets and timers. A request reaches the followers in fewer. Tokio's
+/// default of 61 delays heartbeats too much when each task has a megabyte of records to send.
+const EVENT_INTERVAL: u32 = 16;
+/// Size of the primary thread's stack in bytes. It is that of a main thread.
+const STACK_BYTES: usize = 8 * 1024 * 1024;
+
+/// Work that blocks, and that does not panic. It runs outside of the runtime.
+pub(super) type Blocking = Box<dyn FnOnce() -> Report>;
+/// Delivers the result of such work. It runs inside of the runtime, where waking a task needs no system call.
+pub(super) type Report = Box<dyn FnOnce()>;
+
+thread_local! {
+    /// Wakes the loop of the primary thread. `None` on other threads, and while work is deferred.
+    static PRIMARY: RefCell<Option<Waker>> = const { RefCell::new(None) };
+    static DEFERRED: RefCell<Option<Blocking>> = const { RefCell::new(None) };
+}
+
+/// Runs a future on a new tokio runtime that is tuned for one node, and returns its output.
+///
+/// Start the node inside the future. The runtime runs one task at a time. While the node serves one write after the other
+/// and its disk is fast, it syncs them on the runtime's thread, which saves two thread wake-ups per write. All tasks pause
+/// during such a sync, for at most 20 ms, after which a second thread runs them. So keep unrelated work on another runtime.
+///
+/// The remaining tasks are dropped when the future completes.
+///
+/// # Errors
+///
+/// Fails if the operating system cannot create the runtime or its thread, or if this is called inside another runtime.
+///
+/// # Panics
+///
+/// Panics if the future panics.
+///
+/// # Examples
+///
+/// ```no_run
+/// use rivven_cluster::driver::run_dedicated;
+/// use rivven_cluster::{KeyValue, RaftNode};
+///
+/// fn main() -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+///     run_dedicated(async {
+///         let mut node = RaftNode::from_file("rivven/node.yaml", KeyValue::default()).await?;
+///         Ok(node.stopped().await?)
+///     })?
+/// }
+/// ```
+pub fn run_dedicated<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
+    if tokio::runtime::Handle::try_current().is_ok() {
+        return Err(io::Error::other(
+            "run_dedicated was called inside a tokio runtime; call it from `main` or from a new thread",
+        ));
+    }
+    let (sender, output) = mpsc::channel();
+    run(Box::pin(async move { drop(sender.send(future.await)) }))?;
+    output.try_recv().map_err(io::Error::other)
+}
+
+/// Lets the current thread do `work` after the tasks that are ready. Returns `false` if it must not block.
+pub(super) fn defer(work: Blocking) -> bool {
+    let Some(primary) = PRIMARY.take() else { return false };
+    DEFERRED.set(Some(work));
+    primary.wake();
+    true
+}
+
+fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
+    let runtime =
+        Arc::new(Builder::new_current_thread().event_interval(EVENT_INTERVAL).enable_all().build()?);
+    let threads = Arc::new(Threads::default());
+    let (task, shared) = (runtime.spawn(future), Arc::clone(&threads));
+    let (sender, ended) = mpsc::channel();
+    runtime.spawn(async move {
+        let _ = sender.send(task.await);
+        shared.finish();
+    });
+    let (own, shared) = (Arc::clone(&runtime), Arc::clone(&threads));
+    let primary = thread::Builder::new().name("rivven node".to_owned()).stack_size(STACK_BYTES);
+    let primary = primary.spawn(move || shared.run_primary(&own))?;
+    threads.stand_by(&runtime);
+    // A hung disk must not keep the process alive. The primary thread drops the runtime if it ever returns.
+    if !threads.state().is_away {
+        primary.join().unwrap_or_else(|payload| panic::resume_unwind(payload));
+    }
+    // The remaining tasks may be blocked in a DNS lookup.
+    Arc::into_inner(runtime).into_iter().for_each(Runtime::shutdown_background);
+    match ended.try_recv() {
+        Ok(Err(error)) if error.is_panic() => panic::resume_unwind(error.into_panic()),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// What the two threads share.
+#[derive(Default)]
+struct Threads {
+    state: Mutex<State>,
+    has_changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    /// Whether the primary thread is outside of the runtime.
+    is_away: bool,
+    /// Time at which it last left. `None` while the standby thread sleeps without a timeout.
+    left_at: Option<Instant>,
+    is_finished: bool,
+    /// Makes the standby thread leave the runtime.
+    standby: Option<Waker>,
+    /// Makes the primary thread notice that the future has completed.
+    primary: Option<Waker>,
+}
+
+impl Threads {
+    fn run_primary(&self, runtime: &Runtime) {
+        let mut report: Option<Report> = None;
+        loop {
+            let work = runtime.block_on(poll_fn(|context| {
+                report.take().into_iter().for_each(|report| report());
+                let mut state = self.state();
+                if state.is_finished {
+                    return Poll::Ready(None);
+                }
+                let Some(work) = DEFERRED.take() else {
+                    state.primary = Some(context.waker().clone());
+                    PRIMARY.set(state.primary.clone());
+                    return Poll::Pending;
+                };
+                state.is_away = true;
+                if state.left_at.replace(Instant::now()).is_none() {
+                    self.has_changed.notify_one();
+                }
+                Poll::Ready(Some(work))
+            }));
+            let Some(work) = work else { return };
+            report = Some(work());
+            let mut state = self.state();
+            state.is_away = false;
+            state.standby.take().into_iter().for_each(Waker::wake);
+        }
+    }
+
+    fn stand_by(&self, runtime: &Runtime) {
+        while self.wait_for_takeover() {
+            runtime.block_on(poll_fn(|context| {
+                let mut state = self.state();
+                if state.is_finished || !state.is_away {
+                    return Poll::Ready(());
+                }
+                state.standby = Some(context.waker().clone());
+                Poll::Pending
+            }));
+        }
+    }
+
+    /// Waits until the primary thread has been away for too long. Returns `false` when the future has completed.
+    fn wait_for_takeover(&self) -> bool {
+        let mut state = self.state();
+        while !state.is_finished {
+            state = match state.left_at.and_then(|left_at| TAKEOVER.checked_sub(left_at.elapsed())) {
+                Some(rest) => {
+                    self.has_changed.wait_timeout(state, rest).unwrap_or_else(PoisonError::into_inner).0
+                }
+                None if state.is_away => return true,
+                None => {
+                    state.left_at = None;
+                    self.has_changed.wait(state).unwrap_or_else(PoisonError::into_inner)
+                }
+            };
+        }
+        false
+    }
+
+    fn finish(&self) {
+        let mut state = self.state();
+        state.is_finished = true;
+        state.standby.take().into_iter().chain(state.primary.take()).for_each(Waker::wake);
+        self.has_changed.notify_one();
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    /// Blocks the primary thread until the returned sender is dropped. The receiver gets the report of that work.
+    async fn hang() -> (mpsc::Sender<()>, oneshot::Receiver<()>) {
+        while PRIMARY.with_borrow(Option::is_none) {
+            tokio::task::yield_now().await;
+        }
+        let (release, released) = mpsc::channel();
+        let ((begins, has_begun), (reports, reported)) = (oneshot::channel(), oneshot::channel());
+        assert!(defer(Box::new(move || {
+            begins.send(()).unwrap();
+            released.recv().unwrap_err();
+            Box::new(move || _ = reports.send(()))
+        })));
+        has_begun.await.unwrap();
+        (release, reported)
+    }
+
+    #[test]
+    fn standby_thread_runs_the_tasks_whenever_the_primary_thread_hangs() {
+        let standby = thread::current().id();
+        let test = async move {
+            for _ in 0..3 {
+                let (release, reported) = hang().await;
+                assert_eq!(thread::current().id(), standby);
+                assert!(!defer(Box::new(|| unreachable!("the last thread must not block"))));
+                drop(release);
+                reported.await.unwrap();
+            }
+        };
+        run_dedicated(test).unwrap();
+    }
+
+    #[test]
+    fn hung_work_does_not_delay_the_output() {
+        let (_release, mut reported) = run_dedicated(hang()).unwrap();
+        assert_eq!(reported.try_recv(), Err(oneshot::error::TryRecvError::Empty));
+    }
+
+    #[test]
+    #[should_panic = "a bug in the application"]
+    fn panic_of_the_future_reaches_the_caller() {
+        let _: io::Result<()> = run_dedicated(async { panic!("a bug in the application") });
+    }
+
+    #[tokio::test]
+    async fn other_runtimes_are_never_blocked() {
+        assert!(!defer(Box::new(|| unreachable!("no thread stands by"))));
+        assert!(run_dedicated(async {}).unwrap_err().to_string().contains("inside a tokio runtime"));
+    }
+}

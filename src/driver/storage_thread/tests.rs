@@ -1,0 +1,96 @@
+//! Writes on the runtime's thread, with a store that hangs, fails or panics there.
+
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use super::*;
+use crate::driver::{Disk as _, ThreadDisk, run_dedicated};
+use crate::id::{Offset, PartitionId, TopicId};
+use crate::node::Durable;
+
+type Outcome = fn() -> Result<(), StorageError>;
+
+/// A store whose writes on the runtime's thread hang until the test supplies their outcome.
+struct Hanging {
+    hangs: mpsc::UnboundedSender<()>,
+    outcomes: Receiver<Outcome>,
+}
+
+impl Storage for Hanging {
+    fn recover(&mut self) -> Result<Durable, StorageError> {
+        Ok(Durable::default())
+    }
+
+    fn write(&mut self, _: &WriteBatch) -> Result<(), StorageError> {
+        if std::thread::current().name() == Some("rivven storage") {
+            return Ok(());
+        }
+        self.hangs.send(()).unwrap();
+        self.outcomes.recv().unwrap()()
+    }
+
+    fn read(&mut self, _: &Read) -> Result<Vec<Batch>, StorageError> {
+        Ok(Vec::new())
+    }
+
+    fn save(&mut self, _: &Snapshot) -> Result<(), StorageError> {
+        Ok(())
+    }
+}
+
+/// Writes until a write hangs on the runtime's thread. The storage thread may take earlier ones.
+async fn hung_disk() -> (ThreadDisk, Sender<Outcome>) {
+    let ((hangs, mut has_hung), (outcome, outcomes)) = (mpsc::unbounded_channel(), channel());
+    let mut disk = ThreadDisk::start(Hanging { hangs, outcomes }).unwrap();
+    for _ in 0..1000 {
+        disk.submit_while_idle(WriteBatch::default());
+        tokio::select! {
+            _ = has_hung.recv() => return (disk, outcome),
+            _ = disk.completed() => {}
+        }
+    }
+    panic!("the runtime's thread performs no write");
+}
+
+async fn failure(disk: &mut ThreadDisk) -> String {
+    let Completion::Written(_, Err(error)) = disk.completed().await else { panic!("the write must fail") };
+    error.to_string()
+}
+
+#[test]
+fn timers_run_and_reads_wait_while_a_write_hangs() {
+    let test = async {
+        let (mut disk, outcome) = hung_disk().await;
+        let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+        disk.read(ReadId::new(1), Read { partition, from: Offset::new(0), until: Offset::new(1), bytes: 1 });
+        tokio::time::timeout(2 * IDLE_TIME, disk.completed()).await.unwrap_err();
+        outcome.send(|| Ok(())).unwrap();
+        let done = [disk.completed().await, disk.completed().await];
+        assert!(done.iter().any(|done| matches!(done, Completion::Written(_, Ok(())))), "{done:?}");
+        assert!(done.iter().any(|done| matches!(done, Completion::Read(_, Ok(_)))), "{done:?}");
+        disk.close().await;
+    };
+    run_dedicated(test).unwrap();
+}
+
+#[test]
+fn failed_write_is_final_on_both_threads() {
+    let test = async {
+        let (mut disk, outcome) = hung_disk().await;
+        outcome.send(|| Err(StorageError::Failed { place: "disk".into(), reason: "EIO".into() })).unwrap();
+        assert_eq!(failure(&mut disk).await, "disk failed: EIO");
+        disk.submit(WriteBatch::default());
+        assert_eq!(failure(&mut disk).await, "disk failed: EIO");
+    };
+    run_dedicated(test).unwrap();
+}
+
+#[test]
+fn panic_of_the_store_fails_the_write_and_spares_the_runtime() {
+    let test = async {
+        let (mut disk, outcome) = hung_disk().await;
+        outcome.send(|| panic!("a bug in the store")).unwrap();
+        assert!(failure(&mut disk).await.contains("panicked"));
+        disk.close().await;
+    };
+    run_dedicated(test).unwrap();
+}
