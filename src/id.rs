@@ -7,6 +7,7 @@ use core::fmt;
 use core::net::IpAddr;
 use core::num::NonZeroU64;
 use core::str::FromStr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -201,7 +202,7 @@ impl FromStr for ClusterName {
 /// Address of a peer as `host:port`, where the host is a DNS name or an IP address. It is resolved when connecting.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct PeerName(String);
+pub struct PeerName(Arc<str>);
 
 impl PeerName {
     /// Returns the address as text, `host:port`.
@@ -213,7 +214,7 @@ impl PeerName {
     /// Returns the host, without the port and without the brackets of an IPv6 address.
     #[must_use]
     pub fn host(&self) -> &str {
-        let host = self.0.rsplit_once(':').map_or(self.0.as_str(), |(host, _)| host);
+        let host = self.0.rsplit_once(':').map_or(self.as_str(), |(host, _)| host);
         host.trim_start_matches('[').trim_end_matches(']')
     }
 
@@ -248,7 +249,7 @@ impl FromStr for PeerName {
         if port == 0 || !host_fits || (host.contains(':') && !bracketed) {
             return Err(wrong());
         }
-        Ok(PeerName(text.to_owned()))
+        Ok(PeerName(text.into()))
     }
 }
 
@@ -282,7 +283,7 @@ macro_rules! text {
 
         impl From<$name> for String {
             fn from(name: $name) -> String {
-                name.0
+                name.as_str().to_owned()
             }
         }
     };

@@ -176,8 +176,8 @@ pub enum Proposal {
 /// Content of a log entry: a proposal with the cluster time at which the leader appended it.
 #[derive(Debug, Deserialize, Serialize)]
 enum Record<'a> {
-    Command(ClusterTime, &'a [u8]),
-    Once(ClusterTime, Ticket, &'a [u8]),
+    Command(ClusterTime, #[serde(serialize_with = "codec::bytes")] &'a [u8]),
+    Once(ClusterTime, Ticket, #[serde(serialize_with = "codec::bytes")] &'a [u8]),
     Open(ClusterTime, u64),
     List(ClusterTime, NodeId, Listing),
     Metadata(ClusterTime, Cow<'a, metadata::Command>),

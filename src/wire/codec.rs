@@ -140,9 +140,16 @@ pub(crate) fn write<T: Serialize>(value: &T, bytes: &mut impl BufMut) {
         .expect("bincode can encode the type, which needs no `serde(flatten)`");
 }
 
+/// Serializes a slice with one copy. By default, serde produces the same encoding byte by byte.
+pub(crate) fn bytes<S: serde::Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
+}
+
 struct Appender<'a, B>(&'a mut B);
 
 impl<B: BufMut> bincode::enc::write::Writer for Appender<'_, B> {
+    // Most writes have one byte. Inlined, they need no call of `memcpy`.
+    #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
         self.0.put_slice(bytes);
         Ok(())

@@ -132,29 +132,39 @@ impl Frame {
     /// messages between nodes below that size, but the answer of a state machine can exceed it.
     pub fn encode(&self) -> Result<Bytes, WireError> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + self.body_bytes());
-        bytes.resize(HEADER_BYTES, 0);
+        self.encode_into(&mut bytes, FRAME_BYTES_MAX)?;
+        Ok(Bytes::from(bytes))
+    }
+
+    /// Appends the frame to `bytes`, which are unchanged if its body is longer than `longest`.
+    pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>, longest: usize) -> Result<(), WireError> {
+        let start = bytes.len();
+        bytes.extend_from_slice(&[0; HEADER_BYTES]);
         let kind = match self {
             Frame::Message(message) => {
-                codec::encode_into(message, &mut bytes);
+                codec::encode_into(message, bytes);
                 KIND_MESSAGE
             }
             Frame::Request { id, request } => {
-                codec::encode_into(&(id, request), &mut bytes);
+                codec::encode_into(&(id, request), bytes);
                 KIND_REQUEST
             }
             Frame::Reply { id, reply } => {
-                codec::encode_into(&(id, reply), &mut bytes);
+                codec::encode_into(&(id, reply), bytes);
                 KIND_REPLY
             }
         };
-        let (header, body) = bytes.split_at_mut(HEADER_BYTES);
+        let (header, body) = bytes[start..].split_at_mut(HEADER_BYTES);
         let length = body.len();
-        let encoded_length = u32::try_from(length).ok().filter(|_| length <= FRAME_BYTES_MAX);
-        let Some(encoded_length) = encoded_length else { return Err(WireError::TooLong { length }) };
+        let encoded_length = u32::try_from(length).ok().filter(|_| length <= longest);
+        let Some(encoded_length) = encoded_length else {
+            bytes.truncate(start);
+            return Err(WireError::TooLong { length });
+        };
         header[..4].copy_from_slice(&[VERSION, kind, 0, 0]);
         header[4..8].copy_from_slice(&encoded_length.to_le_bytes());
         header[8..].copy_from_slice(&checksum(body).to_le_bytes());
-        Ok(Bytes::from(bytes))
+        Ok(())
     }
 
     /// Returns the length of the body of a request or a reply, and estimates that of a message. To measure a message with
@@ -209,13 +219,17 @@ pub fn decode(buffer: &mut BytesMut) -> Result<Decoded, WireError> {
     if buffer.len() < HEADER_BYTES + length {
         return Ok(Decoded::Incomplete { missing: HEADER_BYTES + length - buffer.len() });
     }
-    buffer.advance(HEADER_BYTES);
-    let body = buffer.split_to(length);
-    let found = checksum(&body);
+    let decoded = decode_checked(kind, &buffer[HEADER_BYTES..][..length], expected);
+    buffer.advance(HEADER_BYTES + length);
+    decoded
+}
+
+fn decode_checked(kind: u8, body: &[u8], expected: u32) -> Result<Decoded, WireError> {
+    let found = checksum(body);
     if found != expected {
         return Err(WireError::Checksum { kind, found, expected });
     }
-    match Frame::decode_body(kind, &body) {
+    match Frame::decode_body(kind, body) {
         Ok(Some(frame)) => Ok(Decoded::Frame(frame)),
         Ok(None) => Ok(Decoded::Skipped { kind }),
         Err(error) => Err(WireError::Body { kind, error }),

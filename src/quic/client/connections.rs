@@ -120,7 +120,8 @@ impl Connections {
     ) -> Result<RequestStream, Failure> {
         match self.open_stream(address, traffic) {
             Some(request_stream) => Ok(request_stream),
-            None => timeout_at(connected_by, self.request_stream(address, traffic))
+            // The box keeps the state of a dial out of the future of every request.
+            None => Box::pin(timeout_at(connected_by, self.request_stream(address, traffic)))
                 .await
                 .unwrap_or_else(|_| Err(Failure::NotSent(self.why_unconnected(address)))),
         }

@@ -13,14 +13,15 @@ use super::connections::Traffic;
 use super::{Client, Wire};
 use crate::id::PeerName;
 use crate::node::{Reply, Request};
+use crate::time;
 
 /// Time between two questions, and the time limit for each.
 const INTERVAL: Duration = Duration::from_secs(3);
 
 impl Client {
     /// Asks a node that has just answered for the members, unless one was asked recently.
-    pub(super) fn discover_if_due(&self, address: &PeerName) {
-        let (now, next) = (self.now(), &self.shared.discovers_at);
+    pub(super) fn discover_if_due(&self, now: time::Instant, address: &PeerName) {
+        let next = &self.shared.discovers_at;
         let due = next.load(Ordering::Relaxed);
         let after = (now + INTERVAL).as_nanos();
         if now.as_nanos() < due

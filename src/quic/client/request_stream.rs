@@ -1,12 +1,15 @@
 //! One request stream to one node. Requests are numbered and are answered in any order.
+//!
+//! Callers encode their requests into a shared buffer, which one task writes to the stream. They also share one timer,
+//! because most requests are answered long before their deadlines.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
 use quinn::Connection;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use crate::client::Failure;
 use crate::node::{Reply, Request};
@@ -16,32 +19,53 @@ use crate::quic::connection::{
 };
 use crate::wire::{FRAME_BYTES_MAX, Frame, HEADER_BYTES, REQUEST_BYTES_MAX, WireError};
 
-/// Maximum number of requests that wait to be written to one stream. Beyond it, callers wait.
-const FRAMES_QUEUED_MAX: usize = 256;
+/// Number of bytes that may wait to be written to one stream. Beyond it, callers wait.
+const QUEUED_BYTES_MAX: usize = 256 * 1024;
 /// Time limit for receiving the next piece of an answer that has begun.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// One request stream to one node. A separate task writes to it, so a caller that gives up in the middle of a frame
 /// does not leave half a frame in the stream.
 #[derive(Clone)]
-pub(in crate::quic) struct RequestStream {
+pub(in crate::quic) struct RequestStream(Arc<Owner>);
+
+/// Ends the stream when its last user is dropped.
+struct Owner {
     connection: Connection,
     turns: Turns,
-    frames: mpsc::Sender<Bytes>,
-    waiting: Arc<Mutex<PendingRequests>>,
+    shared: Arc<Shared>,
     /// Ends the task that watches the node's certificate, which would keep an unused connection open.
-    _held: Option<Arc<oneshot::Sender<()>>>,
+    _held: Option<oneshot::Sender<()>>,
+}
+
+/// What the callers share with the tasks of the stream.
+#[derive(Default)]
+struct Shared {
+    pending: Mutex<PendingRequests>,
+    /// Wakes the writer.
+    has_frames: Notify,
+    /// The queue of the callers that wait for room in the buffer.
+    turn: tokio::sync::Mutex<()>,
+    /// Wakes the first of them.
+    has_room: Notify,
+    /// Wakes the timer.
+    has_deadline: Notify,
 }
 
 /// Requests that wait for their answers.
 #[derive(Default)]
 struct PendingRequests {
-    /// Whether the stream is lost, so that no answer will come.
-    is_lost: bool,
+    /// Whether the stream accepts no more requests.
+    is_closed: bool,
     /// Whether the node has announced that it has not read the requests that it has not answered.
     has_goodbye: bool,
     last_id: u64,
-    answers: BTreeMap<u64, oneshot::Sender<Reply>>,
+    /// Encoded requests that wait for the writer.
+    frames: Vec<u8>,
+    /// The deadline and the caller of each request. The caller receives `None` at the deadline.
+    answers: BTreeMap<u64, (Instant, oneshot::Sender<Option<Reply>>)>,
+    /// Time at which the timer fires. No deadline is earlier.
+    expires_at: Option<Instant>,
 }
 
 impl RequestStream {
@@ -49,8 +73,8 @@ impl RequestStream {
         connection: Connection,
         mut node: Trusted,
     ) -> Result<RequestStream, String> {
-        let stream = RequestStream::open_with(connection.clone(), Turns::default(), 0).await?;
         let (held, dropped) = oneshot::channel();
+        let stream = RequestStream::open_with(connection.clone(), Turns::default(), 0, Some(held)).await?;
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -59,116 +83,219 @@ impl RequestStream {
                 reason = node.lost() => reason.close(&connection),
             }
         });
-        Ok(RequestStream { _held: Some(Arc::new(held)), ..stream })
+        Ok(stream)
     }
 
-    async fn open_with(connection: Connection, turns: Turns, priority: i32) -> Result<RequestStream, String> {
+    async fn open_with(
+        connection: Connection,
+        turns: Turns,
+        priority: i32,
+        held: Option<oneshot::Sender<()>>,
+    ) -> Result<RequestStream, String> {
         let (stream, replies) = connection.open_bi().await.map_err(|error| error.to_string())?;
         let _ = stream.set_priority(priority);
-        let waiting = Arc::new(Mutex::new(PendingRequests::default()));
-        let (frames, queue) = mpsc::channel(FRAMES_QUEUED_MAX);
-        tokio::spawn(write_frames(FrameWriter::new(stream, turns.clone(), None), queue));
-        tokio::spawn(deliver(
-            FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX),
-            Arc::clone(&waiting),
-        ));
-        Ok(RequestStream { connection, turns, frames, waiting, _held: None })
+        let shared = Arc::new(Shared::default());
+        tokio::spawn(Arc::clone(&shared).write_frames(FrameWriter::new(stream, turns.clone(), None)));
+        let reader = Reader(Arc::clone(&shared));
+        tokio::spawn(reader.run(FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX)));
+        Ok(RequestStream(Arc::new(Owner { connection, turns, shared, _held: held })))
     }
 
     /// Opens another stream on the same connection.
     pub(in crate::quic) async fn open_another(&self, priority: i32) -> Result<RequestStream, String> {
-        RequestStream::open_with(self.connection.clone(), self.turns.clone(), priority).await
+        RequestStream::open_with(self.0.connection.clone(), self.0.turns.clone(), priority, None).await
     }
 
     /// Returns the number of requests that wait for an answer.
     pub(in crate::quic) fn waiting(&self) -> usize {
-        lock(&self.waiting).answers.len()
+        self.0.shared.pending().answers.len()
     }
 
     pub(in crate::quic) fn is_open(&self) -> bool {
-        self.connection.close_reason().is_none() && !lock(&self.waiting).is_lost
+        self.0.connection.close_reason().is_none() && !self.0.shared.pending().is_closed
     }
 
-    pub(in crate::quic) async fn ask(&self, request: Request) -> Result<Reply, Failure> {
+    /// Sends a request, and waits for its reply until `deadline`.
+    pub(in crate::quic) async fn ask(&self, request: Request, deadline: Instant) -> Result<Reply, Failure> {
+        let shared = &*self.0.shared;
+        if shared.is_full() {
+            Box::pin(timeout_at(deadline, shared.room())).await.map_err(|_| too_late())?;
+        }
         let (answer, answered) = oneshot::channel();
-        let pending = {
-            let mut waiting = lock(&self.waiting);
-            if waiting.is_lost {
-                return Err(self.unsent());
-            }
-            waiting.last_id += 1;
-            let id = waiting.last_id;
-            waiting.answers.insert(id, answer);
-            PendingRequest { waiting: &self.waiting, id }
-        };
-        // A node closes the connection on a longer request, and all other requests on it would be lost.
-        let frame = match (Frame::Request { id: pending.id, request }).encode() {
-            Ok(frame) if frame.len() <= HEADER_BYTES + REQUEST_BYTES_MAX => frame,
-            Ok(frame) => return Err(Failure::TooLarge(frame.len())),
-            Err(WireError::TooLong { length }) => return Err(Failure::TooLarge(length)),
-            Err(error) => return Err(Failure::NotSent(error.to_string())),
-        };
-        let sent = self.frames.send(frame).await;
-        sent.map_err(|_| self.unsent())?;
-        answered.await.map_err(|_| {
-            let closed = self.connection.close_reason();
+        let pending = PendingRequest { shared, id: self.queue(request, deadline, answer)? };
+        let answered = answered.await;
+        // The task that has answered or dropped the request has also removed it.
+        core::mem::forget(pending);
+        let reply = answered.map_err(|_| {
+            let closed = self.0.connection.close_reason();
             let is_unread =
-                lock(&self.waiting).has_goodbye || closed.as_ref().is_some_and(was_rejected_before_request);
+                shared.pending().has_goodbye || closed.as_ref().is_some_and(was_rejected_before_request);
             if is_unread { self.unsent() } else { Failure::Lost(self.why_lost()) }
-        })
+        });
+        reply?.ok_or_else(too_late)
+    }
+
+    /// Passes a request to the writer, and returns its ID.
+    fn queue(
+        &self,
+        request: Request,
+        deadline: Instant,
+        answer: oneshot::Sender<Option<Reply>>,
+    ) -> Result<u64, Failure> {
+        let shared = &self.0.shared;
+        let mut pending = shared.pending();
+        if pending.is_closed {
+            return Err(self.unsent());
+        }
+        pending.last_id += 1;
+        let (id, is_first) = (pending.last_id, pending.frames.is_empty());
+        // A node closes the connection on a longer request, and all other requests on it would be lost.
+        if let Err(error) =
+            (Frame::Request { id, request }).encode_into(&mut pending.frames, REQUEST_BYTES_MAX)
+        {
+            pending.frames.shrink_to_fit();
+            let WireError::TooLong { length } = error else {
+                return Err(Failure::NotSent(error.to_string()));
+            };
+            return Err(Failure::TooLarge(HEADER_BYTES + length));
+        }
+        pending.answers.insert(id, (deadline, answer));
+        if pending.expires_at.is_none_or(|at| deadline < at) {
+            pending.expires_at = Some(deadline);
+            shared.has_deadline.notify_one();
+        }
+        if is_first {
+            shared.has_frames.notify_one();
+        }
+        Ok(id)
     }
 
     /// Returns the failure of a request that the node has not read.
     fn unsent(&self) -> Failure {
-        let is_refused = self.connection.close_reason().as_ref().is_some_and(was_rejected_for_certificate);
+        let is_refused = self.0.connection.close_reason().as_ref().is_some_and(was_rejected_for_certificate);
         if is_refused { Failure::Refused(self.why_lost()) } else { Failure::NotSent(self.why_lost()) }
     }
 
     fn why_lost(&self) -> String {
-        match self.connection.close_reason() {
+        match self.0.connection.close_reason() {
             Some(error) => format!("the connection was lost: {error}"),
             None => "the connection was lost".to_owned(),
         }
     }
 }
 
-/// Entry of a request in [`Waiting`]. It is removed when the caller stops waiting.
+/// Returns the failure of a request whose deadline has passed.
+pub(super) fn too_late() -> Failure {
+    Failure::Lost("no answer in time".to_owned())
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.shared.close();
+    }
+}
+
+/// Removes a request from the pending ones if its caller stops waiting.
 struct PendingRequest<'a> {
-    waiting: &'a Mutex<PendingRequests>,
+    shared: &'a Shared,
     id: u64,
 }
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        lock(self.waiting).answers.remove(&self.id);
+        self.shared.pending().answers.remove(&self.id);
     }
 }
 
-async fn write_frames(mut stream: FrameWriter, mut queue: mpsc::Receiver<Bytes>) {
-    while let Some(frame) = queue.recv().await {
-        if stream.write(frame).await != Ok(true) {
-            return;
+impl Shared {
+    fn pending(&self) -> MutexGuard<'_, PendingRequests> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_full(&self) -> bool {
+        let pending = self.pending();
+        pending.frames.len() >= QUEUED_BYTES_MAX && !pending.is_closed
+    }
+
+    /// Waits until the buffer has room, behind the callers that wait already.
+    async fn room(&self) {
+        let _turn = self.turn.lock().await;
+        while self.is_full() {
+            self.has_room.notified().await;
+        }
+    }
+
+    fn close(&self) {
+        self.pending().is_closed = true;
+        self.has_frames.notify_one();
+        self.has_room.notify_one();
+    }
+
+    async fn write_frames(self: Arc<Shared>, mut stream: FrameWriter) {
+        let (mut batch, mut is_closed) = (Vec::new(), false);
+        while !is_closed {
+            self.has_frames.notified().await;
+            {
+                let mut pending = self.pending();
+                core::mem::swap(&mut batch, &mut pending.frames);
+                is_closed = pending.is_closed;
+            }
+            self.has_room.notify_one();
+            if stream.write_batch(&mut batch).await != Ok(true) {
+                return self.close();
+            }
         }
     }
 }
 
-fn lock(waiting: &Mutex<PendingRequests>) -> MutexGuard<'_, PendingRequests> {
-    waiting.lock().unwrap_or_else(PoisonError::into_inner)
-}
+/// The task that completes requests. When it ends or is dropped, all waiting calls fail.
+struct Reader(Arc<Shared>);
 
-/// Delivers each reply to its caller. When the stream ends, all waiting calls fail.
-async fn deliver(mut replies: FrameReader, waiting: Arc<Mutex<PendingRequests>>) {
-    while let Ok(Some(Frame::Reply { id, reply })) = replies.next().await {
-        if id == GOODBYE_ID {
-            lock(&waiting).has_goodbye = true;
-            break;
-        }
-        let answer = lock(&waiting).answers.remove(&id);
-        if let Some(answer) = answer {
-            let _ = answer.send(reply);
+impl Reader {
+    async fn run(self, replies: FrameReader) {
+        tokio::select! {
+            biased;
+            () = self.deliver(replies) => {}
+            () = self.expire() => {}
         }
     }
-    let mut waiting = lock(&waiting);
-    waiting.is_lost = true;
-    waiting.answers.clear();
+
+    /// Delivers each reply to its caller, until the stream ends.
+    async fn deliver(&self, mut replies: FrameReader) {
+        while let Ok(Some(Frame::Reply { id, reply })) = replies.next().await {
+            if id == GOODBYE_ID {
+                self.0.pending().has_goodbye = true;
+                break;
+            }
+            let caller = self.0.pending().answers.remove(&id);
+            if let Some((_, answer)) = caller {
+                let _ = answer.send(Some(reply));
+            }
+        }
+    }
+
+    /// Fails each request at its deadline. Never returns.
+    async fn expire(&self) {
+        loop {
+            let (expires_at, has_changed) = (self.0.pending().expires_at, self.0.has_deadline.notified());
+            let Some(expires_at) = expires_at else {
+                has_changed.await;
+                continue;
+            };
+            if timeout_at(expires_at, has_changed).await.is_err() {
+                let (mut pending, now) = (self.0.pending(), Instant::now());
+                for (_, (_, answer)) in pending.answers.extract_if(.., |_, (deadline, _)| *deadline <= now) {
+                    let _ = answer.send(None);
+                }
+                pending.expires_at = pending.answers.values().map(|(deadline, _)| *deadline).min();
+            }
+        }
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.0.close();
+        self.0.pending().answers.clear();
+    }
 }

@@ -10,6 +10,7 @@ pub(super) mod reason;
 pub(super) mod renewal;
 pub(super) mod socket;
 pub(super) mod trust;
+mod udp;
 mod writer;
 
 use core::time::Duration;
@@ -21,7 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::quota::Reservation;
 use self::reason::Reason;
-pub(super) use self::writer::{BULK_PRIORITY, FrameWriter, Turns};
+pub(super) use self::writer::{BATCH_BYTES, BULK_PRIORITY, FrameWriter, Turns};
 use super::{Identity, IdentityError};
 use crate::id::ClusterName;
 use crate::wire::{self, Decoded, Frame, HEADER_BYTES, WireError};

@@ -198,6 +198,13 @@ impl Reservation {
         }
     }
 
+    /// Takes over another reservation. One of another quota or holder is released instead.
+    pub(in crate::quic) fn merge(&mut self, mut other: Reservation) {
+        if Arc::ptr_eq(&self.quota, &other.quota) && self.holder == other.holder {
+            self.amount += core::mem::take(&mut other.amount);
+        }
+    }
+
     /// Moves a part of this reservation into a separate one.
     fn split(&mut self, amount: usize) -> Reservation {
         let amount = amount.min(self.amount);

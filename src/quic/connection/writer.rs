@@ -17,6 +17,9 @@ use super::{CloseReason, PIECE_BYTES};
 /// Priority of a client's streams of records. All other requests and replies overtake them.
 pub(in crate::quic) const BULK_PRIORITY: i32 = -1;
 
+/// Length in bytes at which a batch of short frames is written. Each stream keeps a buffer for one batch.
+pub(in crate::quic) const BATCH_BYTES: usize = 8 * 1024;
+
 /// The queue in which the writers of one connection wait.
 #[derive(Clone, Default)]
 pub(in crate::quic) struct Turns(Arc<Mutex<()>>);
@@ -46,6 +49,14 @@ impl FrameWriter {
             }
         }
         Ok(true)
+    }
+
+    /// Writes a batch of encoded frames, and empties its buffer for the next batch. Returns `false` if the stream is closed.
+    pub(in crate::quic) async fn write_batch(&mut self, batch: &mut Vec<u8>) -> Result<bool, CloseReason> {
+        let is_long = batch.capacity() > 2 * BATCH_BYTES;
+        let frames = if is_long { core::mem::take(batch).into() } else { Bytes::copy_from_slice(batch) };
+        batch.clear();
+        self.write(frames).await
     }
 
     async fn write_piece(&mut self, piece: Bytes) -> Result<bool, CloseReason> {

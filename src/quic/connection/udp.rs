@@ -1,0 +1,173 @@
+//! The UDP socket under quinn. It makes fewer system calls than quinn's own:
+//!
+//! * A receive call that does not fill its buffers has emptied the socket, so no second call has to find that out.
+//! * The reactor watches for room in the send buffer only while that is full. Otherwise each sent datagram wakes it.
+
+use core::fmt;
+use core::pin::Pin;
+use core::task::{Context, Poll, ready};
+use std::io::{self, IoSliceMut};
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quinn::udp::{BATCH_SIZE, RecvMeta, Transmit, UdpSocketState};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+#[derive(Debug)]
+pub(super) struct Udp {
+    socket: AsyncFd<UdpSocket>,
+    state: UdpSocketState,
+    /// While the send buffer is full, a duplicate of the socket that is registered for writing.
+    congested: Mutex<Option<Arc<AsyncFd<UdpSocket>>>>,
+}
+
+impl Udp {
+    pub(super) fn new(socket: UdpSocket) -> io::Result<Udp> {
+        let state = UdpSocketState::new((&socket).into())?;
+        Ok(Udp { socket: register(socket, Interest::READABLE)?, state, congested: Mutex::default() })
+    }
+
+    fn congested(&self) -> MutexGuard<'_, Option<Arc<AsyncFd<UdpSocket>>>> {
+        self.congested.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes the senders wait until the send buffer has room.
+    fn pause_senders(&self) -> io::Result<()> {
+        let mut congested = self.congested();
+        if congested.is_none() {
+            *congested = Some(Arc::new(register(self.socket.get_ref().try_clone()?, Interest::WRITABLE)?));
+        }
+        Ok(())
+    }
+}
+
+// `expect` would warn with earlier versions of tokio.
+#[allow(deprecated, reason = "it is unsound only for a type that does not own its descriptor")]
+fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
+    AsyncFd::with_interest(socket, interest)
+}
+
+impl AsyncUdpSocket for Udp {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(Poller { udp: self, room: None })
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        match self.state.send(self.socket.get_ref().into(), transmit) {
+            // Without a free descriptor, the datagram is dropped as by a full queue in the network.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock && self.pause_senders().is_err() => {
+                Ok(())
+            }
+            sent => sent,
+        }
+    }
+
+    fn poll_recv(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            let mut readiness = ready!(self.socket.poll_read_ready(context))?;
+            // Like quinn, this ignores errors, which an ICMP message from any host can cause.
+            let received = readiness.try_io(|socket| self.state.recv(socket.get_ref().into(), buffers, meta));
+            if let Ok(Ok(count)) = received {
+                if count < buffers.len().min(BATCH_SIZE) {
+                    readiness.clear_ready();
+                }
+                return Poll::Ready(Ok(count));
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.get_ref().local_addr()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.state.may_fragment()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.state.max_gso_segments()
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        self.state.gro_segments()
+    }
+}
+
+/// Lets one connection wait for room in the send buffer.
+struct Poller {
+    udp: Arc<Udp>,
+    room: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
+}
+
+impl UdpPoller for Poller {
+    fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Poller { udp, room } = &mut *self;
+        let waiting = match room {
+            Some(waiting) => waiting,
+            None => {
+                let Some(duplicate) = udp.congested().clone() else { return Poll::Ready(Ok(())) };
+                room.insert(Box::pin(async move { duplicate.writable().await.map(drop) }))
+            }
+        };
+        let result = ready!(waiting.as_mut().poll(context));
+        // Other connections that wait hold the duplicate themselves.
+        (*room, *udp.congested()) = (None, None);
+        Poll::Ready(result)
+    }
+}
+
+impl fmt::Debug for Poller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Poller").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::future::poll_fn;
+    use core::task::Waker;
+
+    use super::*;
+
+    fn bind() -> UdpSocket {
+        UdpSocket::bind("127.0.0.1:0").unwrap()
+    }
+
+    #[tokio::test]
+    async fn burst_of_any_length_is_received_completely() {
+        let (udp, sender) = (Udp::new(bind()).unwrap(), bind());
+        let (mut memory, mut meta) = ([[0; 8]; 4], [RecvMeta::default(); 4]);
+        let mut buffers = memory.each_mut().map(|buffer| IoSliceMut::new(buffer));
+        for burst in 1..=9 {
+            for _ in 0..burst {
+                sender.send_to(b"datagram", udp.local_addr().unwrap()).unwrap();
+            }
+            let mut received = 0;
+            while received < burst {
+                received += poll_fn(|context| udp.poll_recv(context, &mut buffers, &mut meta)).await.unwrap();
+            }
+            assert_eq!(received, burst);
+        }
+    }
+
+    #[tokio::test]
+    async fn all_paused_senders_resume_when_the_socket_is_writable() {
+        let udp = Arc::new(Udp::new(bind()).unwrap());
+        let mut pollers = [(); 2].map(|()| Arc::clone(&udp).create_io_poller());
+        udp.pause_senders().unwrap();
+        for poller in &mut pollers {
+            assert!(poller.as_mut().poll_writable(&mut Context::from_waker(Waker::noop())).is_pending());
+        }
+        for poller in &mut pollers {
+            poll_fn(|context| poller.as_mut().poll_writable(context)).await.unwrap();
+        }
+        assert!(udp.congested().is_none());
+    }
+}
