@@ -286,8 +286,7 @@ impl KeyValue {
     }
 
     fn stored(&self, key: &[u8]) -> Option<&Stored> {
-        // Short keys are compared faster with each other than with a slice.
-        Key::short(key).map_or_else(|| self.keys.get(key), |key| self.keys.get(&key))
+        Key::find(&self.keys, key)
     }
 
     /// Returns the number of times that a key was set since it was created; 0 if it does not exist.
@@ -335,7 +334,7 @@ impl KeyValue {
         let tracked = self.tracked.as_mut().expect("the first transaction begins to keep changes");
         let at = tracked.last;
         let (created, version) =
-            self.keys.get(&key[..]).map_or((at, 0), |stored| (stored.entry.created, stored.version));
+            Key::find(&self.keys, &key).map_or((at, 0), |stored| (stored.entry.created, stored.version));
         let after = value.map(|(value, session)| Entry { value, created, modified: at, session });
         let before = match after.clone() {
             Some(entry) => {

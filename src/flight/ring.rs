@@ -85,7 +85,8 @@ impl Blocks {
 /// An image of the node, and the steps that followed.
 #[derive(Debug)]
 struct Half {
-    image: Image,
+    /// An image has kilobytes, and an optional half is moved after every step.
+    image: Box<Image>,
     steps: Blocks,
     /// States of the snapshots that the node built, in order.
     built: Vec<Bytes>,
@@ -131,7 +132,7 @@ pub struct Tape {
     reason: Reason,
     payloads: Payloads,
     key: Key,
-    image: Image,
+    image: Box<Image>,
     /// Steps of the older half, and of the newer one if there are two.
     steps: (Blocks, Option<Blocks>),
     built: Vec<Bytes>,
@@ -285,7 +286,7 @@ impl Ring {
 
 /// Takes an image of the node for a new half; returns `None` if that is not possible now.
 fn begin<S>(node: &Node<S>) -> Option<Half> {
-    let image = node.image()?;
+    let image = Box::new(node.image()?);
     node.overhear();
     Some(Half { image, steps: Blocks::default(), built: Vec::new(), released: 0 })
 }

@@ -8,6 +8,8 @@ use core::ops::Deref;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::shared_map::SharedMap;
+
 /// Maximum length of a short key. With it, a [`Key`] is as large as a [`Bytes`].
 const SHORT_MAX: usize = 23;
 
@@ -31,6 +33,11 @@ impl Key {
         places.get_mut(..bytes.len())?.copy_from_slice(bytes);
         *last = length;
         Some(Key::Short(short))
+    }
+
+    /// Looks up a key. Short keys are compared faster with each other than with a slice.
+    pub(super) fn find<'a, V: Clone>(map: &'a SharedMap<Key, V>, key: &[u8]) -> Option<&'a V> {
+        Key::short(key).map_or_else(|| map.get(key), |key| map.get(&key))
     }
 
     pub(super) fn to_bytes(&self) -> Bytes {
@@ -78,6 +85,7 @@ impl Borrow<[u8]> for Key {
 }
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Key) -> Ordering {
         match (self, other) {
             (Key::Short(bytes), Key::Short(others)) => in_words(bytes).cmp(&in_words(others)),

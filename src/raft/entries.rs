@@ -4,8 +4,9 @@
 //! often. So the entries are kept in chunks that copies share. Only the last chunk is ever extended, and it is
 //! copied first if it is shared.
 //!
-//! Freeing the memory of a million entries takes a tenth of a second. So the chunks of removed entries are set
-//! aside, and freed a few at a time.
+//! Freeing the memory of a million entries takes a tenth of a second. So the chunks of removed entries are freed a
+//! few at a time. While the log grows quickly, each of them is kept until it can replace a new chunk. Otherwise the
+//! allocator would return their memory to the system after each snapshot, and fault it in again at once.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,6 +24,10 @@ const CHUNK: usize = 256;
 const FREED_AT_A_TIME: usize = 16;
 /// Number of bytes after which no more are freed at a time.
 const FREED_BYTES_AT_A_TIME: u64 = 8 * 1024 * 1024;
+/// Number of steps without a new chunk after which removed chunks are no longer kept for reuse.
+const REUSE_STEPS: u32 = 256;
+/// Maximum size of a chunk that is kept for reuse, in bytes.
+const REUSED_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Entries in the order of the log.
 ///
@@ -36,12 +41,20 @@ pub(super) struct Entries {
     bytes: u64,
     /// Chunks of removed entries that are still to be freed.
     waste: Vec<Arc<Chunk>>,
+    /// Number of further steps for which they are kept for reuse.
+    reuse_steps: u32,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Chunk {
     entries: Vec<eraftpb::Entry>,
     bytes: u64,
+}
+
+impl Chunk {
+    fn is_reusable(&self) -> bool {
+        self.bytes <= REUSED_BYTES_MAX
+    }
 }
 
 /// Returns the memory that an entry takes, in bytes.
@@ -52,8 +65,8 @@ pub(super) fn length_of(entry: &eraftpb::Entry) -> u64 {
 
 impl Clone for Entries {
     fn clone(&self) -> Entries {
-        let Entries { chunks, forgotten, bytes, waste: _ } = self;
-        Entries { chunks: chunks.clone(), forgotten: *forgotten, bytes: *bytes, waste: Vec::new() }
+        let Entries { chunks, forgotten, bytes, waste: _, reuse_steps: _ } = self;
+        Entries { chunks: chunks.clone(), forgotten: *forgotten, bytes: *bytes, ..Entries::default() }
     }
 }
 
@@ -112,13 +125,25 @@ impl Entries {
 
     pub(super) fn push(&mut self, entry: eraftpb::Entry) {
         if self.chunks.back().is_none_or(|last| last.entries.len() == CHUNK) {
-            self.chunks.push_back(Arc::new(Chunk { entries: Vec::with_capacity(CHUNK), bytes: 0 }));
+            self.add_chunk();
         }
         let last = Arc::make_mut(self.chunks.back_mut().expect("there is room in the last one"));
         let length = length_of(&entry);
         last.bytes += length;
         self.bytes += length;
         last.entries.push(entry);
+    }
+
+    /// Appends an empty chunk, in the memory of a removed one if possible.
+    fn add_chunk(&mut self) {
+        // Large entries would add far more memory than the chunks that they replace.
+        self.reuse_steps =
+            if self.chunks.back().is_some_and(|full| full.is_reusable()) { REUSE_STEPS } else { 0 };
+        let removed = self.waste.pop_if(|chunk| chunk.is_reusable()).and_then(Arc::into_inner);
+        let mut entries = removed.unwrap_or_default().entries;
+        entries.clear();
+        entries.reserve_exact(CHUNK);
+        self.chunks.push_back(Arc::new(Chunk { entries, bytes: 0 }));
     }
 
     /// Removes the first `count` entries.
@@ -167,6 +192,11 @@ impl Entries {
 
     /// Frees the memory of some removed entries.
     pub(super) fn free_some(&mut self) {
+        self.reuse_steps = self.reuse_steps.saturating_sub(1);
+        let is_reusable = |chunk: Option<&Arc<Chunk>>| chunk.is_some_and(|chunk| chunk.is_reusable());
+        if self.reuse_steps > 0 && is_reusable(self.waste.last()) && is_reusable(self.chunks.back()) {
+            return;
+        }
         let mut freed = 0;
         for _ in 0..FREED_AT_A_TIME {
             let Some(chunk) = self.waste.last_mut() else { break };
