@@ -1,6 +1,7 @@
 //! Runs three node processes in a temporary directory and reads their events, for `demo` and `bench`.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs;
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,7 @@ use rivven_cluster::raft::SoftState;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::Failure;
 
@@ -25,6 +26,8 @@ use crate::Failure;
 pub const CLUSTER: &str = "demo";
 /// The ids of the nodes.
 const NODES: [u64; 3] = [1, 2, 3];
+/// Time limit for the first election, even under a profiler.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Role, term and leader that a node printed.
 pub struct Observed {
@@ -37,6 +40,8 @@ pub struct Observed {
 pub struct Cluster {
     /// Path of the executable of the nodes.
     program: PathBuf,
+    /// Words in front of it, such as the command line of a profiler.
+    wrapper: Vec<OsString>,
     folder: tempfile::TempDir,
     authority: Authority,
     names: BTreeMap<u64, PeerName>,
@@ -53,13 +58,24 @@ impl Cluster {
 
     /// Starts nodes of any build, like [`Cluster::start`]. `program` is the path of its executable.
     pub async fn start_program(program: &Path, place: &Path, more: &str) -> Result<Cluster, Failure> {
+        Cluster::start_under(Vec::new(), program, place, more).await
+    }
+
+    /// Starts nodes like [`Cluster::start_program`], through a command that runs them in its own process.
+    pub async fn start_under(
+        wrapper: Vec<OsString>,
+        program: &Path,
+        place: &Path,
+        more: &str,
+    ) -> Result<Cluster, Failure> {
         let folder = tempfile::Builder::new().prefix("rivven-").tempdir_in(place)?;
         let authority = Authority::generate(CLUSTER)?;
         authority.write(folder.path())?;
         let (printed, standings) = mpsc::unbounded_channel();
         let names = free_addresses()?;
         let (program, processes) = (program.to_owned(), BTreeMap::new());
-        let mut cluster = Cluster { program, folder, authority, names, processes, printed, standings };
+        let mut cluster =
+            Cluster { program, wrapper, folder, authority, names, processes, printed, standings };
         for node in NODES {
             let identity = cluster.identity(Caller::Node(node_id(node)?))?;
             cluster.authority.issue_files(&identity, cluster.folder.path(), &format!("node-{node}"))?;
@@ -71,7 +87,9 @@ impl Cluster {
 
     /// Starts the process of a node.
     pub async fn restart(&mut self, node: u64) -> Result<(), Failure> {
-        let mut process = Command::new(&self.program)
+        let words = [&self.wrapper[..], &[self.program.clone().into()]].concat();
+        let mut process = Command::new(&words[0])
+            .args(&words[1..])
             .args(["run", "--json", "--config"])
             .arg(self.config_path(node))
             // The audit log of this program's own requests would bury its output.
@@ -135,6 +153,24 @@ impl Cluster {
             .recv()
             .await
             .ok_or_else(|| Failure("all nodes have stopped printing events".to_owned()))
+    }
+
+    /// Waits until a node reports a leader.
+    pub async fn wait_for_leader(&mut self) -> Result<(), Failure> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        while Instant::now() < deadline {
+            if let Ok(observed) = timeout(Duration::from_secs(1), self.next_standing()).await
+                && observed?.standing.leader.is_some()
+            {
+                return Ok(());
+            }
+            for (node, process) in &mut self.processes {
+                if let Some(status) = process.try_wait()? {
+                    return Err(Failure(format!("node {node} has ended ({status})")));
+                }
+            }
+        }
+        Err(Failure(format!("the nodes elected no leader within {START_TIMEOUT:?}")))
     }
 
     /// Discards the events that were printed so far.

@@ -7,8 +7,8 @@
 //! only throughputs from the same turn are compared. The order alternates between turns, so that a host that slows down
 //! affects both builds equally.
 
+use std::fmt;
 use std::path::Path;
-use std::{fmt, fs};
 
 use serde::Serialize;
 
@@ -57,14 +57,11 @@ struct Spread {
 
 /// Measures all rows on nodes of this build and of `program`, and prints them.
 pub async fn compare(program: &Path, place: &Path, options: &Options) -> Result<(), Failure> {
-    // A name without a directory would be searched in PATH.
-    let program = fs::canonicalize(program)
-        .map_err(|error| Failure(format!("cannot find {}: {error}", program.display())))?;
     let config = format!("{ELECTIONS}{PARTITIONING}");
     let mut cluster = Cluster::start(place, &config).await?;
-    let mut other = Cluster::start_program(&program, place, &config).await?;
+    let mut other = Cluster::start_program(program, place, &config).await?;
     // The processes are stopped even after a failure.
-    let result = measure(&cluster, &other, &program, options).await;
+    let result = measure(&cluster, &other, program, options).await;
     cluster.stop().await;
     other.stop().await;
     let comparison = result?;
@@ -177,6 +174,8 @@ mod tests {
             cpu_s_per_op,
             client_cpu_s_per_op: 0.0,
             fdatasync_per_op: 0.0,
+            snapshots: 0,
+            offered_ops_s: None,
             against: None,
         };
         // The machine is half as fast in the second turn.

@@ -1,4 +1,4 @@
-//! The load generator: closed-loop callers that share a few connections.
+//! The load generator: callers that share a few connections.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,10 +19,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::machine;
+use super::pace::{Pace, Plan};
 use crate::Failure;
 
-/// Number of keys.
-const KEYS: u64 = 100_000;
 /// Number of records in a topic that consumers read. They fit into the memory that a node has for recent records.
 const RECORDS: u64 = 100_000;
 /// Size of a value in bytes.
@@ -63,6 +62,8 @@ pub struct Load {
     producers: BTreeMap<Work, Vec<Arc<Producer>>>,
     entropy: Seed,
     runs: u64,
+    /// Number of keys.
+    keys: u64,
 }
 
 /// Operations that all callers completed.
@@ -106,19 +107,19 @@ pub struct Measured {
 }
 
 impl Load {
-    pub fn new(connections: Vec<Client>) -> Result<Load, Failure> {
+    pub fn new(connections: Vec<Client>, keys: u64) -> Result<Load, Failure> {
         let (managers, producers) = (Vec::new(), BTreeMap::new());
-        Ok(Load { connections, managers, producers, entropy: system_entropy()?, runs: 0 })
+        Ok(Load { connections, managers, producers, entropy: system_entropy()?, runs: 0, keys })
     }
 
     /// Writes every key once.
     pub async fn fill(&self) -> Result<(), Failure> {
-        let mut callers = JoinSet::new();
+        let (mut callers, keys) = (JoinSet::new(), self.keys);
         for number in 0..FILLERS {
             let (client, mut choices) =
                 (of_caller(&self.connections, number)?, self.entropy.stream("fill", number));
             callers.spawn(async move {
-                for key in (number..KEYS).step_by(usize::try_from(FILLERS)?) {
+                for key in (number..keys).step_by(usize::try_from(FILLERS)?) {
                     write(&client, key, &mut choices).await?;
                 }
                 Ok::<(), Failure>(())
@@ -127,32 +128,38 @@ impl Load {
         finish(callers).await
     }
 
-    /// Runs `clients` callers for this duration. The first run with a topic creates it before the callers start.
-    pub async fn run(&mut self, work: Work, clients: u64, duration: Duration) -> Result<Measured, Failure> {
+    /// Runs `clients` callers. The first run with a topic creates it before the callers start.
+    pub async fn run(&mut self, work: Work, clients: u64, plan: Plan) -> Result<Measured, Failure> {
         self.prepare(work).await?;
         self.runs += 1;
-        let began = Instant::now();
-        let ends = began + duration;
+        let pace = Pace::start(plan);
         let (mut callers, tally) = (JoinSet::new(), Tally::new()?);
         for number in 0..clients {
-            let tally = tally.clone();
+            let (pace, tally) = (Arc::clone(&pace), tally.clone());
             let choices = self.entropy.child("run", self.runs).stream("caller", number);
             match work {
                 Work::Write | Work::Read => {
-                    callers.spawn(call(of_caller(&self.connections, number)?, work, choices, ends, tally));
+                    callers.spawn(call(
+                        of_caller(&self.connections, number)?,
+                        work,
+                        self.keys,
+                        choices,
+                        pace,
+                        tally,
+                    ));
                 }
                 Work::Produce { partitions } => {
                     let producers = self.producers.get(&work).map(Vec::as_slice).unwrap_or_default();
-                    callers.spawn(produce(of_caller(producers, number)?, partitions, choices, ends, tally));
+                    callers.spawn(produce(of_caller(producers, number)?, partitions, choices, pace, tally));
                 }
                 Work::Consume { partitions } => {
                     let manager = of_caller(&self.managers, number)?;
-                    callers.spawn(consume(manager, topic(work), partitions, number, ends, tally));
+                    callers.spawn(consume(manager, topic(work), partitions, number, pace, tally));
                 }
             }
         }
         finish(callers).await?;
-        Ok(Measured { elapsed: began.elapsed(), completed: tally.finish()? })
+        Ok(Measured { elapsed: pace.began.elapsed(), completed: tally.finish()? })
     }
 
     /// Creates the topic of this work if it does not exist, and writes the records that consumers read.
@@ -202,40 +209,41 @@ async fn finish(mut callers: JoinSet<Result<(), Failure>>) -> Result<(), Failure
     Ok(())
 }
 
-/// Runs one caller, which starts its next operation when the last one is answered.
+/// Runs one caller, which has one operation in flight at a time.
 async fn call(
     client: Client,
     work: Work,
+    keys: u64,
     mut choices: Stream,
-    ends: Instant,
+    pace: Arc<Pace>,
     tally: Tally,
 ) -> Result<(), Failure> {
-    let mut began = Instant::now();
-    while began < ends {
-        let key = choices.below(KEYS);
+    let mut now = Instant::now();
+    while let Some(began) = pace.next(now).await? {
+        let key = choices.below(keys);
         if work == Work::Write {
             write(&client, key, &mut choices).await?;
         } else {
             read(&client, key).await?;
         }
-        began = tally.add(began, 1)?;
+        now = tally.add(began, 1)?;
     }
     Ok(())
 }
 
-/// Runs one caller, which sends its next record to a random partition when the last one is acknowledged.
+/// Runs one caller, which sends one record at a time, each to a random partition.
 async fn produce(
     producer: Arc<Producer>,
     partitions: u32,
     mut choices: Stream,
-    ends: Instant,
+    pace: Arc<Pace>,
     tally: Tally,
 ) -> Result<(), Failure> {
-    let mut began = Instant::now();
-    while began < ends {
+    let mut now = Instant::now();
+    while let Some(began) = pace.next(now).await? {
         let partition = choices.below(partitions.into());
         send(&producer, partition, &mut choices).await?;
-        began = tally.add(began, 1)?;
+        now = tally.add(began, 1)?;
     }
     Ok(())
 }
@@ -248,17 +256,20 @@ async fn consume(
     topic: String,
     partitions: u32,
     number: u64,
-    ends: Instant,
+    pace: Arc<Pace>,
     tally: Tally,
 ) -> Result<(), Failure> {
     let partitions = u64::from(partitions);
     let mut partition = number % partitions;
-    while Instant::now() < ends {
+    loop {
         let start = StartAt::Offset(Offset::default());
         let mut consumer = Consumer::new(manager.clone(), &topic, u32::try_from(partition)?, start);
         let mut left = (RECORDS - partition).div_ceil(partitions);
         let mut began = Instant::now();
-        while left > 0 && Instant::now() < ends {
+        while left > 0 {
+            if pace.next(Instant::now()).await?.is_none() {
+                return Ok(());
+            }
             match consumer.next().await {
                 Ok(records) => {
                     let count = u64::try_from(records.len())?;
@@ -273,7 +284,6 @@ async fn consume(
         }
         partition = (partition + 1) % partitions;
     }
-    Ok(())
 }
 
 /// Writes the records that consumers read, evenly to all partitions. Each of [`FILLERS`] callers has one record in

@@ -1,7 +1,7 @@
 //! `bench`: measures the throughput and latency of three node processes with one client process.
 //!
-//! The benchmark is a closed loop: each caller sends its next operation when the previous one completes. It uses
-//! 16 connections by default, with mutual TLS, 100,000 uniformly drawn keys, and values of 256 random bytes. A write is
+//! Without `--rate`, the benchmark is a closed loop: each caller sends its next operation when the previous one completes.
+//! It uses 16 connections by default, with mutual TLS, 100,000 uniformly drawn keys, and values of 256 random bytes. A write is
 //! acknowledged when a quorum has synced it, and a read is linearizable and confirmed by a quorum. A record of 256
 //! bytes is acknowledged when all three replicas of its partition have synced it. The callers of one connection share a
 //! producer, which batches their records.
@@ -12,8 +12,11 @@
 
 mod attack;
 mod compare;
+mod counters;
+mod counts;
 mod load;
 mod machine;
+mod pace;
 mod report;
 
 use std::path::PathBuf;
@@ -25,10 +28,13 @@ use rivven_cluster::quic::Client;
 
 use self::attack::{Attack, Attackers};
 use self::load::{Load, Measured, Work};
+use self::pace::Plan;
 use self::report::{Against, Disk, Report, Row};
 use crate::Failure;
 use crate::cluster::Cluster;
 
+/// Number of keys.
+const KEYS: u64 = 100_000;
 /// Default number of connections to the cluster.
 const CONNECTIONS: usize = 16;
 /// Maximum time that a client waits for one operation.
@@ -111,6 +117,17 @@ pub struct Options {
     /// With --against: number of times that each row is measured on both clusters.
     #[arg(long, default_value_t = 5, requires = "against", value_parser = clap::value_parser!(u32).range(1..=1000))]
     turns: u32,
+    /// Offer this many operations per second, and measure each latency from the intended time of sending.
+    ///
+    /// --clients limits the operations in flight [default: 1000].
+    #[arg(long, value_name = "OPS", conflicts_with_all = ["under_attack", "recorder_cost", "restriction_cost", "against"], value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
+    rate: Option<u32>,
+    /// Count the nodes' instructions, allocations, system calls, context switches, datagrams and page faults per operation.
+    ///
+    /// The first two need Valgrind. The others need perf, and the permission to use tracepoints. With --against, both builds
+    /// are counted.
+    #[arg(long, conflicts_with_all = ["under_attack", "recorder_cost", "restriction_cost", "rate", "turns", "seconds", "warm_up"])]
+    counts: bool,
     /// Print JSON instead of a table.
     #[arg(long)]
     json: bool,
@@ -119,21 +136,33 @@ pub struct Options {
 /// How long a row is loaded before it is measured, and how long it is measured.
 #[derive(Clone, Copy, Debug)]
 struct Timing {
-    warm_up: Duration,
-    measured: Duration,
+    warm_up: Plan,
+    measured: Plan,
 }
 
 impl Options {
     fn timing(&self) -> Timing {
-        let [warm_up, measured] = [self.warm_up, self.seconds].map(Duration::from_secs);
+        let [warm_up, measured] = [self.warm_up, self.seconds].map(|seconds| match self.rate {
+            Some(per_second) => Plan::Rate { per_second, seconds },
+            None => Plan::For(Duration::from_secs(seconds)),
+        });
         Timing { warm_up, measured }
+    }
+
+    /// Returns whether consumers can be measured. One of their requests is no fixed number of operations.
+    fn allows_consumers(&self) -> bool {
+        !self.counts && self.rate.is_none()
     }
 
     /// Returns the work and the number of callers of each row.
     fn rows(&self) -> Vec<(Work, u64)> {
-        let all = vec![Operation::Write, Operation::Read, Operation::Produce, Operation::Consume];
+        let mut all = vec![Operation::Write, Operation::Read, Operation::Produce];
+        all.extend(self.allows_consumers().then_some(Operation::Consume));
         let operations = self.op.map_or(all, |op| vec![op]);
-        let topics = self.partitions.map_or(PARTITIONS.to_vec(), |partitions| vec![partitions]);
+        let topics = self
+            .partitions
+            .or(self.counts.then_some(6))
+            .map_or(PARTITIONS.to_vec(), |partitions| vec![partitions]);
         let of_topics = |work: fn(u32) -> Work| topics.iter().copied().map(work).collect::<Vec<Work>>();
         let works = operations.into_iter().flat_map(|operation| match operation {
             Operation::Write => vec![Work::Write],
@@ -143,6 +172,8 @@ impl Options {
         });
         let counts = |work: Work| match (self.clients, work) {
             (Some(clients), _) => vec![clients],
+            (None, _) if self.counts => vec![1, 256],
+            (None, _) if self.rate.is_some() => vec![1000],
             (None, Work::Consume { .. }) => CONSUMERS.to_vec(),
             (None, Work::Write | Work::Read | Work::Produce { .. }) => CALLERS.to_vec(),
         };
@@ -152,7 +183,26 @@ impl Options {
 
 pub async fn bench(options: &Options) -> Result<(), Failure> {
     let place = options.dir.clone().unwrap_or_else(std::env::temp_dir);
-    if let Some(program) = &options.against {
+    if !place.is_dir() {
+        return Err(Failure(format!(
+            "{} is not a directory; create it, or pass another --dir",
+            place.display()
+        )));
+    }
+    if options.op == Some(Operation::Consume) && !options.allows_consumers() {
+        return Err(Failure(
+            "--rate and --counts do not support --op consume; use write, read or produce".to_owned(),
+        ));
+    }
+    // A name without a directory would be searched in PATH.
+    let find = |program: &PathBuf| {
+        program.canonicalize().map_err(|error| Failure(format!("cannot find {}: {error}", program.display())))
+    };
+    let against = options.against.as_ref().map(find).transpose()?;
+    if options.counts {
+        return counts::count(against.as_deref(), &place, options).await;
+    }
+    if let Some(program) = &against {
         return compare::compare(program, &place, options).await;
     }
     let mut cluster = Cluster::start(&place, &format!("{PARTITIONING}{MEMORY}")).await?;
@@ -184,11 +234,15 @@ struct Bench<'a> {
 
 impl<'a> Bench<'a> {
     async fn start(cluster: &'a Cluster, options: &Options) -> Result<Bench<'a>, Failure> {
+        Bench::with_keys(cluster, options, KEYS).await
+    }
+
+    async fn with_keys(cluster: &'a Cluster, options: &Options, keys: u64) -> Result<Bench<'a>, Failure> {
         let connections = (0..options.connections)
             .map(|_| cluster.client(Caller::Client, CLIENT_TIMEOUT))
             .collect::<Result<Vec<Client>, Failure>>()?;
         let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
-        let load = Load::new(connections)?;
+        let load = Load::new(connections, keys)?;
         load.fill().await?;
         Ok(Bench { cluster, operator, load })
     }
@@ -263,9 +317,9 @@ async fn measure_row(
 ) -> Result<Row, Failure> {
     load.run(work, clients, timing.warm_up).await?;
     let processes = cluster.processes();
-    let before = (machine::cpu_of(&processes)?, machine::own_cpu()?, syncs(cluster, operator).await?);
+    let before = (machine::cpu_of(&processes)?, machine::own_cpu()?, disk_work(cluster, operator).await?);
     let Measured { completed, elapsed } = load.run(work, clients, timing.measured).await?;
-    let after = (machine::cpu_of(&processes)?, machine::own_cpu()?, syncs(cluster, operator).await?);
+    let after = (machine::cpu_of(&processes)?, machine::own_cpu()?, disk_work(cluster, operator).await?);
     if completed.operations == 0 {
         return Err(Failure(format!("{work}: no operation was completed within {elapsed:.0?}")));
     }
@@ -280,18 +334,33 @@ async fn measure_row(
         p999_us: completed.latencies.value_at_quantile(0.999),
         cpu_s_per_op: (after.0 - before.0) / count,
         client_cpu_s_per_op: (after.1 - before.1) / count,
-        fdatasync_per_op: report::in_float(after.2 - before.2) / count,
+        fdatasync_per_op: report::in_float(after.2.syncs - before.2.syncs) / count,
+        snapshots: after.2.snapshots - before.2.snapshots,
+        offered_ops_s: if let Plan::Rate { per_second, .. } = timing.measured {
+            Some(per_second)
+        } else {
+            None
+        },
         against: None,
     })
 }
 
-/// Returns how often all nodes together have synced their logs: once for each batch.
-async fn syncs(cluster: &Cluster, operator: &Client) -> Result<u64, Failure> {
-    let mut syncs = 0;
+/// What all nodes together have written so far.
+#[derive(Default)]
+struct DiskWork {
+    /// One for each batch.
+    syncs: u64,
+    snapshots: u64,
+}
+
+async fn disk_work(cluster: &Cluster, operator: &Client) -> Result<DiskWork, Failure> {
+    let mut work = DiskWork::default();
     for name in cluster.peer_names().values() {
-        syncs += operator.status(name).await?.stats.writes;
+        let stats = operator.status(name).await?.stats;
+        work.syncs += stats.writes;
+        work.snapshots += stats.snapshots_built;
     }
-    Ok(syncs)
+    Ok(work)
 }
 
 #[cfg(test)]
@@ -325,6 +394,7 @@ mod tests {
             ["consume/6 1", "consume/6 16", "consume/6 64"]
         );
         assert_eq!(rows(&["--op", "read", "--clients", "7"]), ["read 7"]);
+        assert_eq!(rows(&["--counts", "--clients", "7"]), ["write 7", "read 7", "produce/6 7"]);
     }
 
     #[test]

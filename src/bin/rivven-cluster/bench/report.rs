@@ -29,6 +29,11 @@ pub struct Row {
     pub client_cpu_s_per_op: f64,
     /// Number of syncs of the three nodes together.
     pub fdatasync_per_op: f64,
+    /// Number of snapshots that the three nodes built during the measurement.
+    pub snapshots: u64,
+    /// The value of `--rate`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offered_ops_s: Option<u32>,
     /// Kind of the rows before and after this one, if it is compared with them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub against: Option<Against>,
@@ -110,6 +115,9 @@ impl fmt::Display for Report {
                 in_micros(row.client_cpu_s_per_op),
                 row.fdatasync_per_op,
             )?;
+            if let Some(rate) = row.offered_ops_s {
+                writeln!(f, "  offered {rate} ops/s; the nodes built {} snapshots", row.snapshots)?;
+            }
             match &row.against {
                 None => {}
                 Some(Against::Attack { by, acts, share }) => writeln!(

@@ -1,0 +1,153 @@
+//! Counts the events of running processes with `perf stat` and with Valgrind's callgrind.
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::Path;
+use std::process::{Output, Stdio};
+
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::process::{Child, Command};
+
+use crate::Failure;
+
+/// System calls, context switches, calls that send datagrams, and page faults.
+const EVENTS: [&str; 4] =
+    ["raw_syscalls:sys_enter", "context-switches", "syscalls:sys_enter_sendmsg", "page-faults"];
+/// The functions of mimalloc that Rust calls.
+const ALLOCATORS: [&str; 3] = ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"];
+
+/// A running `perf stat`.
+pub struct Perf(Child);
+
+impl Perf {
+    /// Starts counting in all threads of these processes.
+    pub async fn start(processes: &[u32]) -> Result<Perf, Failure> {
+        let processes: Vec<String> = processes.iter().map(u32::to_string).collect();
+        let mut child = Command::new("perf")
+            .args(["stat", "-x,", "-e", &EVENTS.join(","), "-p", &processes.join(","), "--", "cat"])
+            .env("LC_ALL", "C")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(|error| Failure(format!("cannot start perf: {error}")))?;
+        // perf counts while `cat` runs, and the echo shows that it does. `stop` reports why there is none.
+        if let (Some(input), Some(output)) = (&mut child.stdin, &mut child.stdout) {
+            let _ = (input.write_u8(b'\n').await, output.read_u8().await);
+        }
+        Ok(Perf(child))
+    }
+
+    /// Returns the count of each of the [`EVENTS`].
+    pub async fn stop(mut self) -> Result<[u64; 4], Failure> {
+        drop(self.0.stdin.take());
+        let output = self.0.wait_with_output().await?;
+        events_in(&String::from_utf8_lossy(&output.stderr)).ok_or_else(|| failed("perf", &output))
+    }
+}
+
+fn events_in(report: &str) -> Option<[u64; 4]> {
+    let count = |event| {
+        let line = report.lines().find(|line| line.split(',').nth(2) == Some(event))?;
+        line.split(',').next()?.parse().ok()
+    };
+    EVENTS.into_iter().map(count).collect::<Option<Vec<u64>>>()?.try_into().ok()
+}
+
+/// Controls processes that run under callgrind. Holds the directory for their profiles.
+pub struct Callgrind(tempfile::TempDir);
+
+impl Callgrind {
+    pub async fn new(place: &Path) -> Result<Callgrind, Failure> {
+        run("valgrind", &["--version".into()]).await?;
+        Ok(Callgrind(tempfile::Builder::new().prefix("rivven-").tempdir_in(place)?))
+    }
+
+    /// Returns the words in front of the command line of such a process.
+    pub fn wrapper(&self) -> Vec<OsString> {
+        // Without this variable, a node would execute itself again, outside of Valgrind.
+        let words = "env MIMALLOC_PURGE_DELAY=10000 valgrind --quiet --tool=callgrind --instr-atstart=no \
+                     --compress-strings=no";
+        let files = [self.option("--callgrind-out-file=", "%p"), self.option("--vgdb-prefix=", "vgdb")];
+        words.split(' ').map(OsString::from).chain(files).collect()
+    }
+
+    /// Sends a monitor command to each process.
+    pub async fn send(&self, processes: &[u32], command: &str) -> Result<(), Failure> {
+        for process in processes {
+            run(
+                "vgdb",
+                &[self.option("--vgdb-prefix=", "vgdb"), format!("--pid={process}").into(), command.into()],
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the instructions and the allocations since the command `zero`.
+    pub async fn dump(&self, processes: &[u32]) -> Result<[u64; 2], Failure> {
+        self.send(processes, "dump").await?;
+        let mut profiles = String::new();
+        for entry in fs::read_dir(self.0.path())? {
+            let entry = entry?;
+            if processes
+                .iter()
+                .any(|process| entry.file_name().to_string_lossy().starts_with(&format!("{process}.")))
+            {
+                profiles += &String::from_utf8_lossy(&fs::read(entry.path())?);
+                fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(totals_in(&profiles))
+    }
+
+    fn option(&self, option: &str, name: &str) -> OsString {
+        [option.as_ref(), self.0.path().join(name).as_os_str()].into_iter().collect()
+    }
+}
+
+/// Sums up the instructions and the allocations in profiles of callgrind's format.
+fn totals_in(profiles: &str) -> [u64; 2] {
+    let number = |text: &str| text.split_whitespace().next().and_then(|word| word.parse().ok()).unwrap_or(0);
+    let (mut instructions, mut allocations, mut callee) = (0, 0, "");
+    for line in profiles.lines() {
+        // Callgrind appends the depth of a recursive call to the name.
+        callee = line.strip_prefix("cfn=").and_then(|name| name.split('\'').next()).unwrap_or(callee);
+        instructions += line.strip_prefix("totals:").map_or(0, number);
+        allocations += line.strip_prefix("calls=").filter(|_| ALLOCATORS.contains(&callee)).map_or(0, number);
+    }
+    [instructions, allocations]
+}
+
+async fn run(program: &str, arguments: &[OsString]) -> Result<(), Failure> {
+    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output().await;
+    let output = output.map_err(|error| Failure(format!("cannot start {program}: {error}")))?;
+    if output.status.success() { Ok(()) } else { Err(failed(program, &output)) }
+}
+
+fn failed(program: &str, output: &Output) -> Failure {
+    let text = String::from_utf8_lossy(&output.stderr);
+    let words: Vec<&str> = text.split_whitespace().take(40).collect();
+    Failure(format!("{program} failed: {}", words.join(" ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn perf_must_count_every_event() {
+        let report = "29,,raw_syscalls:sys_enter,1,100.00,,\n3,,context-switches,1,100.00,,\n\
+                      0,,syscalls:sys_enter_sendmsg,1,100.00,,\n51,,page-faults,1,100.00,,\n";
+        assert_eq!(events_in(report), Some([29, 3, 0, 51]));
+        assert_eq!(events_in(&report.replace("29", "<not supported>")), None);
+        assert_eq!(events_in(&report.replace("switches", "switches:u")), None, "they happen in the kernel");
+    }
+
+    #[test]
+    fn profiles_of_all_processes_add_up() {
+        let profile = "fn=main\n0 7\ncfn=mi_malloc_aligned\ncalls=5 0\n0 90\ncfn=mi_free\ncalls=4 0\n0 40\ntotals: 137\n";
+        assert_eq!(totals_in(&profile.repeat(3)), [411, 15]);
+    }
+}

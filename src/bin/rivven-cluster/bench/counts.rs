@@ -1,0 +1,193 @@
+//! `bench --counts`: counts what the three nodes do for each operation, instead of timing it.
+//!
+//! Each build runs twice. At full speed, `perf` counts the events in the kernel. Under callgrind, which is about fifty times
+//! slower, the instructions and allocations in user space are counted. There, the callers send in bursts on a fixed
+//! schedule. In a closed loop, the speed of the host would decide which timers fire, and move the counts by a tenth.
+
+use std::fmt;
+use std::path::Path;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::counters::{Callgrind, Perf};
+use super::load::{Load, Work};
+use super::pace::Plan;
+use super::report::in_float;
+use super::{Bench, Options};
+use crate::Failure;
+use crate::cluster::Cluster;
+
+/// Number of keys. The nodes compare their states now and then, which must be a small part of the work.
+const KEYS: u64 = 500;
+/// Configuration without snapshots, which would fall into one run and not into the next.
+const NO_SNAPSHOTS: &str = "    snapshot_bytes: 1073741824\n";
+/// Configuration with partitions, but without the scrub, for the same reason.
+const NO_SCRUB: &str = "  partitioning: {scrub_bytes_per_s: 0}\n";
+/// Duration of a row under callgrind, in milliseconds.
+const ROW_MILLIS: u64 = 12_000;
+/// Timeouts under callgrind. With the default ones, heartbeats would be a large and varying part of the work.
+const SLOW_TIMERS: &str =
+    "    heartbeat_interval_ms: 1000\n    election_timeout_min_ms: 2000\n    election_timeout_max_ms: 3000\n";
+
+/// The counts of the three nodes together, for one operation. Those of an unavailable tool are `None`.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+struct Counts {
+    instructions: Option<f64>,
+    allocations: Option<f64>,
+    system_calls: Option<f64>,
+    context_switches: Option<f64>,
+    /// Up to ten datagrams that leave in one call count as one.
+    datagrams: Option<f64>,
+    page_faults: Option<f64>,
+}
+
+#[derive(Debug, Serialize)]
+struct Row {
+    op: String,
+    clients: u64,
+    counts: Counts,
+    /// The counts of the build of `--against`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    other_counts: Option<Counts>,
+}
+
+/// The tools that this host has.
+struct Tools {
+    has_perf: bool,
+    callgrind: Option<Callgrind>,
+}
+
+/// Counts all rows on nodes of this build, and of `other` if there is one, and prints them.
+pub async fn count(other: Option<&Path>, place: &Path, options: &Options) -> Result<(), Failure> {
+    let tools = Tools::find(place).await?;
+    let mut others = match other {
+        Some(other) => tools
+            .count(other, place, options)
+            .await
+            .map_err(|failure| Failure(format!("{}: {failure}", other.display())))?,
+        None => Vec::new(),
+    }
+    .into_iter();
+    let own = tools.count(&std::env::current_exe()?, place, options).await?;
+    let row = |((work, clients), counts): ((Work, u64), Counts)| Row {
+        op: work.to_string(),
+        clients,
+        counts,
+        other_counts: others.next(),
+    };
+    let rows: Vec<Row> = options.rows().into_iter().zip(own).map(row).collect();
+    if options.json {
+        println!("{}", serde_json::json!({ "rows": rows }));
+        return Ok(());
+    }
+    let titles = ["instructions", "allocations", "system calls", "switches", "datagrams", "page faults"];
+    println!("{:<12}{:>8}{}", "op", "clients", titles.map(|title| format!("{title:>14}")).concat());
+    rows.iter().for_each(|row| print!("{row}"));
+    Ok(())
+}
+
+impl Tools {
+    async fn find(place: &Path) -> Result<Tools, Failure> {
+        let perf = async { Perf::start(&[std::process::id()]).await?.stop().await }.await;
+        if let Err(failure) = &perf {
+            eprintln!("warning: {failure}; to count events in the kernel, install perf and run as root");
+        }
+        let callgrind = Callgrind::new(place).await;
+        if let Err(failure) = &callgrind {
+            eprintln!("warning: {failure}; to count instructions and allocations, install Valgrind");
+        }
+        if perf.is_err() && callgrind.is_err() {
+            return Err(Failure("--counts needs perf or Valgrind".to_owned()));
+        }
+        Ok(Tools { has_perf: perf.is_ok(), callgrind: callgrind.ok() })
+    }
+
+    async fn count(&self, program: &Path, place: &Path, options: &Options) -> Result<Vec<Counts>, Failure> {
+        let mut rows = vec![Counts::default(); options.rows().len()];
+        for callgrind in self.has_perf.then_some(None).into_iter().chain(self.callgrind.iter().map(Some)) {
+            let (wrapper, timers) = callgrind.map(|tool| (tool.wrapper(), SLOW_TIMERS)).unwrap_or_default();
+            let config = format!("{timers}{NO_SNAPSHOTS}{NO_SCRUB}");
+            let mut cluster = Cluster::start_under(wrapper, program, place, &config).await?;
+            // The processes are stopped even after a failure.
+            let result = count_rows(&mut cluster, callgrind, options, &mut rows).await;
+            cluster.stop().await;
+            result?;
+        }
+        Ok(rows)
+    }
+}
+
+/// Fills in what callgrind counts, or otherwise what `perf` counts.
+async fn count_rows(
+    cluster: &mut Cluster,
+    callgrind: Option<&Callgrind>,
+    options: &Options,
+    rows: &mut [Counts],
+) -> Result<(), Failure> {
+    cluster.wait_for_leader().await?;
+    let (mut load, processes) = (Bench::with_keys(cluster, options, KEYS).await?.load, cluster.processes());
+    if let Some(callgrind) = callgrind {
+        callgrind.send(&processes, "instrumentation on").await?;
+    }
+    for ((work, clients), counts) in options.rows().into_iter().zip(rows) {
+        if let Some(callgrind) = callgrind {
+            run_bursts(&mut load, work, clients, ROW_MILLIS / 4).await?;
+            callgrind.send(&processes, "zero").await?;
+            let operations = run_bursts(&mut load, work, clients, ROW_MILLIS).await?;
+            // A binary without symbols seems to allocate nothing.
+            let each = |count| (count > 0).then(|| in_float(count) / in_float(operations));
+            [counts.instructions, counts.allocations] = callgrind.dump(&processes).await?.map(each);
+        } else {
+            let operations = (5000 + 400 * clients).min(150_000);
+            load.run(work, clients, Plan::Requests(operations / 8)).await?;
+            let perf = Perf::start(&processes).await?;
+            load.run(work, clients, Plan::Requests(operations)).await?;
+            [counts.system_calls, counts.context_switches, counts.datagrams, counts.page_faults] =
+                perf.stop().await?.map(|count| Some(in_float(count) / in_float(operations)));
+        }
+    }
+    Ok(())
+}
+
+/// Sends one request of each caller at a time, and lets the nodes become idle in between. Returns the number of requests.
+async fn run_bursts(load: &mut Load, work: Work, clients: u64, millis: u64) -> Result<u64, Failure> {
+    let period = 80 + clients;
+    let (bursts, mut schedule) =
+        (millis.div_ceil(period), tokio::time::interval(Duration::from_millis(period)));
+    schedule.tick().await;
+    for _ in 0..bursts {
+        load.run(work, clients, Plan::Requests(clients)).await?;
+        schedule.tick().await;
+    }
+    Ok(bursts * clients)
+}
+
+impl Counts {
+    fn columns(self) -> [Option<f64>; 6] {
+        [
+            self.instructions,
+            self.allocations,
+            self.system_calls,
+            self.context_switches,
+            self.datagrams,
+            self.page_faults,
+        ]
+    }
+}
+
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let cell = |value: Option<f64>| match value {
+            Some(value) => format!("{value:>14.*}", if value < 1000.0 { 3 } else { 0 }),
+            None => format!("{:>14}", "-"),
+        };
+        let own = self.counts.columns();
+        writeln!(f, "{:<12}{:>8}{}", self.op, self.clients, own.map(cell).concat())?;
+        let Some(other) = self.other_counts.map(Counts::columns) else { return Ok(()) };
+        let ratios =
+            own.into_iter().zip(other).map(|(own, other)| Some(own? / other?).filter(|it| it.is_finite()));
+        writeln!(f, "{:<20}{}", "  other build", other.map(cell).concat())?;
+        writeln!(f, "{:<20}{}", "  ratio", ratios.map(cell).collect::<String>())
+    }
+}

@@ -1,0 +1,122 @@
+//! Decides when the callers send: in a closed loop, or at a fixed rate.
+//!
+//! A closed loop sends nothing while the cluster stalls, so its percentiles omit most of a stall (coordinated omission). At a
+//! fixed rate, each request has an intended time, and its latency counts from then, even if no caller was free to send it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::Failure;
+
+/// Shortest pause of the thread that releases requests. More wake-ups would take CPU time from the nodes.
+const TICK: Duration = Duration::from_micros(250);
+/// Time by which requests may fall behind their schedule before the measurement fails.
+const LAG_MAX: Duration = Duration::from_secs(5);
+
+/// How many requests a run sends, and when.
+#[derive(Clone, Copy, Debug)]
+pub enum Plan {
+    /// A closed loop for this time.
+    For(Duration),
+    /// A closed loop of this many requests.
+    Requests(u64),
+    /// This many requests per second, for this many seconds.
+    Rate { per_second: u32, seconds: u64 },
+}
+
+/// The progress of a run, which its callers share.
+pub struct Pace {
+    plan: Plan,
+    pub began: Instant,
+    /// Number of requests that callers have taken.
+    taken: AtomicU64,
+    /// At a fixed rate, one permit for each request that is due. It is closed once all are.
+    due: Semaphore,
+}
+
+impl Pace {
+    pub fn start(plan: Plan) -> Arc<Pace> {
+        let pace =
+            Arc::new(Pace { plan, began: Instant::now(), taken: AtomicU64::new(0), due: Semaphore::new(0) });
+        if let Plan::Rate { per_second, seconds } = plan {
+            // Tokio's timers would add up to two milliseconds to each latency.
+            let pace = Arc::downgrade(&pace);
+            std::thread::spawn(move || release(&pace, per_second, seconds * u64::from(per_second)));
+        }
+        pace
+    }
+
+    /// Waits until a caller that is free since `now` is to send. Returns the time from which the latency counts, or `None`
+    /// at the end of the run.
+    pub async fn next(&self, now: Instant) -> Result<Option<Instant>, Failure> {
+        match self.plan {
+            Plan::For(duration) => Ok((now < self.began + duration).then_some(now)),
+            Plan::Requests(count) => Ok((self.take() < count).then_some(now)),
+            Plan::Rate { per_second, seconds } => {
+                if let Ok(permit) = self.due.acquire().await {
+                    permit.forget();
+                }
+                let number = self.take();
+                if number >= seconds * u64::from(per_second) {
+                    return Ok(None);
+                }
+                let intended = self.intended(number, per_second);
+                if now > intended + LAG_MAX {
+                    return Err(Failure(format!(
+                        "requests are {LAG_MAX:?} behind the rate of {per_second} per second; lower --rate, or raise --clients"
+                    )));
+                }
+                Ok(Some(intended))
+            }
+        }
+    }
+
+    fn take(&self) -> u64 {
+        self.taken.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn intended(&self, number: u64, per_second: u32) -> Instant {
+        self.began + Duration::from_secs(number + 1) / per_second
+    }
+}
+
+/// Adds a permit for each request at its time, until the run is over.
+fn release(pace: &Weak<Pace>, per_second: u32, count: u64) {
+    let mut released = 0;
+    while let Some(pace) = pace.upgrade() {
+        let now = Instant::now();
+        let due = (released..count).take_while(|number| pace.intended(*number, per_second) <= now);
+        pace.due.add_permits(due.inspect(|_| released += 1).count());
+        if released == count {
+            return pace.due.close();
+        }
+        std::thread::sleep((pace.intended(released, per_second) - now).max(TICK));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn latency_counts_from_the_intended_time_however_late_the_caller_is() {
+        let pace = Pace::start(Plan::Rate { per_second: 4, seconds: 1 });
+        let mut times = Vec::new();
+        while let Some(intended) = pace.next(pace.began + LAG_MAX).await.unwrap() {
+            assert!(intended <= Instant::now(), "no request is sent early");
+            times.push((intended - pace.began).as_millis());
+        }
+        assert_eq!(times, [250, 500, 750, 1000]);
+    }
+
+    #[tokio::test]
+    async fn rate_that_cannot_be_sustained_fails() {
+        let pace = Pace::start(Plan::Rate { per_second: 1000, seconds: 1 });
+        let failure = pace.next(pace.began + 2 * LAG_MAX).await.unwrap_err();
+        assert!(failure.0.contains("lower --rate"), "{failure}");
+    }
+}
