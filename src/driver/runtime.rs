@@ -113,7 +113,7 @@ fn run(future: Pin<Box<dyn Future<Output = ()> + Send>>) -> io::Result<()> {
     let primary = thread::Builder::new().name("rivven node".to_owned()).stack_size(STACK_BYTES);
     let primary = primary.spawn(move || shared.run_primary(&own))?;
     threads.stand_by(&runtime);
-    // A hung disk must not keep the process alive. The primary thread drops the runtime if it ever returns.
+    // The output must not wait for a hung disk. The primary thread drops the runtime if it ever returns.
     if !threads.state().is_away {
         primary.join().unwrap_or_else(|payload| panic::resume_unwind(payload));
     }

@@ -169,7 +169,7 @@ impl Frame {
 
     /// Returns the length of the body of a request or a reply, and estimates that of a message. To measure a message with
     /// many entries would take longer than to let the memory grow.
-    fn body_bytes(&self) -> usize {
+    pub(crate) fn body_bytes(&self) -> usize {
         match self {
             Frame::Request { id, request } => codec::encoded_length(&(id, request)),
             Frame::Reply { id, reply } => codec::encoded_length(&(id, reply)),

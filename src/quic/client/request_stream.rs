@@ -1,7 +1,6 @@
 //! One request stream to one node. Requests are numbered and are answered in any order.
 //!
-//! Callers encode their requests into a shared buffer, which one task writes to the stream. They also share one timer,
-//! because most requests are answered long before their deadlines.
+//! Callers encode their requests into a shared buffer, which one task writes to the stream.
 
 use core::time::Duration;
 use std::collections::BTreeMap;
@@ -9,7 +8,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quinn::Connection;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout_at};
 
 use crate::client::Failure;
 use crate::node::{Reply, Request};
@@ -48,8 +46,6 @@ struct Shared {
     turn: tokio::sync::Mutex<()>,
     /// Wakes the first of them.
     has_room: Notify,
-    /// Wakes the timer.
-    has_deadline: Notify,
 }
 
 /// Requests that wait for their answers.
@@ -62,10 +58,7 @@ struct PendingRequests {
     last_id: u64,
     /// Encoded requests that wait for the writer.
     frames: Vec<u8>,
-    /// The deadline and the caller of each request. The caller receives `None` at the deadline.
-    answers: BTreeMap<u64, (Instant, oneshot::Sender<Option<Reply>>)>,
-    /// Time at which the timer fires. No deadline is earlier.
-    expires_at: Option<Instant>,
+    answers: BTreeMap<u64, oneshot::Sender<Reply>>,
 }
 
 impl RequestStream {
@@ -97,7 +90,7 @@ impl RequestStream {
         let shared = Arc::new(Shared::default());
         tokio::spawn(Arc::clone(&shared).write_frames(FrameWriter::new(stream, turns.clone(), None)));
         let reader = Reader(Arc::clone(&shared));
-        tokio::spawn(reader.run(FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX)));
+        tokio::spawn(reader.deliver(FrameReader::new(replies, ANSWER_TIMEOUT, FRAME_BYTES_MAX)));
         Ok(RequestStream(Arc::new(Owner { connection, turns, shared, _held: held })))
     }
 
@@ -115,33 +108,27 @@ impl RequestStream {
         self.0.connection.close_reason().is_none() && !self.0.shared.pending().is_closed
     }
 
-    /// Sends a request, and waits for its reply until `deadline`.
-    pub(in crate::quic) async fn ask(&self, request: Request, deadline: Instant) -> Result<Reply, Failure> {
+    /// Sends a request, and waits for its reply.
+    pub(in crate::quic) async fn ask(&self, request: Request) -> Result<Reply, Failure> {
         let shared = &*self.0.shared;
-        if shared.is_full() {
-            Box::pin(timeout_at(deadline, shared.room())).await.map_err(|_| too_late())?;
+        if shared.is_full() || shared.turn.try_lock().is_err() {
+            Box::pin(shared.room()).await;
         }
         let (answer, answered) = oneshot::channel();
-        let pending = PendingRequest { shared, id: self.queue(request, deadline, answer)? };
+        let pending = PendingRequest { shared, id: self.queue(request, answer)? };
         let answered = answered.await;
         // The task that has answered or dropped the request has also removed it.
         core::mem::forget(pending);
-        let reply = answered.map_err(|_| {
+        answered.map_err(|_| {
             let closed = self.0.connection.close_reason();
             let is_unread =
                 shared.pending().has_goodbye || closed.as_ref().is_some_and(was_rejected_before_request);
             if is_unread { self.unsent() } else { Failure::Lost(self.why_lost()) }
-        });
-        reply?.ok_or_else(too_late)
+        })
     }
 
     /// Passes a request to the writer, and returns its ID.
-    fn queue(
-        &self,
-        request: Request,
-        deadline: Instant,
-        answer: oneshot::Sender<Option<Reply>>,
-    ) -> Result<u64, Failure> {
+    fn queue(&self, request: Request, answer: oneshot::Sender<Reply>) -> Result<u64, Failure> {
         let shared = &self.0.shared;
         let mut pending = shared.pending();
         if pending.is_closed {
@@ -159,11 +146,7 @@ impl RequestStream {
             };
             return Err(Failure::TooLarge(HEADER_BYTES + length));
         }
-        pending.answers.insert(id, (deadline, answer));
-        if pending.expires_at.is_none_or(|at| deadline < at) {
-            pending.expires_at = Some(deadline);
-            shared.has_deadline.notify_one();
-        }
+        pending.answers.insert(id, answer);
         if is_first {
             shared.has_frames.notify_one();
         }
@@ -182,11 +165,6 @@ impl RequestStream {
             None => "the connection was lost".to_owned(),
         }
     }
-}
-
-/// Returns the failure of a request whose deadline has passed.
-pub(super) fn too_late() -> Failure {
-    Failure::Lost("no answer in time".to_owned())
 }
 
 impl Drop for Owner {
@@ -252,42 +230,16 @@ impl Shared {
 struct Reader(Arc<Shared>);
 
 impl Reader {
-    async fn run(self, replies: FrameReader) {
-        tokio::select! {
-            biased;
-            () = self.deliver(replies) => {}
-            () = self.expire() => {}
-        }
-    }
-
     /// Delivers each reply to its caller, until the stream ends.
-    async fn deliver(&self, mut replies: FrameReader) {
+    async fn deliver(self, mut replies: FrameReader) {
         while let Ok(Some(Frame::Reply { id, reply })) = replies.next().await {
             if id == GOODBYE_ID {
                 self.0.pending().has_goodbye = true;
                 break;
             }
             let caller = self.0.pending().answers.remove(&id);
-            if let Some((_, answer)) = caller {
-                let _ = answer.send(Some(reply));
-            }
-        }
-    }
-
-    /// Fails each request at its deadline. Never returns.
-    async fn expire(&self) {
-        loop {
-            let (expires_at, has_changed) = (self.0.pending().expires_at, self.0.has_deadline.notified());
-            let Some(expires_at) = expires_at else {
-                has_changed.await;
-                continue;
-            };
-            if timeout_at(expires_at, has_changed).await.is_err() {
-                let (mut pending, now) = (self.0.pending(), Instant::now());
-                for (_, (_, answer)) in pending.answers.extract_if(.., |_, (deadline, _)| *deadline <= now) {
-                    let _ = answer.send(None);
-                }
-                pending.expires_at = pending.answers.values().map(|(deadline, _)| *deadline).min();
+            if let Some(answer) = caller {
+                let _ = answer.send(reply);
             }
         }
     }

@@ -17,8 +17,8 @@ use super::{CloseReason, PIECE_BYTES};
 /// Priority of a client's streams of records. All other requests and replies overtake them.
 pub(in crate::quic) const BULK_PRIORITY: i32 = -1;
 
-/// Length in bytes at which a batch of short frames is written. Each stream keeps a buffer for one batch.
-pub(in crate::quic) const BATCH_BYTES: usize = 8 * 1024;
+/// Length in bytes at which a batch of short frames is written. Each stream keeps a buffer of up to twice this size.
+pub(in crate::quic) const BATCH_BYTES: usize = 4 * 1024;
 
 /// The queue in which the writers of one connection wait.
 #[derive(Clone, Default)]
