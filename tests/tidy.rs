@@ -97,6 +97,7 @@ const MAY_IMPORT: &[(&str, &[&str])] = &[
             "node",
             "partition",
             "payload",
+            "raft",
             "rng",
             "session",
             "state_machine",

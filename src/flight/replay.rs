@@ -8,8 +8,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::disguise::Digests;
 use super::{Digest, Key, Step};
 use crate::machine::Machine;
-use crate::node::{Node, Output};
+use crate::node::{Message, Node, Output};
 use crate::payload::disguised;
+use crate::raft;
 use crate::state_machine::StateMachine;
 use crate::wire::codec;
 
@@ -137,6 +138,14 @@ impl Digester {
 
     pub(super) fn of(&mut self, output: &Output) -> Digest {
         self.buffer.clear();
+        if let Output::Send { to: peer, message: Message::Raft(raft::Message { to, term, body }) } = output
+            && let raft::Body::Append { previous, commit, entries } = body
+        {
+            // The digest of their write covers each of the entries, and a position identifies all before it (Raft §5.3).
+            let last = entries.last().map(|last| last.at);
+            codec::encode_into(&(peer, to, term, previous, commit, last), &mut self.buffer);
+            return Digest(xxh3_64(&self.buffer));
+        }
         let is_answer = matches!(output, Output::Reply { .. });
         let active_disguise = Arc::clone(if is_answer { &self.contents } else { &self.lengths });
         disguised(active_disguise, || codec::encode_into(output, &mut self.buffer));
