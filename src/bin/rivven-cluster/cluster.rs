@@ -45,6 +45,8 @@ pub struct Cluster {
     folder: tempfile::TempDir,
     authority: Authority,
     names: BTreeMap<u64, PeerName>,
+    /// Address of the leader, after [`Cluster::wait_for_leader`].
+    leader: Option<PeerName>,
     processes: BTreeMap<u64, Child>,
     printed: mpsc::UnboundedSender<Observed>,
     standings: mpsc::UnboundedReceiver<Observed>,
@@ -74,8 +76,17 @@ impl Cluster {
         let (printed, standings) = mpsc::unbounded_channel();
         let names = free_addresses()?;
         let (program, processes) = (program.to_owned(), BTreeMap::new());
-        let mut cluster =
-            Cluster { program, wrapper, folder, authority, names, processes, printed, standings };
+        let mut cluster = Cluster {
+            program,
+            wrapper,
+            folder,
+            authority,
+            names,
+            leader: None,
+            processes,
+            printed,
+            standings,
+        };
         for node in NODES {
             let identity = cluster.identity(Caller::Node(node_id(node)?))?;
             cluster.authority.issue_files(&identity, cluster.folder.path(), &format!("node-{node}"))?;
@@ -155,13 +166,14 @@ impl Cluster {
             .ok_or_else(|| Failure("all nodes have stopped printing events".to_owned()))
     }
 
-    /// Waits until a node reports a leader.
+    /// Waits until a node reports a leader. Later clients connect to that node first.
     pub async fn wait_for_leader(&mut self) -> Result<(), Failure> {
         let deadline = Instant::now() + START_TIMEOUT;
         while Instant::now() < deadline {
             if let Ok(observed) = timeout(Duration::from_secs(1), self.next_standing()).await
-                && observed?.standing.leader.is_some()
+                && let Some(leader) = observed?.standing.leader
             {
+                self.leader = self.names.get(&leader.value()).cloned();
                 return Ok(());
             }
             for (node, process) in &mut self.processes {
@@ -201,7 +213,8 @@ impl Cluster {
 
     /// Opens a client that knows all nodes.
     pub fn client(&self, caller: Caller, timeout: Duration) -> Result<Client, Failure> {
-        let addresses = self.names.values().cloned().collect();
+        let mut addresses: Vec<PeerName> = self.names.values().cloned().collect();
+        addresses.sort_by_key(|address| Some(address) != self.leader.as_ref());
         let environment = Environment::system("127.0.0.1:0".parse()?)?;
         Ok(Client::open(&environment, &self.credentials(caller)?, ClientConfig { addresses, timeout })?)
     }

@@ -14,12 +14,12 @@ use super::counters::{Callgrind, Perf};
 use super::load::{Load, Work};
 use super::pace::Plan;
 use super::report::in_float;
-use super::{Bench, Options};
+use super::{Options, connect};
 use crate::Failure;
 use crate::cluster::Cluster;
 
 /// Number of keys. The nodes compare their states now and then, which must be a small part of the work.
-const KEYS: u64 = 500;
+const KEYS: u64 = 100;
 /// Configuration without snapshots, which would fall into one run and not into the next.
 const NO_SNAPSHOTS: &str = "    snapshot_bytes: 1073741824\n";
 /// Configuration with partitions, but without the scrub, for the same reason.
@@ -126,11 +126,13 @@ async fn count_rows(
     rows: &mut [Counts],
 ) -> Result<(), Failure> {
     cluster.wait_for_leader().await?;
-    let (mut load, processes) = (Bench::with_keys(cluster, options, KEYS).await?.load, cluster.processes());
+    let processes = cluster.processes();
     if let Some(callgrind) = callgrind {
         callgrind.send(&processes, "instrumentation on").await?;
     }
     for ((work, clients), counts) in options.rows().into_iter().zip(rows) {
+        // The keep-alive packets of unused connections would count as work.
+        let mut load = connect(cluster, options.connections.min(usize::try_from(clients)?), KEYS).await?;
         if let Some(callgrind) = callgrind {
             run_bursts(&mut load, work, clients, ROW_MILLIS / 4).await?;
             callgrind.send(&processes, "zero").await?;

@@ -234,22 +234,22 @@ struct Bench<'a> {
 
 impl<'a> Bench<'a> {
     async fn start(cluster: &'a Cluster, options: &Options) -> Result<Bench<'a>, Failure> {
-        Bench::with_keys(cluster, options, KEYS).await
-    }
-
-    async fn with_keys(cluster: &'a Cluster, options: &Options, keys: u64) -> Result<Bench<'a>, Failure> {
-        let connections = (0..options.connections)
-            .map(|_| cluster.client(Caller::Client, CLIENT_TIMEOUT))
-            .collect::<Result<Vec<Client>, Failure>>()?;
         let operator = cluster.client(Caller::Operator, CLIENT_TIMEOUT)?;
-        let load = Load::new(connections, keys)?;
-        load.fill().await?;
+        let load = connect(cluster, options.connections, KEYS).await?;
         Ok(Bench { cluster, operator, load })
     }
 
     async fn row(&mut self, work: Work, clients: u64, timing: Timing) -> Result<Row, Failure> {
         measure_row(self.cluster, &self.operator, &mut self.load, work, clients, timing).await
     }
+}
+
+/// Opens the connections of the callers, and writes their keys.
+async fn connect(cluster: &Cluster, connections: usize, keys: u64) -> Result<Load, Failure> {
+    let connections = (0..connections).map(|_| cluster.client(Caller::Client, CLIENT_TIMEOUT));
+    let load = Load::new(connections.collect::<Result<_, _>>()?, keys)?;
+    load.fill().await?;
+    Ok(load)
 }
 
 async fn measure(
