@@ -267,6 +267,19 @@ mod tests {
         entries.from(0).map(|entry| entry.index).collect()
     }
 
+    #[test]
+    fn removed_chunks_are_reused_while_the_log_grows_and_freed_afterwards() {
+        let mut entries: Entries = (0..4 * CHUNK).map(|_| eraftpb::Entry::default()).collect();
+        entries.forget(3 * CHUNK);
+        entries.free_some();
+        let memory = entries.waste[2].entries.as_ptr();
+        entries.push(eraftpb::Entry::default());
+        assert_eq!((entries.chunks[1].entries.as_ptr(), entries.waste.len()), (memory, 2));
+        assert_eq!(entries.len(), CHUNK + 1);
+        (0..REUSE_STEPS).for_each(|_| entries.free_some());
+        assert!(entries.waste.is_empty());
+    }
+
     proptest! {
         #[test]
         fn chunked_entries_match_a_vec_and_clones_are_independent(acts in acts()) {
