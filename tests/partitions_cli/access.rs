@@ -256,6 +256,8 @@ fn connections_end_when_their_certificate_expires_or_their_ca_is_no_longer_trust
         site.logs(&[1, 2, 3], &["audit", "refused", name, "is not accepted"]);
         site.refuses(name, "kv get shop/seen", "certificate");
     }
+    // The clock of TLS has whole seconds, so the connections of a watch to other nodes may end a second later.
+    std::thread::sleep(Duration::from_secs(2));
     site.allows("node", "kv put shop/seen afterwards");
     assert!((10..=12).all(|number| !site.read(&format!("{number}.log")).contains("afterwards")));
 }
