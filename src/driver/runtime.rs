@@ -3,7 +3,7 @@
 //! # The problem
 //!
 //! A sync blocks, so a node hands each write to its storage thread, which hands the result back. On a fast disk, these two
-//! wake-ups take about as long as the sync. A node with a single caller has nothing else to do in the meantime.
+//! wake-ups are a large part of a write. A node with a single caller has nothing else to do in the meantime.
 //!
 //! # The idea
 //!
@@ -17,8 +17,6 @@
 //! ```
 //!
 //! The standby thread wakes up once per `TAKEOVER` while there are such writes, and not at all otherwise.
-//!
-//! io_uring would not help: it passes a synced write to a kernel thread, which costs the same wake-ups.
 #![expect(clippy::disallowed_types, reason = "a thread is blocked in real time")]
 
 use core::cell::RefCell;
