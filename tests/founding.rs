@@ -81,7 +81,24 @@ fn voters(status: &Value) -> Vec<u64> {
 
 #[test]
 fn founding_node_without_peers_bootstraps_no_second_cluster_after_disk_loss() {
-    let mut nodes = Nodes::founded_by_one();
+    assert_wiped_founder_is_rejected(Nodes::founded_by_one());
+}
+
+/// The new process cannot reset the connections of the old one.
+#[test]
+fn founding_node_with_a_new_key_bootstraps_no_second_cluster_after_disk_loss() {
+    let nodes = Nodes::founded_by_one();
+    let folder = nodes.folder.path();
+    for file in ["node-1.pem", "node-1.key"] {
+        std::fs::remove_file(folder.join(file)).expect("it is ours");
+    }
+    let made =
+        rivven(&["certs", "--cluster", "prod", "--out", &folder.display().to_string(), "--nodes", "1"]);
+    assert!(made.status.success(), "{}", text(&made.stderr));
+    assert_wiped_founder_is_rejected(nodes);
+}
+
+fn assert_wiped_founder_is_rejected(mut nodes: Nodes) {
     nodes.kill(1);
     std::fs::remove_dir_all(nodes.data(1)).expect("it is ours");
     nodes.run(1);

@@ -237,7 +237,7 @@ pub struct Limits {
     pub replace_after: Duration,
     /// How long a node without a cluster waits for members of an existing cluster before it bootstraps a new one.
     ///
-    /// It must exceed the interval at which peers retry their connections. The default is [`LISTENING_TIME`].
+    /// It must exceed the time that peers need to reconnect to a new process. The default is [`LISTENING_TIME`].
     pub founding_delay: Duration,
     /// How long DNS caches on other hosts may hold a stale address for this node. Zero if its address never changes.
     ///

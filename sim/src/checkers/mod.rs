@@ -349,6 +349,16 @@ impl Checkers {
         self.clusters.excuse(until);
     }
 
+    /// Checks that a founder with a new disk has not bootstrapped again, even if no client has written to it yet.
+    pub(crate) fn founder_was_reachable(&mut self, node: u64) {
+        if self.clusters.is_elsewhere(node) {
+            self.broken(
+                Rule::OneCluster,
+                format!("node {node} has founded a second cluster beside its first"),
+            );
+        }
+    }
+
     /// Excludes a node from most checks.
     pub fn ignore(&mut self, node: u64) {
         self.suspects.insert(node);

@@ -54,13 +54,13 @@ pub(crate) fn credentials(holder: impl Into<Holder>, issuer: usize) -> Credentia
     const LIFETIME: Duration = Duration::from_secs(1 << 33);
     static ISSUED: Mutex<BTreeMap<(Holder, usize), Credentials>> = Mutex::new(BTreeMap::new());
     let holder @ Holder { principal, certificate } = holder.into();
-    let issue = || match principal.name() {
-        Some(_) => authority(issuer).issue_named(
+    let issue = || match (principal.name(), certificate) {
+        (None, 0) => authority(issuer).issue(Identity { caller: principal.role(), cluster: cluster() }),
+        _ => authority(issuer).issue_named(
             principal,
             cluster(),
             UNIX_EPOCH + LIFETIME + Duration::from_secs(certificate),
         ),
-        None => authority(issuer).issue(Identity { caller: principal.role(), cluster: cluster() }),
     };
     lock(&ISSUED).entry((holder, issuer)).or_insert_with(|| issue().expect("a valid identity")).clone()
 }

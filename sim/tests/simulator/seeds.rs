@@ -230,6 +230,17 @@ fn pure_seed_2720_keeps_efficiency() {
     );
 }
 
+/// Split brain: a founding node restarted with an empty disk and a renewed key, so its peers ignored its stateless
+/// resets. It bootstrapped a second cluster just before their connections timed out.
+///
+/// Detected by `one-cluster`.
+#[test]
+fn turmoil_seed_200_keeps_one_cluster() {
+    passes(
+        r#"{"format":1,"seed":200,"world":"turmoil","shape":{"nodes":3,"newcomers":2,"replace_after":0,"gossip_period":1000,"renews_certificates":true,"beat_interval":300,"relieve_after":0,"upgrade_at":0,"downgrade_at":0,"successors":0,"survivor":0,"goes_on_at":0,"partitions":0,"backlog":0,"program":"map-upgrade","offloads":true,"stall_micros":5000,"link_kbits":100000,"retained_bytes":2000,"knobs":{"history-changes":24,"change-groups":3,"scan-keys":2,"scan-bytes":105,"deleted-keys":3,"sessions":9,"sessions-per-entry":2,"map-chunk":7,"watches-per-step":1,"applied-per-step":19,"compared-bytes":814,"partitions-per-step":2,"plan-part":2,"batches-per-read":1,"disk-reads":2,"group-positions":1,"exchange-questions":3},"record_limits":{"tail_bytes":50000,"answer_bytes":200,"unwritten_bytes":1000000,"waiting":24},"snapshot_bytes":20000,"clients":3,"election_min":216,"election_max":322,"heartbeat":22,"proposals_max":1000,"append_bytes_max":200,"appends_in_flight_max":128,"snapshot_entries":100000,"retained_entries":2,"snapshot_part_bytes":100,"think":[2,22],"patience":2959,"shared_keys":2,"value_bytes_max":1000,"message_micros":[300,8000],"write_micros":[1000,21000],"slow_write_in":59,"slow_write":10,"store":"segments","faults_until":28000,"quorum_until":40000,"work_until":50000,"ends":65000,"ends_early":true},"faults":[{"id":1001,"begins":21348,"ends":27348,"fault":{"founder-emptied":{"node":1}}}]}"#,
+    );
+}
+
 /// The table in the guide says what the simulator has found. After a change of this file, run this once with `UPDATE=1`.
 #[test]
 fn guide_lists_every_regression_seed() {

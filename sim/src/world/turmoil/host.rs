@@ -40,7 +40,7 @@ use crate::workload::app::{Application, Recorded};
 use crate::workload::history::History;
 use crate::workload::stage::Stage;
 use crate::world::disk::{NodeDisk, has_forgotten};
-use crate::world::identities::owner;
+use crate::world::identities::{Holder, owner};
 use crate::world::roster::Roster;
 
 /// Port on which nodes listen.
@@ -81,6 +81,8 @@ pub(super) struct Hardware {
     pub(super) turnstile: Turnstile,
     /// Number of processes that have started.
     pub(super) started: Arc<Mutex<u64>>,
+    /// Number of the node's certificate. A founder gets a new one with a new disk.
+    pub(super) certificate: Arc<Mutex<u64>>,
     /// Asks the process to shut down, as long as it runs.
     pub(super) stop: Arc<Mutex<Weak<Notify>>>,
 }
@@ -185,8 +187,10 @@ where
     });
     let storage = SimDisk::new(host, &shared, Arc::clone(&hardware.disk), seed.stream("disk latency", 0));
     let parts = Parts { seams, gossip, storage, durable, clock: hardware.clock.clone() };
-    let (caller, enrolled) = (Caller::Node(config.id), lock(&shared.enrolled).get(&config.id).cloned());
-    let credentials = enrolled.unwrap_or_else(|| shared.renewals.credentials(caller));
+    let holder =
+        Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&hardware.certificate) };
+    let enrolled = lock(&shared.enrolled).get(&config.id).cloned();
+    let credentials = enrolled.unwrap_or_else(|| shared.renewals.credentials(holder));
     let bind = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
     let builder = NodeBuilder::new(config, bind, PathBuf::new(), credentials);
     let release = lock(&shared.roster).release(host, sim_nanos() / 1_000_000);
@@ -197,10 +201,8 @@ where
     let node = RaftNode::start_simulated(builder, (parts, own_client), spawn, machine, probe).await;
     lock(&hardware.disk).database.settle();
     let mut node = node.map_err(|error| exit_of(&shared, (host, &hardware), error))?;
-    let (stop, renewal) = (
-        Arc::new(Notify::new()),
-        shared.renewals.follow(caller.into(), node.certificate_reloader().clone(), seed),
-    );
+    let (stop, renewal) =
+        (Arc::new(Notify::new()), shared.renewals.follow(holder, node.certificate_reloader().clone(), seed));
     *lock(&hardware.stop) = Arc::downgrade(&stop);
     let (watched, is_dropped) = (node.watched(), seed.stream("shutdown", 0).chance(1, 4));
     let ended = tokio::select! {

@@ -107,7 +107,10 @@ where
                 );
                 self.go_on_alone(*node, window, held);
             }
-            Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } => self.operation.founder = None,
+            Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
+                self.operation.founder = None;
+                lock(&self.shared.checkers).founder_was_reachable(*node);
+            }
             Fault::TwoNames => lock(&self.shared.wires.names).are_two = false,
             Fault::Relocation => {
                 lock(&self.shared.wires.names).have_moved = true;
@@ -142,7 +145,9 @@ where
             lock(&self.shared.checkers).disk_emptied(node);
         }
         lock(&self.shared.node_faults).count_operation(window.fault.kind());
-        self.return_soon(node);
+        // This is the worst case: with a new key, the founder cannot reset the connections that its peers still use.
+        *lock(&self.hardware(node).certificate) += 1;
+        self.returning.insert(node, self.now + 1);
     }
 
     /// Returns the application, and the release that is installed on a host.

@@ -79,7 +79,7 @@ pub(super) struct Run<A> {
     /// Nodes that are about to lose power, with the index of the fault and the time at which it began.
     pending_crash: BTreeMap<u64, (usize, u64)>,
     /// Nodes that restart soon, with the time of the restart.
-    returning: BTreeMap<u64, u64>,
+    pub(super) returning: BTreeMap<u64, u64>,
     images: BTreeMap<usize, Image>,
     pub(super) operation: Operation,
     pub(super) phases: Phases,
@@ -120,6 +120,7 @@ where
             clock: SkewedClock::start(),
             turnstile: Turnstile::default(),
             started: Arc::default(),
+            certificate: Arc::default(),
             stop: Arc::default(),
         });
         let hardware = hardware.collect();
