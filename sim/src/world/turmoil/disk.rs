@@ -13,7 +13,8 @@ use rivven_cluster::rng::Stream;
 use rivven_cluster::state_machine::Frozen;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::host::Shared;
+use super::host::{Hardware, Shared};
+use super::pause::Turnstile;
 use super::plan::NodeFaults;
 use crate::checkers::Checkers;
 use crate::faults::FaultKind;
@@ -21,11 +22,17 @@ use crate::runtime::lock::lock;
 use crate::scenario::shape::Shape;
 use crate::world::disk::NodeDisk;
 
+/// Longest pause of a node that syncs a write on its own thread, as [`run_dedicated`](rivven_cluster::driver::run_dedicated)
+/// documents it.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
 /// The disk of one process.
 pub(super) struct SimDisk {
     host: u64,
     node: u64,
     disk: Arc<Mutex<NodeDisk>>,
+    /// The tasks that pause during a lone write, if the process has a dedicated runtime.
+    dedicated: Option<Turnstile>,
     latency: Stream,
     shape: Shape,
     node_faults: Arc<Mutex<NodeFaults>>,
@@ -43,15 +50,12 @@ enum Work {
 }
 
 impl SimDisk {
-    pub(super) fn new<A>(
-        host: u64,
-        shared: &Shared<A>,
-        disk: Arc<Mutex<NodeDisk>>,
-        latency: Stream,
-    ) -> SimDisk {
+    pub(super) fn new<A>(host: u64, shared: &Shared<A>, hardware: &Hardware, mut latency: Stream) -> SimDisk {
+        let (disk, dedicated) =
+            (Arc::clone(&hardware.disk), latency.chance(1, 2).then(|| hardware.turnstile.clone()));
         let (node, shape) = (lock(&shared.roster).id(host), shared.shape.clone());
         let (node_faults, checkers) = (Arc::clone(&shared.node_faults), Arc::clone(&shared.checkers));
-        SimDisk { host, node, disk, latency, shape, node_faults, checkers, under_way: Vec::new() }
+        SimDisk { host, node, disk, dedicated, latency, shape, node_faults, checkers, under_way: Vec::new() }
     }
 
     fn draw_latency(&mut self) -> Duration {
@@ -92,6 +96,19 @@ impl Disk for SimDisk {
         let id = batch.id;
         self.work(|disk| disk.submit(batch, false));
         self.finish_later(Work::Write(id));
+    }
+
+    /// Pauses the process even if its disk is slow, which a real one stops doing after a few writes.
+    fn submit_while_idle(&mut self, batch: WriteBatch) {
+        self.submit(batch);
+        let (Some(tasks), Some((due, _))) = (self.dedicated.clone(), self.under_way.last()) else { return };
+        let until = (Instant::now() + PAUSE_MAX).min(*due);
+        tokio::spawn(async move {
+            // The tasks that are ready run first.
+            tokio::task::yield_now().await;
+            let _blocked = tasks.block();
+            sleep_until(until).await;
+        });
     }
 
     fn read(&mut self, id: ReadId, read: Read) {

@@ -185,7 +185,7 @@ where
             steps: Vec::new(),
         }
     });
-    let storage = SimDisk::new(host, &shared, Arc::clone(&hardware.disk), seed.stream("disk latency", 0));
+    let storage = SimDisk::new(host, &shared, &hardware, seed.stream("disk latency", 0));
     let parts = Parts { seams, gossip, storage, durable, clock: hardware.clock.clone() };
     let holder =
         Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&hardware.certificate) };

@@ -23,6 +23,8 @@ pub(super) struct Turnstile(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     is_closed: bool,
+    /// Whether the thread of the process waits for its disk.
+    is_blocked: bool,
     waiting: Vec<Waker>,
 }
 
@@ -34,9 +36,13 @@ impl Turnstile {
     pub(super) fn open(&self) {
         let mut state = lock(&self.0);
         state.is_closed = false;
-        for waker in state.waiting.drain(..) {
-            waker.wake();
-        }
+        state.waiting.drain(..).for_each(Waker::wake);
+    }
+
+    /// Pauses the tasks until the result is dropped, whether or not the turnstile is open.
+    pub(super) fn block(self) -> Blocked {
+        lock(&self.0).is_blocked = true;
+        Blocked(self)
     }
 
     /// Wraps a task so that it only runs while the turnstile is open.
@@ -47,13 +53,24 @@ impl Turnstile {
         let (turnstile, mut task) = (self.clone(), Box::pin(task));
         Box::pin(core::future::poll_fn(move |cx: &mut Context<'_>| {
             let mut state = lock(&turnstile.0);
-            if state.is_closed {
+            if state.is_closed || state.is_blocked {
                 state.waiting.push(cx.waker().clone());
                 return Poll::Pending;
             }
             drop(state);
             task.as_mut().poll(cx)
         }))
+    }
+}
+
+/// A blocking system call in progress.
+pub(super) struct Blocked(Turnstile);
+
+impl Drop for Blocked {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0.0);
+        state.is_blocked = false;
+        state.waiting.drain(..).for_each(Waker::wake);
     }
 }
 
