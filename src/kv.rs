@@ -254,6 +254,12 @@ impl Tracked {
 }
 
 impl KeyValue {
+    /// Returns a lower bound for the length of a snapshot.
+    fn snapshot_bytes_min(&self) -> usize {
+        let history = self.tracked.as_ref().map_or(0, |tracked| tracked.history.bytes());
+        self.bytes + self.keys.len() * ENTRY_BYTES_MIN + history
+    }
+
     /// The name of this state machine in its [`Rules`].
     pub const NAME: &str = "rivven/map";
 
@@ -750,8 +756,7 @@ impl StateMachine for KeyValue {
     }
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        let history = self.tracked.as_ref().map_or(0, |tracked| tracked.history.bytes());
-        Some(self.bytes + self.keys.len() * ENTRY_BYTES_MIN + history > bytes)
+        Some(self.snapshot_bytes_min() > bytes)
     }
 
     fn freeze(&self) -> Frozen {

@@ -321,10 +321,8 @@ impl<S: StateMachine> StateMachine for WithMap<S> {
     }
 
     fn is_larger_than(&self, bytes: usize) -> Option<bool> {
-        if self.map.is_larger_than(bytes) == Some(true) {
-            return Some(true);
-        }
-        if self.has_machine(self.version) { self.machine.is_larger_than(bytes) } else { Some(false) }
+        let Some(rest) = bytes.checked_sub(self.map.snapshot_bytes_min()) else { return Some(true) };
+        if self.has_machine(self.version) { self.machine.is_larger_than(rest) } else { Some(false) }
     }
 
     fn freeze(&self) -> Frozen {
@@ -496,6 +494,15 @@ mod tests {
         let mut decoded = copy.decoder().unwrap().decode(1, &both.snapshot()).unwrap();
         assert!(copy.exchange(&mut decoded));
         assert_eq!((copy.machine(), copy.map()), (both.machine(), both.map()));
+    }
+
+    #[test]
+    fn size_is_the_sum_of_both_parts() {
+        let (mut both, command) = (WithMap::new(KeyValue::default()), put(&"k".repeat(100)));
+        both.apply_in(&context(1, 1), &own_command(&command));
+        both.apply_in(&context(2, 1), &command);
+        assert_eq!(both.is_larger_than(both.map().snapshot_bytes_min() + 1), Some(true));
+        assert_eq!(both.is_larger_than(both.snapshot().len()), Some(false));
     }
 
     #[test]
