@@ -122,6 +122,20 @@ async fn values_are_stored_compared_and_read_over_the_wire() {
     }
 }
 
+#[test]
+fn request_times_out_while_the_runtime_of_its_connection_is_idle() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let (nodes, authority, idle) = (Nodes::new(1), authority(), runtime());
+    let (_node, client) = idle.block_on(async {
+        let running = nodes.launch(1, issue(&authority, "test", Caller::Node(node(1)))).expect("a node");
+        let client = nodes.client(&issue(&authority, "test", Caller::Client));
+        client.put("k", "v").await.expect("a quorum");
+        (running, client)
+    });
+    let read = runtime().block_on(async { timeout(PATIENCE, client.get("k")).await });
+    assert!(matches!(read, Ok(Err(_))), "{read:?}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn link_reconnects_and_a_restarted_node_catches_up() {
     let nodes = Nodes::new(3);

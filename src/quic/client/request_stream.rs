@@ -111,7 +111,7 @@ impl RequestStream {
     /// Sends a request, and waits for its reply.
     pub(in crate::quic) async fn ask(&self, request: Request) -> Result<Reply, Failure> {
         let shared = &*self.0.shared;
-        if shared.is_full() || shared.turn.try_lock().is_err() {
+        if shared.must_wait() {
             Box::pin(shared.room()).await;
         }
         let (answer, answered) = oneshot::channel();
@@ -195,6 +195,11 @@ impl Shared {
         pending.frames.len() >= QUEUED_BYTES_MAX && !pending.is_closed
     }
 
+    /// Checks whether a new caller has to wait for [room](Self::room).
+    fn must_wait(&self) -> bool {
+        self.is_full() || self.turn.try_lock().is_err()
+    }
+
     /// Waits until the buffer has room, behind the callers that wait already.
     async fn room(&self) {
         let _turn = self.turn.lock().await;
@@ -249,5 +254,29 @@ impl Drop for Reader {
     fn drop(&mut self) {
         self.0.close();
         self.0.pending().answers.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use core::task::{Context, Waker};
+
+    use super::*;
+
+    #[test]
+    fn new_caller_does_not_overtake_those_that_wait_for_room() {
+        let (shared, mut context) = (Shared::default(), Context::from_waker(Waker::noop()));
+        shared.pending().frames.resize(QUEUED_BYTES_MAX, 0);
+        let mut callers = [(); 3].map(|()| Box::pin(shared.room()));
+        assert!(callers.iter_mut().all(|caller| caller.as_mut().poll(&mut context).is_pending()));
+        shared.pending().frames.clear();
+        shared.has_room.notify_one();
+        let [canceled, others @ ..] = callers;
+        drop(canceled);
+        for mut caller in others {
+            assert!(shared.must_wait());
+            assert!(caller.as_mut().poll(&mut context).is_ready());
+        }
+        assert!(!shared.must_wait());
     }
 }
