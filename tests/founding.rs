@@ -7,6 +7,7 @@
 )]
 
 use std::os::unix::fs::FileExt as _;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -84,7 +85,7 @@ fn founding_node_without_peers_bootstraps_no_second_cluster_after_disk_loss() {
     assert_wiped_founder_is_rejected(Nodes::founded_by_one());
 }
 
-/// The new process cannot reset the connections of the old one.
+/// The new process cannot reset the connections of the old one, whose stall has also extended their idle timeouts.
 #[test]
 fn founding_node_with_a_new_key_bootstraps_no_second_cluster_after_disk_loss() {
     let nodes = Nodes::founded_by_one();
@@ -95,6 +96,11 @@ fn founding_node_with_a_new_key_bootstraps_no_second_cluster_after_disk_loss() {
     let made =
         rivven(&["certs", "--cluster", "prod", "--out", &folder.display().to_string(), "--nodes", "1"]);
     assert!(made.status.success(), "{}", text(&made.stderr));
+    for (signal, millis) in [("-STOP", 1500), ("-CONT", 30)] {
+        let sent = Command::new("kill").args([signal, &nodes.processes[&1].id().to_string()]).status();
+        assert!(sent.expect("kill runs").success());
+        std::thread::sleep(Duration::from_millis(millis));
+    }
     assert_wiped_founder_is_rejected(nodes);
 }
 

@@ -44,8 +44,8 @@ pub fn add_operation(
     match kind {
         FaultKind::Recovery => plan.recovery(),
         FaultKind::Restore => plan.restore(),
-        FaultKind::FounderEmptied => plan.founder(Fault::FounderEmptied { node: 1 }),
-        FaultKind::FounderDamaged => plan.founder(Fault::FounderDamaged { node: 1 }),
+        FaultKind::FounderEmptied => plan.founder(Fault::FounderEmptied { node: 1 }, world),
+        FaultKind::FounderDamaged => plan.founder(Fault::FounderDamaged { node: 1 }, world),
         FaultKind::SplitBrain => plan.split_brain(),
         FaultKind::TwoNames => plan.two_names(),
         FaultKind::Relocation => plan.relocation(),
@@ -143,7 +143,7 @@ impl<'a> Plan<'a> {
         self.add_successors(node, ends);
     }
 
-    fn founder(&mut self, fault: Fault) {
+    fn founder(&mut self, fault: Fault, world: WorldKind) {
         self.need_one_founder();
         self.need_all_nodes();
         let begins = self.stream.between(ALL_ARE_THERE + 2000, 25_000);
@@ -151,7 +151,19 @@ impl<'a> Plan<'a> {
         self.need_calm(begins - 1000, ends + FOUNDING);
         // A node that restarts with another version is absent for a moment, too.
         (self.shape.upgrade_at, self.shape.downgrade_at) = (0, 0);
+        if world == WorldKind::Turmoil && self.stream.chance(3, 4) {
+            self.stall_founder(begins);
+        }
         self.add(begins, ends, fault);
+    }
+
+    /// Delays the founder's last acknowledgements. That inflates its peers' round-trip estimates, and so QUIC's timeouts.
+    fn stall_founder(&mut self, until: u64) {
+        self.need_calm(until - 2400, until);
+        for to in 2..=self.shape.nodes {
+            self.add(until - 1400, until, Fault::Clog { from: 1, to });
+        }
+        self.add(until - 800, until, Fault::Pause { node: 1 });
     }
 
     fn split_brain(&mut self) {
