@@ -147,6 +147,19 @@ fn appends(outputs: &[Output]) -> usize {
 }
 
 #[test]
+fn sole_founding_node_leads_without_waiting_for_an_election_timeout() {
+    let config = Config::new(id(1), "node1:9093".parse().unwrap(), BTreeSet::new());
+    let mut node =
+        Node::start(config, Seed::new(1), Durable::default(), KeyValue::default(), Instant::ORIGIN).unwrap();
+    settle(&mut node);
+    while node.standing().is_none_or(|standing| standing.role != Role::Leader) {
+        node.handle_timeout(node.deadline().unwrap());
+        settle(&mut node);
+    }
+    assert_eq!(node.cx.now, Instant::ORIGIN + formation::LISTENING_TIME + raft::TICK);
+}
+
+#[test]
 fn requests_before_one_drain_become_one_append() {
     let mut node = leader();
     let accepted = Body::AppendAccepted { index: LogIndex::new(2), commit: LogIndex::new(1) };

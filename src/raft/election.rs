@@ -170,6 +170,11 @@ impl ElectionClock {
         }
     }
 
+    /// Makes the next tick begin a campaign.
+    pub(super) fn expire(&self, raw: &mut RawNode<Log>) {
+        raw.raft.election_elapsed = self.timeout - 1;
+    }
+
     /// Restarts the election timeout without a leader, if the next tick would begin a campaign.
     pub(super) fn abstain(&mut self, raw: &mut RawNode<Log>) {
         if raw.raft.state != StateRole::Leader && ticks_until_event(raw) == Some(1) {

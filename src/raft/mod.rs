@@ -439,6 +439,13 @@ impl Raft {
         self.announcement.announce(self.now, &mut self.raw.raft);
     }
 
+    /// Skips the first election timeout of a cluster's only founding node, which has no leader or rival to wait for.
+    pub(crate) fn campaign_if_alone(&mut self) {
+        if self.raw.raft.prs().is_singleton() {
+            self.clock.expire(&mut self.raw);
+        }
+    }
+
     /// Keeps the promises of an earlier process of this node. Must be called when a member has restarted.
     pub(crate) fn keep_earlier_promises(&mut self) {
         self.promise.renew(self.now);

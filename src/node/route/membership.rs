@@ -74,6 +74,7 @@ impl<S: StateMachine> Node<S> {
         let hard_state = gate::birth(snapshot.clone()).hard_state.expect("a birth has a hard state");
         let recovered = Recovered { snapshot, hard_state, entries: Vec::new() };
         self.start_raft(recovered).expect("a newborn log contradicts nothing");
+        self.cx.raft.iter_mut().for_each(raft::Raft::campaign_if_alone);
     }
 
     /// Announcement -> join, raft, transfers: the leader takes the missing step for a node.
