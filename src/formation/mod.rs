@@ -69,8 +69,8 @@ pub use self::standing::{FormationState, VoterSet};
 /// How long a fresh node waits to be contacted by an existing cluster before it bootstraps a new one.
 ///
 /// Members dial a restarted node within 1.85 s, even if their connections to its previous process have to time out first.
-/// The rest is for DNS resolution and the handshake.
-pub const LISTENING_TIME: Duration = Duration::from_secs(2);
+/// The rest is for DNS resolution and three round trips, of which the handshake takes two.
+pub const LISTENING_TIME: Duration = Duration::from_millis(2500);
 /// How long a node without peers waits for DNS caches to expire after its own name failed to reach it.
 ///
 /// Kubernetes caches DNS records for 30 s.

@@ -90,7 +90,9 @@ fn ticket(request: RequestId) -> Ticket {
 
 impl World {
     fn new(seed: u64) -> World {
-        let limits = Limits { snapshot_entries: 4, retained_entries: 1, ..Limits::default() };
+        // The wait before the bootstrap uses up a part of the acts.
+        let founding_delay = Duration::from_secs(2);
+        let limits = Limits { snapshot_entries: 4, retained_entries: 1, founding_delay, ..Limits::default() };
         let cluster = Cluster::new(NODES, limits, Checkers::new(NODES, BTreeSet::new()));
         let mut world =
             World { seed, cluster, clocks: BTreeMap::new(), history: History::default(), last_request: 0 };
