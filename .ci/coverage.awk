@@ -9,7 +9,7 @@ FILENAME == ARGV[1] { if ($1 ~ /\.rs$/) excepted[$1] = 1; next }
 /^SF:/ {
   file = index($0, root) == 4 ? substr($0, 4 + length(root)) : ""
   module = file; sub(/(\/.*|\.rs)$/, "", module)
-  is_sans_io = module !~ /^(quic|driver|config|flight|bin)$/
+  is_sans_io = module !~ /^(quic|driver|storage|config|flight|bin)$/
   ranges = ""; missed = 0
 }
 /^DA:/ && file {

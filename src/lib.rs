@@ -52,17 +52,22 @@
 //!
 //! # Layers
 //!
+//! These are the entries of `src`. Each layer imports only the ones below it.
+//!
 //! ```text
-//!   config          the YAML file, init and join
-//!   quic, client    RaftNode, Client, SwimNode: quinn and mutual TLS
-//!   driver          one tokio task for each node, and a storage thread
+//!   bin              the command line
+//!   config           the YAML file, init and join
+//!   quic             RaftNode, Client, SwimNode: quinn and mutual TLS
+//!   driver           one tokio task for each node, and its threads
+//!   storage          the segment log, redb, backups
 //!  ─────────────────── below this line: no sockets, clocks, disks or threads ───
-//!   proto::client   retries, sessions, locks, producers, consumers
-//!   proto::node     combines the protocols, and holds messages until writes are durable
-//!     ├─ raft       consensus, applied to a StateMachine such as KeyValue
-//!     ├─ swim       membership and failure detection
-//!     ├─ partition  placement, the controller, and in-sync replicas
-//!     └─ formation  cluster bootstrap
+//!   client, flight   retries, locks, producers, consumers; flight recordings
+//!   wire             frames
+//!   node             combines the protocols, and holds messages until writes are durable
+//!   cluster_state    applies the Raft log: sessions, members, join tokens
+//!   raft, swim, partition, formation    the protocols, which do not know each other
+//!   application      StateMachine, Typed, KeyValue, access control
+//!   base             IDs, time, random streams, encodings, the Machine trait
 //! ```
 #![warn(unused_qualifications)]
 // The documentation links to the items of all features.
@@ -72,38 +77,27 @@
 #[cfg(not(target_pointer_width = "64"))]
 compile_error!("rivven-cluster needs a target with 64-bit pointers: its limits do not fit into less");
 
-mod about;
-pub mod access;
+mod application;
+mod base;
 pub mod client;
+mod cluster_state;
 #[cfg(feature = "config")]
 pub mod config;
 #[cfg(feature = "driver-core")]
 pub mod driver;
-mod enrollment;
-mod flow;
 pub mod guide;
-pub mod id;
-pub mod kv;
 pub mod proto;
 #[cfg(feature = "quic-core")]
 pub mod quic;
-mod rules;
-pub mod state_machine;
+#[cfg(feature = "driver-core")]
+mod storage;
 
-// These modules are documented under `proto`, and `typed` under `state_machine`. They are hidden from rustdoc alone, so that the
-// compiler still demands their documentation.
-#[cfg_attr(doc, doc(hidden))]
-pub mod directory;
+// These modules are documented under `proto`. They are hidden from rustdoc alone, so that the compiler still demands their
+// documentation.
 #[cfg_attr(doc, doc(hidden))]
 pub mod flight;
 #[cfg_attr(doc, doc(hidden))]
 pub mod formation;
-#[cfg_attr(doc, doc(hidden))]
-pub mod history;
-#[cfg_attr(doc, doc(hidden))]
-pub mod ledger;
-#[cfg_attr(doc, doc(hidden))]
-pub mod machine;
 #[cfg_attr(doc, doc(hidden))]
 pub mod node;
 #[cfg_attr(doc, doc(hidden))]
@@ -111,29 +105,17 @@ pub mod partition;
 #[cfg_attr(doc, doc(hidden))]
 pub mod raft;
 #[cfg_attr(doc, doc(hidden))]
-pub mod rng;
-#[cfg_attr(doc, doc(hidden))]
-pub mod session;
-#[cfg_attr(doc, doc(hidden))]
-pub mod shared_map;
-#[cfg_attr(doc, doc(hidden))]
 pub mod swim;
-#[cfg_attr(doc, doc(hidden))]
-pub mod time;
-#[cfg_attr(doc, doc(hidden))]
-pub mod typed;
 #[cfg_attr(doc, doc(hidden))]
 pub mod wire;
 
-// Hooks for the simulator and the flight recorder.
+// Documented under `proto` or `state_machine`, or hooks for the simulator and the flight recorder.
 #[cfg_attr(doc, doc(hidden))]
-pub mod description;
-#[cfg_attr(doc, doc(hidden))]
-pub mod effort;
-#[cfg_attr(doc, doc(hidden))]
-pub mod knobs;
-#[cfg_attr(doc, doc(hidden))]
-pub mod payload;
+pub use self::{
+    application::{history, typed},
+    base::{effort, knobs, machine, payload, rng, shared_map, time},
+    cluster_state::{description, directory, ledger, session},
+};
 
 #[cfg(feature = "quic-core")]
 #[doc(inline)]
@@ -143,6 +125,8 @@ pub use self::quic::{
 };
 #[doc(inline)]
 pub use self::{
+    application::{access, kv, state_machine},
+    base::id,
     client::ClientError,
     kv::KeyValue,
     partition::HashRing,

@@ -16,8 +16,10 @@
 
 #[doc(inline)]
 pub use crate::{
-    directory, flight, formation, history, ledger, machine, node, partition, raft, rng, session, shared_map,
-    swim, time, wire,
+    application::history,
+    base::{machine, rng, shared_map, time},
+    cluster_state::{directory, ledger, session},
+    flight, formation, node, partition, raft, swim, wire,
 };
 
 pub mod client {

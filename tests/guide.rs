@@ -87,7 +87,7 @@ fn links_of_the_guides_have_a_rustdoc_target() {
 
 #[test]
 fn readme_and_rustdoc_list_every_chapter_and_example() {
-    let (readme, index) = (read(&root().join("README.md")), read(&root().join("src/guide.rs")));
+    let (readme, index) = (read(&root().join("README.md")), read(&root().join("src/guide/mod.rs")));
     let mut complaints = Vec::new();
     // A chapter is both included and listed in the table of contents.
     for (directory, extension, mentions) in [("src/guide", "md", 2), ("examples", "rs", 1)] {
@@ -100,7 +100,7 @@ fn readme_and_rustdoc_list_every_chapter_and_example() {
             if !readme.contains(&format!("({directory}/{name}.{extension}"))
                 || words(&index).filter(|word| *word == name).count() < mentions
             {
-                complaints.push(format!("{}: list it in README.md and src/guide.rs", path.display()));
+                complaints.push(format!("{}: list it in README.md and src/guide/mod.rs", path.display()));
             }
         }
     }

@@ -1,8 +1,6 @@
 //! Checks the sources for rules that the compiler does not know, and reports what to do instead.
 //!
-//! * Which part may import which other parts, see [`MAY_IMPORT`]. Roughly: `bin -> config -> quic -> driver -> node`,
-//!   and `node -> {raft, swim, formation, partition, state_machine}`. The protocols import only basic parts such as
-//!   `machine`, `time`, `id` and `rng`, never each other.
+//! * Each layer imports only the layers below it, see [`LAYERS`].
 //! * No two modules of the library import each other, directly or in a cycle.
 //! * No part of a node can change another one.
 //! * The cores contain no floats, no `as` casts, no clock, no randomness, no hash maps, no files, no sockets, no
@@ -14,212 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Parts of the library, and the parts that each one may import. Each part must be listed.
-const MAY_IMPORT: &[(&str, &[&str])] = &[
-    ("effort", &[]),
-    ("id", &[]),
-    ("knobs", &[]),
-    ("guide", &[]),
-    ("proto", &[]),
-    ("time", &[]),
-    ("payload", &[]),
-    ("rng", &[]),
-    ("machine", &["time"]),
-    ("flow", &["time"]),
-    ("rules", &[]),
-    ("about", &["directory", "id", "rules"]),
-    ("state_machine", &["access", "id", "rules", "wire"]),
-    ("typed", &["access", "id", "kv", "state_machine", "wire"]),
-    ("shared_map", &["rng", "wire"]),
-    ("access", &["id", "shared_map"]),
-    ("history", &["id"]),
-    ("formation", &["id", "machine", "rng", "time"]),
-    ("raft", &["effort", "id", "machine", "payload", "rng", "time", "state_machine"]),
-    ("swim", &["id", "machine", "rng", "time"]),
-    ("partition", &["effort", "flow", "id", "machine", "payload", "rng", "time"]),
-    ("wire", &["node"]),
-    ("kv", &["access", "history", "id", "shared_map", "state_machine", "wire"]),
-    ("description", &["id", "wire"]),
-    ("directory", &["id"]),
-    ("enrollment", &["id", "wire"]),
-    (
-        "session",
-        &[
-            "access",
-            "directory",
-            "enrollment",
-            "id",
-            "partition",
-            "payload",
-            "raft",
-            "shared_map",
-            "state_machine",
-            "wire",
-        ],
-    ),
-    (
-        "ledger",
-        &["access", "directory", "enrollment", "id", "partition", "raft", "session", "state_machine", "wire"],
-    ),
-    (
-        "node",
-        &[
-            "access",
-            "about",
-            "description",
-            "directory",
-            "effort",
-            "enrollment",
-            "flow",
-            "formation",
-            "id",
-            "kv",
-            "ledger",
-            "machine",
-            "partition",
-            "payload",
-            "raft",
-            "rng",
-            "rules",
-            "session",
-            "state_machine",
-            "swim",
-            "time",
-            "wire",
-        ],
-    ),
-    (
-        "flight",
-        &[
-            "id",
-            "ledger",
-            "machine",
-            "node",
-            "partition",
-            "payload",
-            "raft",
-            "rng",
-            "session",
-            "state_machine",
-            "time",
-            "wire",
-        ],
-    ),
-    (
-        "driver",
-        &[
-            "access",
-            "enrollment",
-            "session",
-            "flight",
-            "formation",
-            "id",
-            "kv",
-            "machine",
-            "node",
-            "partition",
-            "raft",
-            "state_machine",
-            "swim",
-            "time",
-            "wire",
-        ],
-    ),
-    (
-        "client",
-        &[
-            "access",
-            "flow",
-            "history",
-            "id",
-            "kv",
-            "machine",
-            "node",
-            "partition",
-            "quic",
-            "raft",
-            "rng",
-            "session",
-            "state_machine",
-            "time",
-            "wire",
-        ],
-    ),
-    (
-        "config",
-        &[
-            "driver",
-            "enrollment",
-            "flight",
-            "formation",
-            "id",
-            "node",
-            "partition",
-            "quic",
-            "raft",
-            "state_machine",
-            "swim",
-            "wire",
-        ],
-    ),
-    (
-        "quic",
-        &[
-            "access",
-            "client",
-            "driver",
-            "enrollment",
-            "flight",
-            "flow",
-            "id",
-            "kv",
-            "machine",
-            "node",
-            "partition",
-            "raft",
-            "rng",
-            "session",
-            "state_machine",
-            "swim",
-            "time",
-            "typed",
-            "wire",
-        ],
-    ),
-];
+/// The entries of each source directory, from the lowest layer up. Entries of the same layer do not import each other.
+const LAYERS: &[(&str, &str)] = &[(
+    "src",
+    "base < application < raft swim partition formation < cluster_state < node < wire < client flight \
+         < storage < driver < quic < config < bin proto guide",
+)];
 
-/// Parts without side effects.
-const CORES: &[&str] = &[
-    "about",
-    "access",
-    "client",
-    "description",
-    "directory",
-    "effort",
-    "enrollment",
-    "flight",
-    "flow",
-    "formation",
-    "history",
-    "id",
-    "knobs",
-    "kv",
-    "ledger",
-    "machine",
-    "node",
-    "partition",
-    "payload",
-    "raft",
-    "rng",
-    "rules",
-    "session",
-    "shared_map",
-    "state_machine",
-    "swim",
-    "time",
-    "typed",
-    "wire",
-];
+/// The entries of `src` that may have side effects. All others are the cores.
+const WITH_IO: &[&str] = &["storage", "driver", "quic", "config", "bin"];
 
 /// Text that the cores must not contain, and what to do instead.
 const BANNED_IN_CORES: &[(&str, &str)] = &[
@@ -279,18 +80,18 @@ fn all_sources() -> Vec<(PathBuf, String)> {
 fn part_of(path: &Path) -> Option<String> {
     let inside = path.strip_prefix(root().join("src")).ok()?;
     let first = inside.iter().next()?.to_str()?;
-    let name = first.trim_end_matches(".rs");
-    (name != "lib" && name != "bin").then(|| name.to_owned())
+    Some(first.trim_end_matches(".rs").to_owned())
 }
 
 /// Returns the numbered code lines of a file, without comments and tests.
 fn code(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = (1..).zip(text.lines()).take_while(|(_, line)| !line.starts_with("#[cfg(test)]"));
+    let lines = (1..).zip(text.lines()).take_while(|(_, line)| !line.ends_with("mod tests {"));
     lines.filter(|(_, line)| !line.trim_start().starts_with("//"))
 }
 
 fn is_test(path: &Path) -> bool {
-    path.ends_with("tests.rs")
+    let inside = path.strip_prefix(root()).expect("a file of the project");
+    inside.with_extension("").iter().any(|name| name == "tests")
 }
 
 fn complain(complaints: &[String]) {
@@ -298,41 +99,10 @@ fn complain(complaints: &[String]) {
 }
 
 #[test]
-fn imports_follow_the_layering() {
-    let mut complaints = Vec::new();
-    for (path, text) in all_sources().iter().filter(|(path, _)| !is_test(path)) {
-        let Some(part) = part_of(path) else { continue };
-        let Some((_, allowed)) = MAY_IMPORT.iter().find(|(name, _)| *name == part) else {
-            complaints.push(format!(
-                "{}: {part} is no part yet: say in tests/tidy.rs what it may import",
-                path.display()
-            ));
-            continue;
-        };
-        // These only show items at a second place in the documentation.
-        let is_shown =
-            |line: &str| ["proto", "state_machine"].contains(&part.as_str()) && line.contains("pub use ");
-        for (number, line) in code(text).filter(|(_, line)| !is_shown(line)) {
-            for named in line.match_indices("crate::").map(|(place, _)| &line[place + 7..]) {
-                let name: String = named.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
-                // Every part has limits.
-                if name != part && name != "knobs" && !allowed.contains(&name.as_str()) {
-                    let place = format!("{}:{number}", path.display());
-                    complaints.push(format!(
-                        "{place}: {part} must not know {name}; route between them in node/route.rs"
-                    ));
-                }
-            }
-        }
-    }
-    complain(&complaints);
-}
-
-#[test]
 fn sans_io_modules_are_pure() {
     let mut complaints = Vec::new();
     for (path, text) in all_sources() {
-        let is_core = part_of(&path).is_some_and(|part| CORES.contains(&part.as_str()));
+        let is_core = part_of(&path).is_some_and(|part| !WITH_IO.contains(&part.as_str()));
         for (number, line) in code(&text).filter(|_| is_core) {
             // serde's traits have methods for the floats of a user's type.
             let line = line.replace("deserialize_f32 deserialize_f64", "");
@@ -374,10 +144,11 @@ fn every_file_has_a_module_doc() {
     complain(&complaints);
 }
 
-/// Path of a module from the root of the library.
+/// Path of a module from its source directory.
 type Module = Vec<String>;
 
-/// Modules of the library, and what they import.
+/// The modules in a directory, and what they import.
+#[derive(Default)]
 struct Imports {
     modules: BTreeSet<Module>,
     /// Path from which each module re-exports a name.
@@ -414,6 +185,9 @@ fn leaves(tree: &str) -> Vec<Module> {
 fn from_root(module: &[String], path: &[String]) -> Option<Module> {
     let ups = path.iter().take_while(|word| *word == "super").count();
     match path.first()?.as_str() {
+        "crate" if module.first().is_some_and(|name| name == "bin") => {
+            Some([&module[..2], &path[1..]].concat())
+        }
         "crate" => Some(path[1..].to_vec()),
         "self" => Some([module, &path[1..]].concat()),
         "super" => Some([&module[..module.len().checked_sub(ups)?], &path[ups..]].concat()),
@@ -422,58 +196,92 @@ fn from_root(module: &[String], path: &[String]) -> Option<Module> {
 }
 
 impl Imports {
-    fn read() -> Imports {
-        let mut imports = Imports { modules: BTreeSet::new(), names: BTreeMap::new(), paths: Vec::new() };
-        let sources: Vec<(Module, String)> = all_sources()
-            .into_iter()
-            .filter(|(path, _)| part_of(path).is_some() && !is_test(path))
-            .filter_map(|(path, text)| {
-                let inside = path.strip_prefix(root().join("src")).ok()?.with_extension("");
-                let words = inside.iter().filter_map(|word| word.to_str()).filter(|word| *word != "mod");
-                Some((words.map(ToOwned::to_owned).collect(), text))
-            })
-            .collect();
-        imports.modules.extend(sources.iter().map(|(module, _)| module.clone()));
-        for (module, text) in &sources {
-            let lines: Vec<&str> = code(text).map(|(_, line)| line).collect();
-            for statement in lines.join("\n").split("\nuse ").skip(1) {
-                let tree = statement.split(';').next().unwrap_or_default().replace('\n', " ");
-                let found = leaves(&tree).into_iter().filter_map(|path| from_root(module, &path));
-                imports.paths.extend(found.map(|path| (module.clone(), path)));
+    /// Reads the imports and the qualified paths of a directory. Re-exports are not imports.
+    fn read(directory: &str) -> Imports {
+        let mut imports = Imports::default();
+        for (path, text) in all_sources().iter().filter(|(path, _)| !is_test(path)) {
+            let Ok(inside) = path.strip_prefix(root().join(directory)) else { continue };
+            let mut module = words(&inside.with_extension("").to_string_lossy().replace('/', "::"));
+            module.pop_if(|name| ["mod", "lib", "main"].contains(&name.as_str()));
+            let (mut lines, mut is_inline) = (vec![String::new()], false);
+            for (_, line) in code(text) {
+                // The parent of an inline module is this file.
+                is_inline = line.contains("mod ") && line.ends_with('{') || is_inline && line != "}";
+                lines.push(line.trim().replacen("super::", "self::", is_inline.into()));
             }
-            for statement in lines.join("\n").split("\npub use ").skip(1) {
-                let tree = statement.split(';').next().unwrap_or_default().replace('\n', " ");
-                for path in leaves(&tree) {
-                    if let (Some(path), Some(name)) = (from_root(module, &path), path.last()) {
-                        imports.names.insert((module.clone(), name.clone()), path);
-                    }
-                }
+            for statement in lines.join("\n").replace("pub(in crate::", "pub(").split(';') {
+                imports.add(&module, statement);
             }
+            imports.modules.insert(module);
         }
+        assert!(imports.paths.len() > 500, "the imports were not found");
         imports
+    }
+
+    fn add(&mut self, module: &Module, statement: &str) {
+        let exported = statement.split_once("pub use ").or_else(|| statement.split_once(") use "));
+        let (code, tree) = exported.or_else(|| statement.split_once("\nuse ")).unwrap_or((statement, ""));
+        for path in leaves(tree).iter().filter_map(|path| from_root(module, path)) {
+            self.names.extend(path.last().map(|name| ((module.clone(), name.clone()), path.clone())));
+            self.paths.extend(exported.is_none().then(|| (module.clone(), path)));
+        }
+        let paths = code.split(|letter: char| !letter.is_alphanumeric() && !"_:".contains(letter));
+        let paths =
+            paths.filter(|path| path.contains("::")).filter_map(|path| from_root(module, &words(path)));
+        self.paths.extend(paths.map(|path| (module.clone(), path)));
+    }
+
+    /// Returns the other modules that each module imports.
+    fn arrows(&self) -> BTreeMap<Module, BTreeSet<Module>> {
+        let mut arrows: BTreeMap<Module, BTreeSet<Module>> = BTreeMap::new();
+        for (module, path) in &self.paths {
+            arrows.entry(module.clone()).or_default().extend(self.home(path).filter(|home| home != module));
+        }
+        arrows
     }
 
     /// Returns the module that defines an item, even if other modules re-export it.
     fn home(&self, path: &[String]) -> Option<Module> {
-        let length = (1..=path.len()).rev().find(|length| self.modules.contains(&path[..*length]))?;
+        let length = (0..=path.len()).rev().find(|length| self.modules.contains(&path[..*length]))?;
         let (module, rest) = path.split_at(length);
         let handed_on = rest.first().and_then(|name| self.names.get(&(module.to_vec(), name.clone())));
         match handed_on {
-            Some(origin) if origin != path => self.home(origin),
+            Some(origin) if !path.starts_with(origin) => self.home(&[origin, &rest[1..]].concat()),
             Some(_) | None => Some(module.to_vec()),
         }
     }
 }
 
 #[test]
-fn modules_have_no_import_cycles() {
-    let imports = Imports::read();
-    let mut arrows: BTreeMap<Module, BTreeSet<Module>> = BTreeMap::new();
-    for (module, path) in &imports.paths {
-        let home = imports.home(path).filter(|home| home != module);
-        arrows.entry(module.clone()).or_default().extend(home);
+fn imports_follow_the_layering() {
+    let mut complaints = Vec::new();
+    for (directory, layers) in LAYERS {
+        let layer = |module: &Module| {
+            let found = layers.split('<').position(|layer| layer.split(' ').any(|name| name == module[0]));
+            found.unwrap_or_else(|| panic!("add {directory}/{} to LAYERS", module[0]))
+        };
+        for (module, imported) in
+            Imports::read(directory).arrows().iter().filter(|(module, _)| !module.is_empty())
+        {
+            let others = imported.iter().filter(|other| other.first().is_some_and(|name| *name != module[0]));
+            for other in others.filter(|other| layer(other) >= layer(module)) {
+                complaints.push(format!(
+                    "{directory}: {} must not import {}",
+                    module.join("::"),
+                    other.join("::")
+                ));
+            }
+        }
     }
-    assert!(arrows.values().map(BTreeSet::len).sum::<usize>() > 500, "the imports were not found");
+    complain(&complaints);
+}
+
+#[test]
+fn modules_have_no_import_cycles() {
+    LAYERS.iter().for_each(|(directory, _)| assert_no_cycle(Imports::read(directory).arrows()));
+}
+
+fn assert_no_cycle(mut arrows: BTreeMap<Module, BTreeSet<Module>>) {
     // A module is in no cycle if it imports no remaining module, or no remaining module imports it.
     loop {
         let left: BTreeSet<Module> = arrows.keys().cloned().collect();

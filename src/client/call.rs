@@ -14,13 +14,13 @@ use core::time::Duration;
 
 use super::nodes::Nodes;
 use super::outcome::{ClientError, too_large};
-use crate::access::Change;
-use crate::id::PeerName;
+use crate::application::access::Change;
+use crate::base::id::PeerName;
+use crate::base::rng::Stream;
+use crate::base::time::Instant;
+use crate::cluster_state::session::Proposal;
 use crate::node::extension::rejection::carried;
 use crate::node::{Rejection, Reply, Request};
-use crate::rng::Stream;
-use crate::session::Proposal;
-use crate::time::Instant;
 use crate::wire::REQUEST_BYTES_MAX;
 
 /// Reason for a failure before the first attempt.
@@ -325,8 +325,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::id::LogIndex;
-    use crate::session::Ticket;
+    use crate::base::id::LogIndex;
+    use crate::cluster_state::session::Ticket;
 
     const NOW: Instant = Instant::ORIGIN;
 

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::outcome::{ClientError, decode};
 use super::place::is_place;
 use super::watch::WatchPosition;
-use crate::id::LogIndex;
-use crate::kv::{Page, Query, Range, Refusal, Scan};
+use crate::application::kv::{Page, Query, Range, Refusal, Scan};
+use crate::base::id::LogIndex;
 
 /// Watches the key of a lock holder, and detects its deletion.
 ///
@@ -74,8 +74,9 @@ impl Holding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::{KeyValue, Operation, SYSTEM_KEYS, Transaction};
-    use crate::state_machine::{Context, StateMachine as _};
+    use crate::application::kv::SYSTEM_KEYS;
+    use crate::application::kv::{KeyValue, Operation, Transaction};
+    use crate::application::state_machine::{Context, StateMachine as _};
 
     /// Sets the key at index 2, and follows it while these transactions are executed.
     fn follow(changes: &[&Transaction], is_recovered: bool) -> Result<(), ClientError> {

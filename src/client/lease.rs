@@ -11,8 +11,8 @@
 
 use core::time::Duration;
 
-use crate::session::LIFETIMES;
-use crate::time::Instant;
+use crate::base::time::Instant;
+use crate::cluster_state::session::LIFETIMES;
 
 /// Part of the lifetime after which a lease is renewed, and after which a renewal without an answer is sent again.
 const RENEWALS: u32 = 4;

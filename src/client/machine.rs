@@ -9,12 +9,12 @@ use super::lease::LeaseTime;
 use super::nodes::Nodes;
 use super::outcome::{ClientError, check_length};
 use super::session::Numbers;
-use crate::id::{LogIndex, PeerName};
-use crate::machine::Machine;
+use crate::base::id::{LogIndex, PeerName};
+use crate::base::machine::Machine;
+use crate::base::rng::{Seed, Stream};
+use crate::base::time::Instant;
+use crate::cluster_state::session::{Proposal, Ticket};
 use crate::node::{Reply, Request};
-use crate::rng::{Seed, Stream};
-use crate::session::{Proposal, Ticket};
-use crate::time::Instant;
 
 /// An input of a [`ClientMachine`]: a request from the application, or a result from the transport.
 ///
@@ -399,7 +399,7 @@ mod tests {
     use core::time::Duration;
 
     use super::*;
-    use crate::id::Term;
+    use crate::base::id::Term;
     use crate::raft::Position;
 
     const SESSION: LogIndex = LogIndex::new(7);

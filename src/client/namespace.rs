@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::kv::{Changes, Operation, Outcome, Page, Range, Scan, Transacted, Transaction};
+use crate::application::kv::{Changes, Operation, Outcome, Page, Range, Scan, Transacted, Transaction};
 
 /// A key prefix that a client adds to its requests and removes from the answers.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -98,9 +98,10 @@ impl Namespace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::LogIndex;
-    use crate::kv::{self, KeyValue, Query, SYSTEM_KEYS, Test};
-    use crate::state_machine::{Context, StateMachine as _};
+    use crate::application::kv::SYSTEM_KEYS;
+    use crate::application::kv::{self, KeyValue, Query, Test};
+    use crate::application::state_machine::{Context, StateMachine as _};
+    use crate::base::id::LogIndex;
 
     #[test]
     fn namespaces_isolate_equal_keys() {

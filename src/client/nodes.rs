@@ -6,9 +6,9 @@
 use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::id::PeerName;
+use crate::base::id::PeerName;
+use crate::base::time::Instant;
 use crate::node::{Members, Rejection};
-use crate::time::Instant;
 
 /// Time for which the node in the process of the client gets no queries after it could not answer one.
 const OWN_PAUSE: Duration = Duration::from_secs(5);

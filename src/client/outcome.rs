@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use crate::id::LogIndex;
-use crate::kv::{self, Refusal};
+use crate::application::kv::{self, Refusal};
+use crate::base::id::LogIndex;
 use crate::node::Rejection;
 use crate::raft::Position;
 use crate::wire::REQUEST_BYTES_MAX;

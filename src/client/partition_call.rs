@@ -8,13 +8,13 @@ use core::time::Duration;
 
 use super::call::{Attempts, Failure};
 use super::outcome::{ClientError, in_bytes};
-use crate::id::{NodeId, PartitionId, PeerName};
+use crate::base::id::{NodeId, PartitionId, PeerName};
+use crate::base::time::Instant;
 use crate::node::{Rejection, Reply};
 use crate::partition::metadata::Refusal;
 use crate::partition::planner::PlanError;
 use crate::partition::planning::AssignError;
 use crate::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError};
-use crate::time::Instant;
 use crate::wire::REQUEST_BYTES_MAX;
 
 /// Time after which an attempt is late, in addition to the time that the node is asked to wait.
@@ -258,7 +258,7 @@ pub enum PartitionError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::{ProducerId, TopicId};
+    use crate::base::id::{ProducerId, TopicId};
     use crate::partition::replica::io::{Acks, Stamp};
     use crate::partition::replicas::io::Produce;
 

@@ -8,7 +8,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{ClusterId, LeaderEpoch, Offset, PartitionId};
+use crate::base::id::{ClusterId, LeaderEpoch, Offset, PartitionId};
 
 /// Maximum number of leader epochs in a position. The oldest one is forgotten.
 const EPOCHS_MAX: usize = 8;
@@ -191,8 +191,8 @@ impl fmt::Display for Discontinuity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::TopicId;
-    use crate::wire::codec;
+    use crate::base::codec;
+    use crate::base::id::TopicId;
 
     /// Offset 100 in partition 0 of topic 8, read in epoch 1, as release 0.1.2 encodes it.
     const RELEASED_JSON: &str =

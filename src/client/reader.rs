@@ -17,11 +17,11 @@
 use core::time::Duration;
 
 use super::position::{Discontinuity, RecordPosition};
-use crate::id::{ClusterId, LeaderEpoch, Offset, PartitionId};
+use crate::base::id::{ClusterId, LeaderEpoch, Offset, PartitionId};
+use crate::base::time::WallSeconds;
 use crate::partition::records::{self, Record, RecordsError};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
-use crate::time::WallSeconds;
 
 /// The position at which a consumer starts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -314,7 +314,7 @@ impl Reader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::TopicId;
+    use crate::base::id::TopicId;
 
     #[test]
     fn position_is_validated_again_in_a_new_leader_epoch() {

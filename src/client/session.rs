@@ -22,11 +22,11 @@ use std::collections::BTreeSet;
 use super::call::Call;
 use super::lease::LeaseTime;
 use super::outcome::ClientError;
-use crate::id::LogIndex;
-use crate::knobs::Knob;
+use crate::base::id::LogIndex;
+use crate::base::knobs::Knob;
+use crate::base::time::Instant;
+use crate::cluster_state::session::{ANSWER_BYTES_MAX, ANSWERS_MAX, Ticket};
 use crate::node::Reply;
-use crate::session::{ANSWER_BYTES_MAX, ANSWERS_MAX, Ticket};
-use crate::time::Instant;
 
 /// The sequence numbers of the commands of one session.
 ///
@@ -193,8 +193,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::base::id::Term;
     use crate::client::{Failure, Nodes};
-    use crate::id::Term;
     use crate::node::Request;
     use crate::raft::Position;
 
@@ -207,7 +207,7 @@ mod tests {
     /// Returns a call that was sent, perhaps with a lost answer before.
     fn call(may_have_happened: bool) -> Call {
         let (ticket, command) = (numbers().ticket(1), Bytes::from("a"));
-        let request = Request::Propose(crate::session::Proposal::Once { ticket, command });
+        let request = Request::Propose(crate::cluster_state::session::Proposal::Once { ticket, command });
         let mut call = Call::new(&request, NOW + core::time::Duration::from_secs(1));
         if may_have_happened {
             let lost = Err(Failure::Lost("the connection broke".to_owned()));

@@ -1,10 +1,10 @@
 //! The producer IDs and sequence numbers that make a producer idempotent.
 
 use super::partition_call::Unanswered;
-use crate::id::ProducerId;
+use crate::base::id::ProducerId;
+use crate::base::rng::Stream;
 use crate::partition::replica::io::Stamp;
 use crate::partition::replicas::io::{Answer, PartitionRequestError};
-use crate::rng::Stream;
 
 /// The producer ID and sequence number for the next batch of one partition.
 ///
@@ -50,8 +50,8 @@ impl Stamps {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::Offset;
-    use crate::rng::Seed;
+    use crate::base::id::Offset;
+    use crate::base::rng::Seed;
 
     #[test]
     fn a_producer_continues_under_a_new_id_after_a_batch_that_may_still_arrive() {

@@ -1,9 +1,9 @@
 //! The position of a watch, with which a client gets each change once and in order from any node.
 
 use super::outcome::{ClientError, decode};
-use crate::history::Compacted;
-use crate::id::LogIndex;
-use crate::kv::{Changes, Query, Range, Refusal};
+use crate::application::history::Compacted;
+use crate::application::kv::{Changes, Query, Range, Refusal};
+use crate::base::id::LogIndex;
 
 /// The sans-IO state of a watch: its range, and the log index up to which it has all changes.
 #[derive(Clone, Debug, Eq, PartialEq)]

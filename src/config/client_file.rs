@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use super::RENEWAL_INTERVAL;
-use crate::id::PeerName;
+use crate::base::id::PeerName;
 use crate::quic::{
     Client, ClientConfig, CredentialFiles, Credentials, CredentialsError, EndpointError, Environment,
     read_pem,

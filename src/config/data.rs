@@ -5,9 +5,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use super::file::{MARK, NodeFile};
+use crate::base::id::ClusterName;
 use crate::driver::{Owner, SegmentStorage, Storage as _, StorageError, SystemFolder};
 use crate::formation::FormationState;
-use crate::id::ClusterName;
 use crate::node::{Durable, Outdated, StartError};
 use crate::partition::metadata::FEATURE_LEVEL;
 

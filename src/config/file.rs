@@ -14,15 +14,15 @@ use tokio::time::sleep;
 use super::http::Port;
 use super::prepare::prepare;
 use super::{Runnable, Settings, TlsPaths, decode, template};
+use crate::application::state_machine::StateMachine;
+use crate::cluster_state::enrollment::{Answer, JoinRefusal};
 use crate::driver::{Handle, Observer};
-use crate::enrollment::{Answer, JoinRefusal};
 use crate::node::{Caller, Reply, Request, extension};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
 use crate::quic::{
     Authority, Client, CredentialFiles, Credentials, CredentialsError, RaftNode, RaftNodeError,
 };
-use crate::state_machine::StateMachine;
 
 /// Interval at which certificate files are checked for changes.
 pub const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);

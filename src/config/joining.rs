@@ -24,9 +24,9 @@ use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile};
 use super::folder::{FILE, FolderError, FolderState, NodeFolder};
 use super::template::{self, NodeOptions};
 use super::{TlsPaths, decode};
+use crate::base::id::{NodeId, PeerName};
+use crate::cluster_state::enrollment::JoinRefusal;
 use crate::driver::SystemFolder;
-use crate::enrollment::JoinRefusal;
-use crate::id::{NodeId, PeerName};
 use crate::node::{Caller, Members};
 use crate::quic::{
     Authority, Client, ClientConfig, Credentials, Environment, Identity, Inspection, JoinConfig, JoinError,

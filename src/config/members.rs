@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::file::NodeFile;
-use crate::id::PeerName;
+use crate::base::id::PeerName;
 use crate::node::Members;
 
 impl NodeFile {

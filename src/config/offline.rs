@@ -5,14 +5,14 @@ use std::path::Path;
 
 use super::file::{AUTHORITY, FIRST_TOKEN, MARK, NodeFile, NodeFileError};
 use super::folder::{FILE, FolderError, NodeFolder};
-use crate::driver::backup::{
-    Backup, BackupError, Contents, back_up_with_database, check_restored, place_of, verify_database,
-};
+use crate::application::state_machine::StateMachine;
 use crate::driver::{
     Owner, ReadOnly, SegmentStorage, Storage as _, StorageError, SystemFolder, is_being_quarantined,
 };
 use crate::quic::system_entropy;
-use crate::state_machine::StateMachine;
+use crate::storage::backup::{
+    Backup, BackupError, Contents, back_up_with_database, check_restored, place_of, verify_database,
+};
 
 /// The reason why an operation on a stopped node has failed.
 #[derive(Debug, thiserror::Error)]

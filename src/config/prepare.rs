@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use super::{GossipSettings, Runnable, Settings};
+use crate::base::id::PeerName;
 use crate::driver::recorder;
-use crate::id::PeerName;
 use crate::node::{Config, Gossip, Limits};
 use crate::quic::{Credentials, DATAGRAM_MAX, NodeBuilder};
 use crate::raft::Flow;

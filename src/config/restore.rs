@@ -13,11 +13,11 @@ use super::folder::{FILE, FolderError, NodeFolder, sync};
 use super::offline::OfflineError;
 use super::template::{self, NodeOptions};
 use super::{Settings, TlsPaths, decode};
-use crate::driver::backup::{Backup, BackupError, Contents, abandon_restore, check_vacant};
+use crate::base::id::PeerName;
 use crate::driver::{Owner, SegmentStorage, SystemFolder};
-use crate::id::PeerName;
 use crate::node::Caller;
 use crate::quic::{Authority, CredentialFiles, Identity, SharedSettings, system_entropy};
+use crate::storage::backup::{Backup, BackupError, Contents, abandon_restore, check_vacant};
 
 /// Name of the configuration file while the data is being restored.
 const STAGED: &str = "node.yaml.restoring";

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
 
 use super::{Settings, TlsPaths, edit};
-use crate::id::{NodeId, PeerName};
+use crate::base::id::{NodeId, PeerName};
 use crate::quic::{Setting, SharedSettings};
 
 /// Offset from a node's port to its gossip port. Nodes on one host usually have adjacent ports.

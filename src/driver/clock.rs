@@ -3,8 +3,8 @@
 //! A node's instants count from an origin that the driver chooses. A recorder that outlives a process uses one origin
 //! for all its processes. A simulation can make the clock jump and drift.
 
-use crate::time::Instant;
-use crate::time::{WALL_ORIGIN_UNIX, WallSeconds};
+use crate::base::time::{Instant, WallSeconds};
+use crate::storage::system_time;
 
 /// The source of time for a node.
 ///
@@ -52,10 +52,7 @@ impl Clock for TokioClock {
         self.started + instant.saturating_since(Instant::ORIGIN)
     }
 
-    #[expect(clippy::disallowed_types, reason = "this is the clock of the system")]
     fn wall(&self) -> WallSeconds {
-        use std::time::SystemTime;
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-        WallSeconds(u32::try_from(since.saturating_sub(WALL_ORIGIN_UNIX)).unwrap_or(u32::MAX))
+        system_time()
     }
 }

@@ -61,10 +61,10 @@ fn is_read_or_bulk(message: &Message) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::{LogIndex, NodeId, RequestId, Term};
+    use crate::base::id::{LogIndex, NodeId, RequestId, Term};
+    use crate::cluster_state::session::Proposal;
     use crate::node::Caller;
     use crate::raft::{self, Entry, Position};
-    use crate::session::Proposal;
 
     fn batch(entries: usize, bytes: usize) -> WriteBatch {
         let entry = Entry::of_command(Position::default(), vec![0; bytes]);

@@ -11,14 +11,14 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::executor::{ExecutorThread, in_context};
 use super::pool::Pool;
-use super::storage::{SnapshotSaver, Storage, StorageError};
 use super::storage_thread::{Completion, Order, StorageThread};
-use crate::id::{ReadId, WriteId};
+use crate::application::state_machine::Frozen;
+use crate::base::id::{ReadId, WriteId};
 use crate::node::{BackgroundJob, Input, WriteBatch};
 use crate::partition::log::Read;
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
 use crate::raft::Snapshot;
-use crate::state_machine::Frozen;
+use crate::storage::{SnapshotSaver, Storage, StorageError};
 
 /// A running background job. It resolves to the input that the driver passes to the node.
 pub type PendingInput = Pin<Box<dyn Future<Output = Input> + Send>>;

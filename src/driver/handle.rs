@@ -7,7 +7,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::ReplyTo;
 use super::audit::{Audit, Source};
-use crate::access::Sender;
+use crate::application::access::Sender;
 use crate::node::{Caller, Input, Rejection, Reply, Request};
 
 /// Capacity of a queue to the node's task. Senders wait while it is full.

@@ -7,10 +7,10 @@
 use core::ops::Range;
 
 use super::audit::Audit;
-use crate::id::{NodeId, Offset, PartitionId};
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{NodeId, Offset, PartitionId};
 use crate::node::{Event, Node, NotReady};
 use crate::partition::metadata::{Delta, Metadata};
-use crate::state_machine::StateMachine;
 use crate::swim;
 
 /// Logs an event of `node`.

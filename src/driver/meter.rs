@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 use metrics::{counter, gauge};
 
 use super::Observer;
+use crate::application::state_machine::StateMachine;
+use crate::base::time::Instant;
 use crate::node::{Event, LinkState, Node, Output, Problem, Status};
 use crate::partition::replicas::Replicas;
 use crate::raft::{Refusal, Role};
-use crate::state_machine::StateMachine;
 use crate::swim::{self, State, Swim};
-use crate::time::Instant;
 
 /// Interval at which the metrics are updated.
 const INTERVAL: Duration = Duration::from_secs(1);

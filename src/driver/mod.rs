@@ -16,27 +16,17 @@
 //! without tokio, see [the guide](crate::guide::driving).
 
 pub(crate) mod audit;
-pub mod backup;
 mod clock;
 mod demand;
 mod disk;
-mod dsync;
 mod executor;
-mod folder;
 mod handle;
 mod held_queries;
 mod log;
 pub mod meter;
 mod pool;
-mod quarantine;
-mod read_only;
 pub mod recorder;
-#[cfg(feature = "driver")]
-mod redb_store;
 mod runtime;
-mod segments;
-mod starting;
-mod storage;
 mod storage_thread;
 mod timer;
 pub mod watch;
@@ -52,33 +42,33 @@ use self::audit::Audit;
 use self::demand::Demand;
 use self::handle::reject;
 use self::timer::Timer;
-use crate::access::Policy;
-use crate::id::{NodeId, PeerName, RequestId};
-use crate::machine::Machine;
+use crate::application::access::Policy;
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{NodeId, PeerName, RequestId};
+use crate::base::machine::Machine;
+use crate::base::time::Instant;
 use crate::node::{Halt, Input, Job, Lane, Message, Node, Output, Peer};
-use crate::state_machine::StateMachine;
 use crate::swim;
-use crate::time::Instant;
 
 pub use self::audit::AUDIT_TARGET;
 pub use self::clock::{Clock, TokioClock};
 pub use self::disk::{Disk, PendingInput, PendingUpkeep, ThreadDisk};
-pub use self::folder::{Bytes as FileBytes, Folder, SystemFolder};
 pub use self::handle::{Handle, Inbound, inbox};
 pub use self::held_queries::{HeldQueries, ReplyTo};
 pub use self::meter::Meter;
-pub use self::quarantine::{is_being_quarantined, open_or_quarantine, quarantine_store};
+pub use self::runtime::run_dedicated;
+pub use self::storage_thread::Completion;
+pub use crate::storage::folder::{Bytes as FileBytes, Folder, SystemFolder};
+pub use crate::storage::quarantine::{is_being_quarantined, open_or_quarantine, quarantine_store};
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names stay public")]
-pub use self::quarantine::{is_being_set_aside, open_or_set_aside, set_aside};
-pub use self::read_only::{ReadOnly, ReadOnlyFile};
+pub use crate::storage::quarantine::{is_being_set_aside, open_or_set_aside, set_aside};
+pub use crate::storage::read_only::{ReadOnly, ReadOnlyFile};
 #[cfg(feature = "driver")]
-pub use self::redb_store::RedbStorage;
-pub use self::runtime::run_dedicated;
-pub use self::segments::{Progress, Salvage, SegmentStorage, Survey};
-pub use self::starting::StartReport;
-pub use self::storage::{Owner, SnapshotSaver, Storage, StorageError};
-pub use self::storage_thread::Completion;
+pub use crate::storage::redb_store::RedbStorage;
+pub use crate::storage::segments::{Progress, Salvage, SegmentStorage, Survey};
+pub use crate::storage::starting::StartReport;
+pub use crate::storage::{Owner, SnapshotSaver, Storage, StorageError, backup};
 /// The version of the `metrics` crate that this library uses. An application's exporter must use the same one.
 pub use ::metrics;
 /// The version of the `redb` crate that [`RedbStorage`] uses.
@@ -594,5 +584,5 @@ fn into_input(done: Completion) -> Input {
 
 /// Calls into the node, and turns a panic into an error.
 fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, DriverError> {
-    crate::state_machine::catch_panic(work).map_err(DriverError::Panicked)
+    crate::application::state_machine::catch_panic(work).map_err(DriverError::Panicked)
 }

@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 use super::{Handle, Observer};
+use crate::application::state_machine::StateMachine;
+use crate::base::time::Instant;
 use crate::flight::{Key, Payloads, Reason, Ring, Tape};
 use crate::node::{Caller, Event, Halt, Input, Node, Output, Request};
-use crate::state_machine::StateMachine;
-use crate::time::Instant;
 
 /// Maximum number of flights in a directory. The oldest ones are removed.
 const FILES_MAX: usize = 8;

@@ -18,11 +18,11 @@
 use tokio::sync::watch;
 
 use super::Observer;
-use crate::id::{LogIndex, NodeId, Term};
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{LogIndex, NodeId, Term};
+use crate::base::time::Instant;
 use crate::node::{Event, Node, Output};
 use crate::raft::{Membership, Role, SoftState};
-use crate::state_machine::StateMachine;
-use crate::time::Instant;
 
 /// The current leader, as one node sees it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

@@ -18,12 +18,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
-use crate::ledger::ClusterState;
+use crate::base::payload::{Cover, Disguise};
+use crate::base::rng::Stream;
+use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::session;
 use crate::node::extension;
 use crate::partition::records;
-use crate::payload::{Cover, Disguise};
-use crate::rng::Stream;
-use crate::session;
 
 /// Maximum size in bytes of records whose content is part of a digest. Longer ones count only with their length.
 /// Otherwise consumers that read everything would keep the node's task busy with hashing.
@@ -203,8 +203,8 @@ impl Disguise for Digests {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster_state::session::{ClusterTime, Proposal};
     use crate::partition::records::Record;
-    use crate::session::{ClusterTime, Proposal};
 
     const KEY: Key = Key([7, 8]);
 

@@ -18,9 +18,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::disguise::{Hashes, Key};
 use super::{Flight, Payloads, Reason, Step};
+use crate::base::codec;
+use crate::base::payload::disguised;
 use crate::node::Image;
-use crate::payload::disguised;
-use crate::wire::codec;
 
 /// Version of the file format. It changes whenever the layout of a node's internal state changes.
 pub const FLIGHT_FORMAT: u32 = 6;

@@ -58,9 +58,9 @@ mod stand_in;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::NodeId;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 use crate::node::{Image, Input, Said};
-use crate::time::Instant;
 
 pub use self::disguise::Key;
 pub use self::file::{Chunks, FLIGHT_FORMAT, FlightError};

@@ -7,12 +7,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::disguise::Digests;
 use super::{Digest, Key, Step};
-use crate::machine::Machine;
+use crate::application::state_machine::StateMachine;
+use crate::base::codec;
+use crate::base::machine::Machine;
+use crate::base::payload::disguised;
 use crate::node::{Message, Node, Output};
-use crate::payload::disguised;
 use crate::raft;
-use crate::state_machine::StateMachine;
-use crate::wire::codec;
 
 /// Replays a flight recording step by step, and compares the node's outputs with the recorded ones.
 pub struct Player<S> {

@@ -6,9 +6,9 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::Step;
-use crate::id::LogIndex;
+use crate::application::state_machine::{Frozen, Hashes, QueryContext, RestoreError, StateMachine};
+use crate::base::id::LogIndex;
 use crate::node::{Said, extension};
-use crate::state_machine::{Frozen, Hashes, QueryContext, RestoreError, StateMachine};
 
 /// A stub state machine that returns the recorded answers in order, and empty answers after the last one.
 #[derive(Debug, Default)]
@@ -127,7 +127,7 @@ impl StateMachine for StandIn {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_machine::catch_panic;
+    use crate::application::state_machine::catch_panic;
 
     #[test]
     fn recorded_query_panic_is_replayed_with_its_message() {

@@ -48,7 +48,7 @@
 //! # Reading the source
 //!
 //! All transitions of the bootstrap are in one `match`, in `Formation::assess`. This protocol only tracks the bootstrap
-//! state. `node/membership/join.rs` explains how a cluster admits a node that is `Joining`.
+//! state. `node/membership/join/mod.rs` explains how a cluster admits a node that is `Joining`.
 
 mod refusal;
 mod standing;
@@ -58,10 +58,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{NodeId, PeerName, Token};
-use crate::machine::Machine;
-use crate::rng::{Seed, Stream};
-use crate::time::Instant;
+use crate::base::id::{NodeId, PeerName, Token};
+use crate::base::machine::Machine;
+use crate::base::rng::{Seed, Stream};
+use crate::base::time::Instant;
 
 pub use self::refusal::Refusal;
 pub use self::standing::{FormationState, VoterSet};

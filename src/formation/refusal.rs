@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::standing::VoterSet;
-use crate::id::{NodeId, PeerName};
+use crate::base::id::{NodeId, PeerName};
 
 /// The reason why a node currently cannot bootstrap or join a cluster.
 ///

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{NodeId, Token};
+use crate::base::id::{NodeId, Token};
 
 /// The founding nodes of a cluster, as a non-empty sorted set.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]

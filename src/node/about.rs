@@ -4,11 +4,11 @@ use super::extension::{self, NodeRequest};
 use super::membership::changes::enrolling::{answer_enrollment, pending_joins};
 use super::requests::replies::Question;
 use super::{Health, MachineStatus, Node, NotReady, Rejection, Reply, Request};
-use crate::access::Sender;
-use crate::id::{LogIndex, RequestId};
+use crate::application::access::Sender;
+use crate::application::state_machine::{RulesInForce, StateMachine};
+use crate::base::id::{LogIndex, RequestId};
+use crate::cluster_state::session::Proposal;
 use crate::partition::metadata::Command;
-use crate::session::Proposal;
-use crate::state_machine::{RulesInForce, StateMachine};
 
 impl Request {
     /// Creates a request that makes a node take a snapshot immediately. Only operators and members may send it.

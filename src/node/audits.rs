@@ -21,12 +21,12 @@ use super::extension::NodeRequest;
 use super::part::Part;
 use super::requests::origin::Origin;
 use super::snapshots::read_back;
-use crate::id::{LogIndex, NodeId};
+use crate::application::state_machine::RestoreError;
+use crate::application::state_machine::stored::RowHasher;
+use crate::base::id::{LogIndex, NodeId};
+use crate::base::time::Instant;
+use crate::cluster_state::session::{Note, TIMERS};
 use crate::raft;
-use crate::session::{Note, TIMERS};
-use crate::state_machine::RestoreError;
-use crate::state_machine::stored::RowHasher;
-use crate::time::Instant;
 
 /// Shortest time between two audits.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);

@@ -16,12 +16,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::requests::origin::Origin;
 use super::{Caller, Input, Request};
-use crate::id::{NodeId, RequestId};
-use crate::ledger::write_metadata;
+use crate::application::state_machine::Frozen;
+use crate::base::id::{NodeId, RequestId};
+use crate::cluster_state::ledger::write_metadata;
 use crate::partition::controller::Search;
 use crate::partition::metadata::{Command, PlanPart, Shared};
 use crate::partition::planner::Change;
-use crate::state_machine::Frozen;
 
 /// CPU-intensive work that the driver runs on another thread, returned by [`Node::poll_job`](super::Node::poll_job).
 pub enum Job {

@@ -12,9 +12,9 @@ use super::Node;
 use super::context::Context;
 use super::executor::host::Host;
 use super::state::State;
-use crate::id::NodeId;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 use crate::raft;
-use crate::time::Instant;
 
 /// A checkpoint of a [`Node`]'s in-memory state, excluding its state machine.
 ///

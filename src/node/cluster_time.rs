@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::part::Part;
-use crate::id::NodeId;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+use crate::cluster_state::session::{ClusterTime, time_in};
 use crate::raft::{Content, Persist, Raft, Role, SoftState};
-use crate::session::{ClusterTime, time_in};
-use crate::time::Instant;
 
 /// What this node knows of cluster time.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
@@ -95,13 +95,13 @@ impl Part for TimeKeeper {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::LogIndex;
-    use crate::kv::KeyValue;
-    use crate::machine::Machine as _;
+    use crate::application::kv::KeyValue;
+    use crate::base::id::LogIndex;
+    use crate::base::machine::Machine as _;
+    use crate::cluster_state::session::{Proposal, command_in};
     use crate::node::Node;
     use crate::node::tests::{formed, hear, propose, settle, start};
     use crate::raft::{BIRTH, Body, Entry, Position, Verdict};
-    use crate::session::{Proposal, command_in};
 
     fn at(seconds: u64) -> Instant {
         Instant::ORIGIN + Duration::from_secs(seconds)
@@ -114,7 +114,7 @@ mod tests {
         settle(&mut node);
         let command =
             Proposal::Command("x".into()).seal(ClusterTime::default().after(Duration::from_secs(100)));
-        let term = crate::id::Term::new(2);
+        let term = crate::base::id::Term::new(2);
         let entry = Entry::of_command(Position { index: LogIndex::new(2), term }, command);
         hear(&mut node, 2, Body::Append { previous: BIRTH, entries: vec![entry], commit: BIRTH.index });
         settle(&mut node);

@@ -17,10 +17,10 @@ use super::context::Context;
 use super::part::Part;
 use super::readiness::send_probe;
 use super::{Event, NotReady, Problem};
-use crate::id::{LogIndex, NodeId};
+use crate::base::id::{LogIndex, NodeId};
+use crate::base::time::Instant;
 use crate::raft::{Progress, SoftState};
 use crate::swim::State;
-use crate::time::Instant;
 
 /// Reviews without a message after which a peer is probed.
 const QUIET_REVIEWS: u32 = 3;

@@ -25,10 +25,10 @@ use super::extension::{self, NodeRequest};
 use super::part::Part;
 use super::requests::origin::Origin;
 use super::{Rejection, Reply};
-use crate::id::{LogIndex, RequestId};
+use crate::base::codec;
+use crate::base::id::{LogIndex, RequestId};
+use crate::base::time::Instant;
 use crate::raft::Position;
-use crate::time::Instant;
-use crate::wire::codec;
 
 /// Maximum number of exports at a time. Each one can hold a snapshot that the node has replaced.
 const SESSIONS_MAX: usize = 4;

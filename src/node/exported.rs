@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::application::state_machine::stored::{Archive, Replica};
+use crate::base::codec;
+use crate::base::id::{LogIndex, NodeId, Term};
 use crate::formation::FormationState;
-use crate::id::{LogIndex, NodeId, Term};
 use crate::raft::{CommittedEntries, Entry, Membership, Position};
-use crate::state_machine::stored::{Archive, Replica};
-use crate::wire::codec;
 
 /// A request of a client about its export. Each one may be repeated.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

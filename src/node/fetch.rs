@@ -30,10 +30,10 @@ use super::extension::{self, NodeRequest, StateMessage};
 use super::part::Part;
 use super::requests::origin::Origin;
 use super::{Event, Request};
-use crate::id::{LogIndex, NodeId};
-use crate::payload;
-use crate::state_machine::stored::{Replica, Report, StateGap, Upkeep};
-use crate::time::Instant;
+use crate::application::state_machine::stored::{Replica, Report, StateGap, Upkeep};
+use crate::base::id::{LogIndex, NodeId};
+use crate::base::payload;
+use crate::base::time::Instant;
 
 /// Interval between rounds of upkeep.
 const INTERVAL: Duration = Duration::from_secs(1);

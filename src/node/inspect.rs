@@ -4,13 +4,13 @@ use super::gossip::{gossip_status, has_left_gossip};
 use super::partitions::heartbeat::has_left_partitions;
 use super::state::State;
 use super::{Halt, Node, RaftStatus, Said, Stats, Status};
-use crate::id::{LogIndex, Term};
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{LogIndex, Term};
+use crate::base::time::Instant;
 use crate::partition::metadata::Metadata;
 use crate::partition::replicas::Replicas;
 use crate::raft::{self, Raft};
-use crate::state_machine::StateMachine;
 use crate::swim::Swim;
-use crate::time::Instant;
 
 impl<S: StateMachine> Node<S> {
     /// Returns the local state machine, which reflects the entries that this node has applied and may be stale.
@@ -25,7 +25,7 @@ impl<S: StateMachine> Node<S> {
     /// Returns the replicated state of the cluster itself, for the simulator.
     #[must_use]
     #[doc(hidden)]
-    pub fn cluster_state(&self) -> &crate::ledger::ClusterState {
+    pub fn cluster_state(&self) -> &crate::cluster_state::ledger::ClusterState {
         &self.cx.cluster_state
     }
 
@@ -199,7 +199,7 @@ impl<S> Node<S> {
         self.host.signals.pop_front()
     }
 
-    pub(crate) fn id(&self) -> crate::id::NodeId {
+    pub(crate) fn id(&self) -> crate::base::id::NodeId {
         self.cx.config.id
     }
 

@@ -13,8 +13,8 @@ use super::membership::changes::MemberTracker;
 use super::part::Part;
 use super::partitions::heartbeat::has_left_partitions;
 use super::requests::proposals::Proposals;
+use crate::base::time::Instant;
 use crate::raft;
-use crate::time::Instant;
 
 /// Timeout after which the shutdown continues although the node still leads partitions.
 const PARTITIONS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -75,10 +75,10 @@ impl Part for Leaving {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::KeyValue;
+    use crate::application::kv::KeyValue;
+    use crate::cluster_state::session::Proposal;
     use crate::node::tests::cluster::Cluster;
     use crate::node::{Caller, Input, Rejection, Reply, Request};
-    use crate::session::Proposal;
 
     #[test]
     fn graceful_shutdown_transfers_leadership_before_election_timeout() {

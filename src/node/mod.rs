@@ -29,7 +29,7 @@
 //! [`Input`], [`Output`], [`Request`], [`Reply`], [`Message`] and [`Caller`] will not gain variants, and [`Status`],
 //! [`Config`] and [`Limits`] will not gain fields, so a driver may match and construct them exhaustively. New features
 //! are carried inside existing variants, and are exposed through their own methods and `#[non_exhaustive]` types, such
-//! as [`Node::health`]. `src/node/extension.rs` describes how each type is extended.
+//! as [`Node::health`]. `src/node/extension/mod.rs` describes how each type is extended.
 //!
 //! # Source layout
 //!
@@ -105,13 +105,13 @@ use self::context::Context;
 use self::executor::host::Host;
 use self::partitions::repair::is_repair_read;
 use self::state::State;
+use crate::application::state_machine::StateMachine;
+use crate::base::id::BootId;
+use crate::base::machine::Machine;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
 use crate::formation::{self, Formation};
-use crate::id::BootId;
-use crate::machine::Machine;
 use crate::raft::{BIRTH, Raft, Recovered, RecoveryError};
-use crate::rng::Seed;
-use crate::state_machine::StateMachine;
-use crate::time::Instant;
 
 pub use self::api::{
     CallId, Caller, Event, GossipMember, GossipStatus, Halt, Health, Input, Integrity, Lane, Life, LinkState,
@@ -132,8 +132,8 @@ pub(crate) use self::requests::authority::Rank;
 pub(crate) use self::requests::replies::Query;
 pub use self::start_error::{LimitError, StartError};
 pub use self::stats::Stats;
-pub use crate::about::{Difference, MachineStatus};
-pub use crate::enrollment::{JoinStage, PendingJoin};
+pub use crate::cluster_state::about::{Difference, MachineStatus};
+pub use crate::cluster_state::enrollment::{JoinStage, PendingJoin};
 
 /// Renamed to [`SnapshotMeta`].
 #[deprecated(note = "renamed to `SnapshotMeta`")]

@@ -5,7 +5,7 @@ use std::cell::{Cell, RefCell};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::payload;
+use crate::base::payload;
 
 /// A value that the state machine returned to its node, as captured by the flight recorder.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

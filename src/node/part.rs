@@ -1,10 +1,10 @@
 //! The trait that every part of a node implements: a timer, and handlers for the events that all parts receive.
 
 use super::context::Context;
-use crate::id::NodeId;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+use crate::cluster_state::session::Ordered;
 use crate::raft::SoftState;
-use crate::session::Ordered;
-use crate::time::Instant;
 
 /// A part of a node. Inputs that concern only one part are methods of its own.
 ///

@@ -3,9 +3,9 @@
 use core::time::Duration;
 
 use super::{Outdated, StateMachineFailure};
+use crate::application::state_machine::{DatabaseError, OtherRules, RestoreError};
 use crate::partition::controller::SettingsError;
 use crate::raft::{FlowError, RecoveryError, TimingError};
-use crate::state_machine::{DatabaseError, OtherRules, RestoreError};
 use crate::swim;
 
 /// Shortest allowed interval of repeated work.

@@ -32,10 +32,10 @@ use super::requests::reads::Reads;
 use super::rules::Programs;
 use super::snapshots::Snapshots;
 use super::snapshots::transfer::Transfers;
+use crate::application::state_machine::Rules;
+use crate::base::time::Instant;
 use crate::partition::log::Logs;
 use crate::raft::Entry;
-use crate::state_machine::Rules;
-use crate::time::Instant;
 
 /// State of all parts.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

@@ -68,7 +68,7 @@ fn known_to_all_versions<S: Serializer>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::codec;
+    use crate::base::codec;
 
     #[test]
     fn earlier_releases_can_decode_stats() {

@@ -6,13 +6,13 @@ pub(crate) mod cluster;
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::application::kv::KeyValue;
+use crate::base::id::{BootId, LogIndex, PeerName, RequestId, Term, Token};
+use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::session;
+use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::formation::VoterSet;
-use crate::id::{BootId, LogIndex, PeerName, RequestId, Term, Token};
-use crate::kv::KeyValue;
-use crate::ledger::ClusterState;
 use crate::raft::{self, BIRTH, Body, HardState, Message as RaftMessage, Role, Snapshot, Timing, Verdict};
-use crate::session;
-use crate::session::{ClusterTime, Proposal};
 use bytes::Bytes;
 
 pub(super) use self::cluster::id;
@@ -362,7 +362,10 @@ fn parts() -> (Vec<Message>, Snapshot) {
 
 pub(super) fn parts_at(index: u64) -> (Vec<Message>, Snapshot) {
     let mut map = KeyValue::default();
-    let put = crate::kv::Command::Put { key: Bytes::from_static(b"k"), value: Bytes::from_static(b"v") };
+    let put = crate::application::kv::Command::Put {
+        key: Bytes::from_static(b"k"),
+        value: Bytes::from_static(b"v"),
+    };
     map.apply(LogIndex::new(index), &put.encode());
     let state = ClusterState::default().snapshot(&map.snapshot());
     let at = raft::Position { index: LogIndex::new(index), term: Term::new(2) };

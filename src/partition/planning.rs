@@ -12,7 +12,7 @@
 use super::hash;
 use super::metadata::{Metadata, NodeState, PARTITIONS_MAX};
 use super::planner::{Placement, Plan, PlanError, PlanNode, PlanNodeState, plan};
-use crate::id::{NodeId, PartitionId, TopicId};
+use crate::base::id::{NodeId, PartitionId, TopicId};
 
 /// Error for new partitions whose replicas cannot be assigned.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

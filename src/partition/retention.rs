@@ -35,8 +35,8 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::Offset;
-use crate::time::{Instant, WallSeconds};
+use crate::base::id::Offset;
+use crate::base::time::{Instant, WallSeconds};
 
 /// Divisor for the size of a chunk. A batch that would make a chunk larger than 1/`CHUNK_DIVISOR` of the log, in bytes or in
 /// time, begins a new chunk.

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::replica::io::Batch;
-use crate::id::{Offset, PartitionId};
+use crate::base::id::{Offset, PartitionId};
 
 /// Default limit of the scrub, in bytes per second.
 pub(crate) const SCRUB_RATE: u64 = 8 * 1024 * 1024;
@@ -115,7 +115,7 @@ impl Ranges {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::TopicId;
+    use crate::base::id::TopicId;
 
     #[test]
     fn removal_splits_ranges_and_leaves_other_partitions_alone() {

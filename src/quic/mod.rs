@@ -86,8 +86,8 @@ pub use self::connection::endpoint::{EndpointError, Environment, system_entropy}
 pub use self::connection::names::{BoxFuture, Resolver, SystemResolver};
 pub use self::connection::renewal::{CertificateReloader, CredentialFiles, RenewalError};
 pub use self::gossip::swim_node::{DATAGRAM_MAX, SwimConfig, SwimNode, SwimNodeError};
-pub use self::join::newcomer::{JoinConfig, JoinError};
-pub use self::join::{SharedSettings, Welcome};
+pub use self::join::newcomer::JoinConfig;
+pub use self::join::{JoinError, SharedSettings, Welcome};
 pub use self::node::launch::{LaunchError, NodeBuilder, Parts, RunningNode, resolve};
 pub use self::node::memory::MemoryBudget;
 pub use self::node::raft_node::{RaftConfig, RaftNode, RaftNodeError};
@@ -105,7 +105,7 @@ pub(crate) use self::{connection::socket::bind as bind_socket, join::Setting, jo
 pub use crate::client::{Answered, ClientError, Committed, PartitionError, RECIPE_PREFIX};
 #[doc(hidden)]
 pub use crate::client::{Consumed, StartAt};
-pub use crate::enrollment::{JoinRefusal, TokenStatus};
+pub use crate::cluster_state::enrollment::{JoinRefusal, TokenStatus};
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names stay public")]

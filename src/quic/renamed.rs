@@ -12,8 +12,8 @@ use super::{
     PartitionManager, QuicTransport, RaftNode, Recorded, RouteBy, RunningNode, SwimNode, SwimNodeError,
     TokenError,
 };
+use crate::base::id::{LogIndex, NodeId, PeerName};
 use crate::client::Discontinuity;
-use crate::id::{LogIndex, NodeId, PeerName};
 use crate::node::MachineStatus;
 use crate::partition::metadata::{Command, Metadata};
 

@@ -12,7 +12,7 @@ use raft::eraftpb::{self, MessageType};
 use serde::{Deserialize, Serialize};
 
 use super::log::Log;
-use crate::time::Instant;
+use crate::base::time::Instant;
 
 /// Time without new entries after which a leader counts as idle.
 const LINGER: Duration = Duration::from_millis(1);

@@ -15,7 +15,7 @@ use raft::{ProgressState, StateRole};
 
 use super::membership::{Change, ChangeError, Membership};
 use super::{Content, Decline, Entry, Output, Position, Raft};
-use crate::id::{LogIndex, NodeId, RequestId, Term};
+use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 
 /// Replication progress of a member, as the leader knows it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

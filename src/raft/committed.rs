@@ -2,7 +2,7 @@
 
 use super::log::Log;
 use super::message::Entry;
-use crate::id::LogIndex;
+use crate::base::id::LogIndex;
 
 /// Maximum number of entries that are taken at a time.
 const TAKEN_MAX: usize = 16 * 1024;

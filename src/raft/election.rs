@@ -32,8 +32,8 @@ use raft::{RawNode, StateRole};
 use serde::{Deserialize, Serialize};
 
 use super::log::Log;
-use crate::rng::{Seed, Stream};
-use crate::time::Instant;
+use crate::base::rng::{Seed, Stream};
+use crate::base::time::Instant;
 
 /// The duration of one Raft tick. The election timeout and the heartbeat interval are rounded up to whole ticks.
 pub const TICK: Duration = Duration::from_millis(10);

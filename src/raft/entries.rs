@@ -16,7 +16,7 @@ use raft::eraftpb;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::message::Entry;
-use crate::effort;
+use crate::base::effort;
 
 /// Number of entries in a full chunk.
 const CHUNK: usize = 256;

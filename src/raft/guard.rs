@@ -13,7 +13,7 @@ use raft::{RawNode, StateRole};
 
 use super::log::{BIRTH, Log};
 use super::message::{Body, CONTEXT_BYTES, Entry, Message, Position, Verdict};
-use crate::id::{LogIndex, NodeId, Term};
+use crate::base::id::{LogIndex, NodeId, Term};
 
 /// The reason why Raft rejected a message from a peer. Unless noted otherwise, the message had no effect.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, serde::Serialize, serde::Deserialize)]

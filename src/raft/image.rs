@@ -40,9 +40,9 @@ use super::promise::Promise;
 use super::read::ReadRounds;
 use super::ready::COMMITTED_BYTES_AT_ONCE;
 use super::{Indexes, Raft, ReadyNumber, Role, SoftState, Timing, configure, logger};
-use crate::id::{LogIndex, NodeId, Term};
+use crate::base::id::{LogIndex, NodeId, Term};
+use crate::base::time::Instant;
 use crate::raft::Refusal;
-use crate::time::Instant;
 
 /// Maximum of the uncommitted bytes in an image. No leader reaches it, so a larger value is invalid.
 const UNCOMMITTED_MAX: usize = 1 << 32;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::guard::Refusal;
 use super::membership::{Change, ChangeError, Membership};
 use super::message::{Entry, HardState, Message, Position, Snapshot};
-use crate::id::{LogIndex, NodeId, RequestId, Term};
+use crate::base::id::{LogIndex, NodeId, RequestId, Term};
 
 /// The sequence number of a `Ready`, which is raft-rs's batch of writes and messages.
 ///

@@ -12,16 +12,15 @@
 use core::cell::Cell;
 
 use bytes::Bytes;
-use raft::eraftpb;
-use raft::{GetEntriesContext, RaftState, Storage, StorageError};
+use raft::{GetEntriesContext, RaftState, Storage, StorageError, eraftpb};
 use serde::{Deserialize, Serialize};
 
 use super::entries::Entries;
 use super::membership::Membership;
 use super::message::{Entry, HardState, Position, Snapshot};
 use super::{Recovered, RecoveryError};
-use crate::id::{LogIndex, NodeId, Term};
-use crate::knobs::Knob;
+use crate::base::id::{LogIndex, NodeId, Term};
+use crate::base::knobs::Knob;
 
 /// Maximum number of entries that appends read in one step. With many followers it can be exceeded.
 const ENTRIES_PER_STEP: usize = 4096;

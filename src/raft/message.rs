@@ -14,8 +14,8 @@ use raft::eraftpb::{EntryType, MessageType};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::membership::{Change, Membership};
-use crate::id::{LogIndex, NodeId, Term};
-use crate::payload;
+use crate::base::id::{LogIndex, NodeId, Term};
+use crate::base::payload;
 
 /// A Raft message.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -81,10 +81,10 @@ use self::log::Log;
 use self::outstanding::Outstanding;
 use self::promise::Promise;
 use self::read::ReadRounds;
-use crate::id::{BootId, LogIndex, NodeId, RequestId, Term};
-use crate::machine::Machine;
-use crate::rng::Seed;
-use crate::time::Instant;
+use crate::base::id::{BootId, LogIndex, NodeId, RequestId, Term};
+use crate::base::machine::Machine;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
 
 pub use self::change::Progress;
 pub(crate) use self::committed::CommittedEntries;

@@ -55,7 +55,7 @@ impl Outstanding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::{LogIndex, Term};
+    use crate::base::id::{LogIndex, Term};
 
     fn end(index: u64) -> Option<Position> {
         Some(Position { index: LogIndex::new(index), term: Term::new(1) })

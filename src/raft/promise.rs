@@ -23,7 +23,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::message::{Body, Message};
-use crate::time::Instant;
+use crate::base::time::Instant;
 
 /// The latest promise of a voter.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

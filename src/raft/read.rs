@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Output;
 use super::log::Log;
-use crate::id::{BootId, LogIndex, NodeId};
+use crate::base::id::{BootId, LogIndex, NodeId};
 
 /// Read round in progress, if any.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -28,8 +28,8 @@ use raft::eraftpb::{self, MessageType};
 
 use super::message::{Content, Entry, HardState, Message};
 use super::{Output, Persist, Raft, ReadyNumber};
-use crate::id::{LogIndex, NodeId, Term};
-use crate::knobs::Knob;
+use crate::base::id::{LogIndex, NodeId, Term};
+use crate::base::knobs::Knob;
 
 /// Maximum size of the committed entries that are taken from raft-rs at a time, in bytes. A single entry may be larger.
 pub(super) const COMMITTED_BYTES_AT_ONCE: u64 = 16 * 1024;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::message::{Entry, HardState, Position, Snapshot};
-use crate::id::{LogIndex, NodeId, Term};
+use crate::base::id::{LogIndex, NodeId, Term};
 
 /// The durable state from which [`Raft`](super::Raft) starts.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

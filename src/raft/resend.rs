@@ -31,7 +31,7 @@ use raft::{INVALID_INDEX, ProgressState, StateRole};
 
 use super::Raft;
 use super::message::{Body, Message};
-use crate::id::{LogIndex, NodeId};
+use crate::base::id::{LogIndex, NodeId};
 
 impl Raft {
     /// Passes a message to raft-rs that the guard has accepted.

@@ -24,7 +24,7 @@ use super::guard::{INDEX_MAX, Refusal};
 use super::membership::Membership;
 use super::message::{Position, Snapshot};
 use super::{BIRTH, Output, Raft};
-use crate::id::{LogIndex, NodeId, Term};
+use crate::base::id::{LogIndex, NodeId, Term};
 
 impl Raft {
     /// Checks whether this node would install a snapshot at position `at` that `from` sends in `term`.

@@ -1,56 +1,13 @@
 //! Tracks the outstanding requests on streams, and dispatches their responses.
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
-
-use super::{Answer, CallId, Epoch, Output, Question, Swim, Target};
-use crate::id::NodeId;
-use crate::time::Instant;
+use super::state::{Call, Calls, Purpose};
+use super::{Answer, CallId, Output, Question, Swim, Target};
+use crate::base::id::NodeId;
 
 /// Maximum number of open requests. When it is reached, no further ones are sent.
 const CALLS_MAX: usize = 64;
 /// Number of periods after which a request counts as failed, even if the driver has not reported a failure.
 const PATIENCE_PERIODS: u32 = 10;
-
-/// Requests of this member that wait for an answer.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Calls {
-    next: u64,
-    open: BTreeMap<CallId, Call>,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-struct Call {
-    to: Target,
-    purpose: Purpose,
-    asked: Instant,
-}
-
-/// Purpose of a request, which decides how its answer is processed.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum Purpose {
-    Join,
-    Ping {
-        sequence: u32,
-    },
-    Digest,
-    Exchange,
-    Metadata(Fetch),
-    /// Checks whether another process with this member's ID runs at an address.
-    DuplicateProcess {
-        epoch: Epoch,
-        boot: u32,
-    },
-}
-
-/// A request for metadata, with the owner's epoch and boot number when it was sent.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Fetch {
-    pub(super) of: NodeId,
-    pub(super) epoch: Epoch,
-    pub(super) boot: u32,
-}
 
 impl Calls {
     /// Returns the members whose metadata is being fetched.

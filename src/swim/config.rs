@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::logarithm::{self, ONE};
 use super::message::METADATA_MAX;
-use crate::id::{ClusterName, NodeId, PeerName};
+use crate::base::id::{ClusterName, NodeId, PeerName};
 
 /// Minimum protocol period.
 const PERIOD_MIN: Duration = Duration::from_millis(10);

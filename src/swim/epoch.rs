@@ -15,7 +15,7 @@ use core::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::time::WallSeconds;
+use crate::base::time::WallSeconds;
 
 /// Maximum time in seconds by which the generation of an accusation may be ahead of the local clock.
 const AHEAD_MAX: u32 = 24 * 60 * 60;

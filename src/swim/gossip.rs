@@ -207,8 +207,8 @@ mod tests {
     use super::super::epoch::Epoch;
     use super::super::member::Record;
     use super::*;
-    use crate::id::NodeId;
-    use crate::rng::Seed;
+    use crate::base::id::NodeId;
+    use crate::base::rng::Seed;
 
     fn world(members: u64) -> (Table, News, Vec<Place>) {
         let record = |id| Record {

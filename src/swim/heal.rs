@@ -11,15 +11,14 @@
 
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use super::member::State;
 use super::message::{Body, Header, Kind};
 use super::seeds::Seed;
 use super::send::FirstItem;
+use super::state::Healing;
 use super::{Lifecycle, Output, Swim, Target, random_part};
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 
 /// Each of n members makes an attempt with a probability of `TRIES / n`.
 const TRIES: u64 = 10;
@@ -29,12 +28,6 @@ const ALONE_INTERVAL: Duration = Duration::from_secs(1);
 const ALONE_TRIES: usize = 3;
 /// Factor for `recently_dead`. Members that died within the resulting time are preferred here.
 const RECENTLY: u32 = 4;
-
-/// Timer for the attempts to reach dead members.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Healing {
-    next: Option<Instant>,
-}
 
 impl Healing {
     pub(super) fn deadline(&self) -> Option<Instant> {

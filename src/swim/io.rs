@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::epoch::Epoch;
 use super::member::{Record, State};
-use crate::id::{NodeId, PeerName};
-use crate::time::WallSeconds;
+use crate::base::id::{NodeId, PeerName};
+use crate::base::time::WallSeconds;
 
 /// Destination of a datagram or a request: an address, and the expected member if known.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -13,15 +13,13 @@
 use core::net::SocketAddr;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::call::Purpose;
 use super::message::METADATA_INLINE_MAX;
 use super::seeds::Seed;
+use super::state::{Joining, Purpose};
 use super::table::Place;
 use super::{Answer, Card, Epoch, Event, Lifecycle, Output, Question, Swim, Target, random_part};
-use crate::id::{NodeId, PeerName};
-use crate::time::Instant;
+use crate::base::id::{NodeId, PeerName};
+use crate::base::time::Instant;
 
 /// Maximum number of other members in the answer to a join request.
 const WELCOME_MAX: usize = 64;
@@ -29,14 +27,6 @@ const WELCOME_MAX: usize = 64;
 const RETRY_MIN: Duration = Duration::from_millis(250);
 /// Number of times that the pause doubles.
 const RETRY_DOUBLINGS: u32 = 5;
-
-/// The seeds, and the timer for the next join request.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Joining {
-    pub(super) seeds: Vec<Seed>,
-    retry: Option<Instant>,
-    attempts: u32,
-}
 
 impl Joining {
     pub(super) fn start(seeds: &[PeerName]) -> Joining {

@@ -5,12 +5,11 @@
 //! for a few more rounds and stops. The members that it informed directly mark it as left immediately, and the others
 //! after a suspicion timeout.
 
-use serde::{Deserialize, Serialize};
-
 use super::message::{Body, Kind};
 use super::send::FirstItem;
+use super::state::LeaveState;
 use super::{Event, Lifecycle, Swim};
-use crate::time::Instant;
+use crate::base::time::Instant;
 
 /// Number of acks that are enough.
 const ACKS: usize = 3;
@@ -18,18 +17,6 @@ const ACKS: usize = 3;
 const ROUNDS_MAX: u32 = 15;
 /// Number of further rounds in which the remaining updates are sent.
 const ROUNDS_MORE: u32 = 3;
-
-/// State of a member that is leaving.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct LeaveState {
-    next: Instant,
-    rounds: u32,
-    /// Sequence numbers of the pings that carried the announcement.
-    sequences: Vec<u32>,
-    acks: usize,
-    /// Number of remaining rounds, once there are enough acks or the maximum number of rounds is reached.
-    ends_in: Option<u32>,
-}
 
 impl LeaveState {
     pub(super) fn deadline(&self) -> Instant {

@@ -17,24 +17,12 @@
 
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
+use super::state::MassSuspicion;
 use super::{Event, Swim};
-use crate::time::Instant;
+use crate::base::time::Instant;
 
 /// Maximum number of suspects that never counts as a mass suspicion.
 pub(super) const NORMAL_SUSPECTS_MAX: usize = 3;
-
-/// State of a mass suspicion.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct MassSuspicion {
-    /// End of the mass suspicion; `None` if there is none. No silent suspect is declared dead before it.
-    until: Option<Instant>,
-    /// Number of suspects when it began.
-    size: usize,
-    /// A suspect answered shortly before the end, and the end was postponed.
-    is_passing: bool,
-}
 
 impl MassSuspicion {
     /// Postpones the end after a pause of this process, in which answers may have been missed.

@@ -19,7 +19,7 @@ use core::net::{IpAddr, Ipv6Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::epoch::Epoch;
-use crate::id::NodeId;
+use crate::base::id::NodeId;
 
 /// State of a member in the local table.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]

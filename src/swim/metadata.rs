@@ -10,41 +10,17 @@
 //! reader never sees an older value after a newer one of the same process.
 
 use core::ops::Bound;
-use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
-use super::call::{Fetch, Purpose};
 use super::member::Record;
 use super::message::{METADATA_INLINE_MAX, METADATA_MAX, hash_of};
+use super::state::{Description, Descriptions, Fetch, Purpose};
 use super::{Answer, Event, Question, Swim};
-use crate::id::NodeId;
+use crate::base::id::NodeId;
 
 /// Maximum number of fetches in progress.
 const FETCHES_MAX: usize = 8;
 /// Maximum number of wanted members that one step looks at. Some may be dead, or have a fetch in progress.
 const CANDIDATES_MAX: usize = 64;
-
-/// Known metadata of the other members.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Descriptions {
-    all: BTreeMap<NodeId, Description>,
-    /// Members whose metadata is to be fetched. Each is in the table.
-    wanted: BTreeSet<NodeId>,
-    /// Member that was asked last. The search continues after it, so that one that does not answer delays no
-    /// other.
-    asked: Option<NodeId>,
-}
-
-/// The latest metadata of a member that has arrived.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-struct Description {
-    bytes: Vec<u8>,
-    hash: u32,
-    /// Boot number of the process that published it. Each process counts its versions from 1.
-    boot: u32,
-    version: u32,
-}
 
 impl Descriptions {
     pub(super) fn of(&self, id: NodeId) -> &[u8] {

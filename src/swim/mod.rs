@@ -68,6 +68,7 @@ mod relay;
 mod roll_call;
 mod seeds;
 mod send;
+mod state;
 mod stats;
 mod suspicion;
 mod sync;
@@ -82,28 +83,17 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use self::call::Calls;
 use self::gossip::News;
-use self::heal::Healing;
-use self::join::Joining;
-use self::leave::LeaveState;
-use self::mass_suspicion::MassSuspicion;
-use self::metadata::Descriptions;
 use self::outbox::Outbox;
-use self::own::Own;
-use self::probe::Probing;
-use self::receive::{Effect, RateLimit};
-use self::relay::Relays;
-use self::roll_call::RollCall;
-use self::send::Sender;
-use self::suspicion::Suspicions;
-use self::sync::Syncing;
+use self::state::{
+    Calls, Descriptions, Effect, Healing, Joining, LeaveState, MassSuspicion, Own, Probing, RateLimit,
+    Relays, RollCall, Sender, Suspicions, Syncing, Tombstones,
+};
 use self::table::{Place, Table};
-use self::update::Tombstones;
-use crate::id::NodeId;
-use crate::machine::Machine;
-use crate::rng::{Seed, Stream};
-use crate::time::Instant;
+use crate::base::id::NodeId;
+use crate::base::machine::Machine;
+use crate::base::rng::{Seed, Stream};
+use crate::base::time::Instant;
 
 pub use self::config::{Caution, Config, ConfigError, IdConflictPolicy, Timing};
 pub use self::epoch::Epoch;
@@ -115,7 +105,7 @@ pub use self::member::{Record, State};
 pub(crate) use self::message::hash_of;
 pub use self::message::{Kind, METADATA_INLINE_MAX, METADATA_MAX, Malformed, VERSION};
 pub use self::stats::Stats;
-pub use crate::time::WallSeconds;
+pub use crate::base::time::WallSeconds;
 
 /// The SWIM protocol of one member, including its view of the other members.
 ///

@@ -23,19 +23,16 @@ use core::cmp::Ordering;
 use core::net::SocketAddr;
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::call::Purpose;
 use super::config::{Config, IdConflictPolicy};
 use super::epoch::Epoch;
 use super::member::{Compact, Record, State};
 use super::message::{Body, Kind, METADATA_MAX, hash_of};
 use super::send::FirstItem;
+use super::state::{Began, DuplicateProcess, Own, Purpose};
 use super::table::Place;
 use super::{Event, Lifecycle, Question, Swim, Target};
-use crate::id::NodeId;
-use crate::time::Instant;
-use crate::time::WallSeconds;
+use crate::base::id::NodeId;
+use crate::base::time::WallSeconds;
 
 /// Maximum pause between two refutations of claims by another process with this ID.
 const FIGHT_PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -46,41 +43,6 @@ const FIGHT_PAUSE_MAX: Duration = Duration::from_secs(60);
 const REFUTATIONS_BEFORE_CONFLICT: u32 = 4;
 /// Number of other members whose epochs are compared, to find out whether the local clock is behind.
 const WITNESSES: usize = 16;
-
-/// This member's own record, and what others have claimed about it.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Own {
-    record: Record,
-    stale_answered: Option<Instant>,
-    conflict_told: Option<Instant>,
-    duplicate: Option<DuplicateProcess>,
-}
-
-/// Another process that uses this member's ID, or this member's own past.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-struct DuplicateProcess {
-    boot: u32,
-    began: Began,
-    /// This member's epoch after it exceeded that of the other process.
-    refutation_epoch: Epoch,
-    refutation_count: u32,
-    silent_until: Instant,
-}
-
-/// Start time of another process with this ID, relative to this one. Derived from its first claim with a higher
-/// epoch.
-///
-/// Of two processes, at most one considers the other one later, and at most one considers the other one
-/// earlier. So they never both give way.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-enum Began {
-    /// The other process was already running: it has this member's generation, with a higher incarnation.
-    Earlier,
-    /// Its first epoch has the same generation as this member's.
-    InTheSameSecond,
-    /// Its generation is later.
-    Later,
-}
 
 impl Began {
     fn of(duplicate: Epoch, own: Epoch) -> Began {

@@ -22,62 +22,20 @@
 
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::call::Purpose;
 use super::member::State;
 use super::message::{Body, Kind};
 use super::send::FirstItem;
-use super::suspicion::Cause;
+use super::state::{Cause, HEARD_MAX, Probe, Probing, Purpose, RoundTrip};
 use super::{Epoch, Event, Question, Swim, Target};
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 
 /// Maximum of the health score, for a very slow member.
 const AWARENESS_MAX: u32 = 7;
 /// Minimum wait for an ack, however short recent round trips were.
 const TIMEOUT_MIN: Duration = Duration::from_millis(20);
-/// Number of recent senders that are remembered.
-const HEARD_MAX: usize = 16;
 /// Maximum number of targets that are skipped because they sent something recently.
 const SPARED_MAX: usize = 4;
-
-/// State of the failure detector. The largest field is last, so that the others share cache lines.
-#[derive(Clone, Deserialize, Serialize)]
-#[repr(C)]
-pub(super) struct Probing {
-    /// Start of the next probe.
-    next: Instant,
-    current: Option<Probe>,
-    sequence: u32,
-    awareness: u32,
-    round_trip: Option<RoundTrip>,
-    heard_next: usize,
-    heard: [Option<(NodeId, Instant)>; HEARD_MAX],
-}
-
-#[derive(Clone, Deserialize, Serialize)]
-struct Probe {
-    to: Target,
-    id: NodeId,
-    /// Epoch of the target at the start of the probe. If the target has announced a higher one since, a failure
-    /// of the probe is ignored.
-    epoch: Epoch,
-    sequence: u32,
-    began: Instant,
-    /// Time at which helpers are asked; `None` once they have been.
-    ask_others_at: Option<Instant>,
-    deadline: Instant,
-    helpers: Vec<NodeId>,
-    nacks: u32,
-}
-
-/// Round-trip time in nanoseconds, estimated with Jacobson's algorithm as in TCP (RFC 6298).
-#[derive(Clone, Copy, Deserialize, Serialize)]
-struct RoundTrip {
-    smoothed: u64,
-    variation: u64,
-}
 
 impl Probing {
     pub(super) fn start(first: Instant) -> Probing {

@@ -6,28 +6,17 @@
 
 use core::net::SocketAddr;
 
-use serde::{Deserialize, Serialize};
-
 use super::member::State;
 use super::message::{Body, Datagram, Header, Kind, Malformed, Update, VERSION};
 use super::send::FirstItem;
+use super::state::{CLASSES, Effect, RateLimit};
 use super::{Event, Swim, Target};
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::base::id::NodeId;
 
 /// Maximum size of a received datagram in bytes.
 const RECEIVED_MAX: usize = 65_000;
 /// Maximum number of datagrams and requests per period from all peers of one class.
 const PER_PERIOD_MAX: u16 = 4_000;
-/// Number of classes of peers. A peer's class follows from its ID, which bounds the memory for the rate limit.
-const CLASSES: usize = 32;
-
-/// Rate limit for datagrams and requests from peers, counted per period.
-#[derive(Clone, Deserialize, Serialize)]
-pub(super) struct RateLimit {
-    spent: [u16; CLASSES],
-    mismatch_told: Option<Instant>,
-}
 
 impl Default for RateLimit {
     fn default() -> RateLimit {
@@ -46,15 +35,6 @@ impl RateLimit {
         self.spent[class] = self.spent[class].saturating_add(cost);
         self.spent[class] <= PER_PERIOD_MAX
     }
-}
-
-/// Part of the state that a datagram may have changed.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Effect {
-    /// The probe, and nothing else that has a timer.
-    ProbeAlone,
-    /// Any part.
-    Any,
 }
 
 impl Swim {

@@ -5,15 +5,13 @@
 //! probably slow itself (Lifeguard §4.1).
 
 use core::time::Duration;
-use std::collections::VecDeque;
-
-use serde::{Deserialize, Serialize};
 
 use super::message::{Body, Kind};
 use super::send::FirstItem;
+use super::state::{Relay, Relays};
 use super::{Swim, Target};
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 
 /// Maximum number of pings in progress for other members. When it is reached, requests are answered with a
 /// nack.
@@ -25,23 +23,6 @@ const OF_ONE_MAX: usize = 8;
 /// Maximum time before the nack that a requester can ask for, in periods: the length of the slowest member's
 /// probe.
 const NACK_AFTER_PERIODS_MAX: u32 = 8;
-
-/// Pings in progress for other members.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Relays {
-    all: VecDeque<Relay>,
-}
-
-#[derive(Clone, Debug, Deserialize, Serialize)]
-struct Relay {
-    sequence: u32,
-    asker: Target,
-    asker_sequence: u32,
-    target: NodeId,
-    /// Time at which a nack is sent; `None` once it has been.
-    nack_at: Option<Instant>,
-    ends: Instant,
-}
 
 impl Relays {
     pub(super) fn deadline(&self) -> Option<Instant> {

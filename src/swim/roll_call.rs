@@ -17,20 +17,16 @@
 //! it has been silent counts toward its timeout. The pings are heal pings, which every release answers, and which do not
 //! use up the transmissions of queued updates.
 
-use core::time::Duration;
-use std::collections::{BTreeMap, BTreeSet};
-
-use serde::{Deserialize, Serialize};
-
 use super::config::wide;
 use super::mass_suspicion::NORMAL_SUSPECTS_MAX;
 use super::member::State;
 use super::message::{Body, Kind};
 use super::send::FirstItem;
+use super::state::{Pass, RollCall, Silence};
 use super::table::Place;
 use super::{Epoch, Swim};
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 
 /// Number of members in the first batch. Later batches double the number of members called so far.
 const BATCH_MIN: usize = 16;
@@ -45,47 +41,6 @@ const ANSWERS_ENOUGH: usize = 16;
 const PINGS: u32 = 4;
 /// Number of rounds in which the last ping can be answered.
 const LAST_WAIT_ROUNDS: u32 = 2;
-
-/// State of a roll call. It counts time in rounds of one period, so a pause of this process does not count as silence.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct RollCall {
-    /// Start of the next round; `None` if there is no roll call.
-    next: Option<Instant>,
-    round: u32,
-    /// Maximum suspicion timeout when the roll call began.
-    timeout: Duration,
-    pass: Option<Pass>,
-    /// Whether a probe has succeeded only over a stream, and no datagram has arrived since. Silence then proves nothing.
-    is_deaf: bool,
-    /// Members that were called and have not answered.
-    silent: BTreeMap<NodeId, Silence>,
-    /// The same members, ordered by the round of their next ping or their suspicion.
-    order: BTreeSet<(u32, NodeId)>,
-}
-
-/// A pass over the table, with a random start and stride. Neighbors in the table joined together, and often fail together.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Pass {
-    position: usize,
-    /// Distance between two positions. It is coprime to `places`, so the pass visits each entry once.
-    stride: usize,
-    places: usize,
-    /// Number of entries that are still to be read.
-    left: usize,
-    called: usize,
-    answered: usize,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-struct Silence {
-    /// Epoch of the member at the first ping. A higher one shows that it was alive later.
-    epoch: Epoch,
-    /// Round of the first ping.
-    since: u32,
-    pings: u32,
-    /// Round of the next action.
-    due: u32,
-}
 
 impl RollCall {
     pub(super) fn deadline(&self) -> Option<Instant> {

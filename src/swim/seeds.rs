@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::config::wide;
 use super::member::Compact;
 use super::table::Table;
-use crate::id::{NodeId, PeerName};
-use crate::rng::Stream;
-use crate::time::Instant;
+use crate::base::id::{NodeId, PeerName};
+use crate::base::rng::Stream;
+use crate::base::time::Instant;
 
 /// Maximum number of addresses that are kept for one name. Each lookup keeps a new random sample of a longer answer.
 const ADDRESSES_MAX: usize = 64;

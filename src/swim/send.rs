@@ -13,10 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use super::member::State;
 use super::message::{Body, Header, Kind, METADATA_INLINE_MAX, Update, Writer};
+use super::state::Sender;
 use super::table::{Place, Table};
 use super::{Epoch, Event, Lifecycle, Output, Swim, Target, random_part};
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 
 /// Maximum number of buffers that are kept for reuse: slightly more than one step can need.
 const SPARE_MAX: usize = 16;
@@ -36,21 +37,6 @@ pub(super) enum FirstItem {
     OwnRecord,
     /// An accusation by another member against the receiver.
     Accusation(Epoch),
-}
-
-/// Timer for sending updates, and the buffers for datagrams.
-#[derive(Clone, Deserialize, Serialize)]
-pub(super) struct Sender {
-    next: Option<Instant>,
-    last: Instant,
-    /// Time since which no updates are queued.
-    settled_since: Option<Instant>,
-    /// Time since which the queue is longer than a few datagrams.
-    crowded_since: Option<Instant>,
-    /// Buffer of the datagram that was received last. In a quiet cluster there is no other.
-    at_hand: Option<Vec<u8>>,
-    spare: Vec<Vec<u8>>,
-    chosen: Vec<Place>,
 }
 
 impl Sender {

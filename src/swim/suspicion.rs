@@ -30,22 +30,10 @@ use super::Swim;
 use super::config::{CONFIRMATIONS_MAX, scale};
 use super::logarithm::{ONE, ln};
 use super::member::State;
+use super::state::{ACCUSERS_MAX, Cause, Slab, Suspicion, Suspicions, TimeoutRange};
 use super::table::Place;
-use crate::id::NodeId;
-use crate::time::Instant;
-
-/// Number of accusers that are remembered: the first, and as many as can shorten a suspicion.
-const ACCUSERS_MAX: usize = 1 + CONFIRMATIONS_MAX;
-
-/// Range of a suspicion timeout.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
-pub(super) struct TimeoutRange {
-    shortest_ms: u32,
-    longest_ms: u32,
-    /// k: number of confirmations that reduce the timeout to the shortest. With 0, it is the shortest from the
-    /// start.
-    confirmations: u8,
-}
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 
 impl TimeoutRange {
     /// Creates a range from `shortest` to `longest`. Up to `confirmations` accusers after the first shorten the
@@ -67,43 +55,8 @@ impl TimeoutRange {
     }
 }
 
-/// Reason for a suspicion.
-#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) enum Cause {
-    /// The member did not answer. It has the longest timeout, which each confirmation shortens.
-    Silence,
-    /// The member may be gone: another one answers at its address, or it was reported dead with a newer epoch.
-    PossiblyGone,
-    /// Another member reports that this one has left. That is accepted if the member does not refute it.
-    ReportedLeft,
-}
-
 /// Number of simultaneous suspects from which an answer by one helps the others.
 const MANY: usize = 3;
-
-/// A suspicion.
-///
-/// After a partition there are as many as half the cluster has members, so this struct is kept small. Times are
-/// stored in milliseconds since its start, rounded up.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-struct Suspicion {
-    began: Instant,
-    timeout_range: TimeoutRange,
-    /// Hashes of the accusers, so that each counts once; 0 marks a free slot. If two accusers have the same
-    /// hash, the second does not count, and the suspect has more time.
-    accusers: [u16; ACCUSERS_MAX],
-    /// Latest accuser. Its ID is sent with the update about the suspicion.
-    latest: NodeId,
-    cause: Cause,
-    /// Failure domain of the suspect.
-    zone: u16,
-    /// The suspect has been notified that its time is almost up.
-    is_notified: bool,
-    /// Earliest timeout after another member reported the suspect dead, or after another suspect answered.
-    grace_until: Option<NonZeroU32>,
-    /// Earliest timeout due to a mass suspicion. Confirmations cannot shorten it.
-    held_until: Option<NonZeroU32>,
-}
 
 /// Returns the milliseconds from `began` to `until`, rounded up.
 fn millis_until(began: Instant, until: Instant) -> NonZeroU32 {
@@ -158,18 +111,6 @@ fn hash_of(accuser: NodeId) -> u16 {
     u16::try_from(mixed).expect("the upper quarter fits").max(1)
 }
 
-/// Suspicions, indexed by table position.
-///
-/// During a mass suspicion, each update needs a lookup, so a lookup takes two memory accesses and no search.
-/// When the last suspicion ends, only the index is kept, so that the next one needs no new index.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-struct Slab {
-    /// Index in `held` of the suspicion of each table position. An index beyond the end of `held` means that
-    /// there is none.
-    slots: Vec<u32>,
-    held: Vec<(Place, Suspicion)>,
-}
-
 impl Slab {
     const NOWHERE: u32 = u32::MAX;
 
@@ -214,17 +155,6 @@ impl Slab {
         }
         Some(suspicion)
     }
-}
-
-/// All suspicions that one member has about others.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Suspicions {
-    all: Slab,
-    order: BTreeSet<(Instant, Place)>,
-    /// Number of suspects in each failure domain.
-    zones: BTreeMap<u16, usize>,
-    /// Time before the timeout at which the suspect is notified.
-    notice: Duration,
 }
 
 /// Initial values of a suspicion.

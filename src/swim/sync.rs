@@ -33,14 +33,14 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::call::Purpose;
 use super::member::State;
 use super::message::{Body, Header, Kind};
 use super::send::FirstItem;
+use super::state::{Purpose, Syncing};
 use super::table::{BUCKETS, Place};
 use super::{Answer, Card, Epoch, Event, Known, Lifecycle, Question, Swim, Target};
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 
 /// Maximum number of entries in one answer. The rest is compared next time.
 const KNOWN_MAX: usize = 20_000;
@@ -60,26 +60,6 @@ const BACK_OFF_PERIODS: u32 = 30;
 const FAILED_MAX: usize = 64;
 /// Number of consecutive datagrams with an equal hash that count as convergence.
 const AGREED: u32 = 3;
-
-/// State of the table comparisons.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(super) struct Syncing {
-    /// Time of the next periodic comparison.
-    next: Instant,
-    /// Earliest start of the next comparison.
-    not_before: Instant,
-    under_way: Vec<Target>,
-    /// Members with which a comparison failed, and the time until which that counts.
-    failed: VecDeque<(Instant, Target)>,
-    /// An unknown member was mentioned.
-    is_incomplete: bool,
-    has_disagreed: bool,
-    agreed: u32,
-    /// Live members that another one considers dead, and that are to be notified.
-    accused: VecDeque<(NodeId, Epoch)>,
-    /// Members that were notified, and the time until which they can refute the accusation.
-    notified: VecDeque<(Instant, NodeId, Epoch)>,
-}
 
 impl Syncing {
     pub(super) fn start(now: Instant, interval: Duration) -> Syncing {

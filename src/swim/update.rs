@@ -5,17 +5,15 @@
 
 use core::net::{Ipv4Addr, SocketAddr};
 use core::time::Duration;
-use std::collections::VecDeque;
-
-use serde::{Deserialize, Serialize};
 
 use super::epoch::Epoch;
 use super::member::{Claim, Record, State, Verdict, judge};
-use super::suspicion::{Accusation, Cause, Due, TimeoutRange};
+use super::state::{Cause, TimeoutRange, Tombstones};
+use super::suspicion::{Accusation, Due};
 use super::table::Place;
 use super::{Event, Swim, Target};
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 
 /// Minimum capacity for dead members, however few members are live.
 const DEAD_MIN: usize = 4096;
@@ -24,14 +22,6 @@ const DEAD_MIN: usize = 4096;
 const NOTICES_MAX: usize = 64;
 /// Maximum number of recently dead members that still receive updates.
 const RECENT_MAX: usize = 64;
-
-/// Members that are dead or have left, in order to remove them from the table later. Recently dead members
-/// still receive updates for a while.
-#[derive(Clone, Debug, Default, Deserialize, Serialize)]
-pub(super) struct Tombstones {
-    all: VecDeque<(Instant, NodeId, Epoch)>,
-    recent: VecDeque<(Instant, NodeId)>,
-}
 
 impl Tombstones {
     fn add(&mut self, id: NodeId, epoch: Epoch, now: Instant, until: Instant, is_reachable: bool) {

@@ -100,8 +100,8 @@ fn build(commit: &str) -> Result<Release, String> {
         std::fs::copy(tree.join("Cargo.lock"), folder.join("Cargo.lock"))
             .map_err(|error| error.to_string())?;
     }
-    let machine =
-        std::fs::read_to_string(tree.join("src/state_machine.rs")).map_err(|error| error.to_string())?;
+    let machine = std::fs::read_to_string(tree.join("src/application/state_machine/mod.rs"))
+        .map_err(|error| error.to_string())?;
     let target = root.join("target/releases/build");
     let mut cargo = Command::new("cargo");
     cargo.current_dir(&folder).args([

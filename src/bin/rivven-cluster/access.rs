@@ -10,8 +10,8 @@ use rivven_cluster::quic::{
     Client, ClientConfig, CredentialFiles, Credentials, Environment, PartitionManager, PartitionSettings,
 };
 
-use crate::Failure;
 use crate::file::files_of;
+use crate::output::Failure;
 
 /// Maximum time to wait for the cluster.
 const TIMEOUT: Duration = Duration::from_secs(30);

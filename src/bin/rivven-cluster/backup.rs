@@ -4,15 +4,15 @@ use std::io::{self, BufWriter, IsTerminal as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rivven_cluster::config::ClientFile;
-use rivven_cluster::config::NodeFile;
+use rivven_cluster::config::{ClientFile, NodeFile};
 use rivven_cluster::driver::backup::{BackupError, BackupFile, OnGap, Report, back_up_with};
 use rivven_cluster::driver::{StorageError, SystemFolder};
 use rivven_cluster::id::PeerName;
 use rivven_cluster::quic::{Client, ClientConfig, CredentialFiles, Environment, OnlineBackupError};
 
 use crate::offline::{Place, open};
-use crate::{Failure, file, values};
+use crate::output::Failure;
+use crate::{file, values};
 
 /// Back up a running cluster, or a stopped node, to one file.
 ///

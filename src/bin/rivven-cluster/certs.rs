@@ -6,7 +6,7 @@ use rivven_cluster::id::{ClusterName, NodeId};
 use rivven_cluster::node::Caller;
 use rivven_cluster::quic::{Authority, Identity};
 
-use crate::Failure;
+use crate::output::Failure;
 
 /// Create a CA and certificates for nodes, clients and operators.
 ///

@@ -12,7 +12,7 @@ use rivven_cluster::quic::{Authority, Credentials, Environment, Resolver as _, S
 use rustix::fs::Access;
 use tokio::time::timeout;
 
-use crate::Failure;
+use crate::output::Failure;
 
 /// Maximum time to resolve a name. By default, a system waits five seconds for each name server that is down.
 const PATIENCE: Duration = Duration::from_secs(20);

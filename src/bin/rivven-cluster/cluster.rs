@@ -20,7 +20,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use crate::Failure;
+use crate::output::Failure;
 
 /// The name of the cluster.
 pub const CLUSTER: &str = "demo";

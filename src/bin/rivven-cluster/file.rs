@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use rivven_cluster::config::{ClientFile, NodeFile, Runnable, Settings, TlsPaths};
 use rivven_cluster::quic::{CredentialFiles, Credentials};
 
-use crate::Failure;
+use crate::output::Failure;
 
 /// Default path of the configuration file. `init` and `join` write it, and the other commands read it.
 pub const DEFAULT: &str = "rivven/node.yaml";

@@ -7,9 +7,8 @@ use rivven_cluster::node::{Part, PendingJoin, Problem};
 use rivven_cluster::quic::{ClusterHealth, MemberHealth};
 use serde::Serialize;
 
-use crate::Failure;
 use crate::access::{Access, id};
-use crate::output::print_json;
+use crate::output::{Failure, print_json};
 
 /// Show the health of all members, and which of them can be stopped now.
 ///

@@ -10,7 +10,8 @@ use rivven_cluster::id::{ClusterName, PeerName};
 use rivven_cluster::quic::{JoinConfig, JoinToken};
 use tokio::time::sleep;
 
-use crate::{Failure, access, check, file, values};
+use crate::output::Failure;
+use crate::{access, check, file, values};
 
 /// Pause between two attempts of `run --join`.
 const PAUSE: Duration = Duration::from_secs(1);

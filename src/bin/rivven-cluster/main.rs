@@ -55,14 +55,14 @@ mod topic;
 mod values;
 
 use std::fs::File;
-use std::io::IsTerminal as _;
+use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
-use std::{fmt, io};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use rivven_cluster::driver::{AUDIT_TARGET, run_dedicated};
 
 use self::lines::{EVENTS, LOG, Writer};
+use crate::output::{Failure, without_tokens};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -124,33 +124,6 @@ enum Command {
         /// Shell to generate the script for.
         shell: clap_complete::Shell,
     },
-}
-
-/// An error message for the terminal.
-#[derive(Debug)]
-pub struct Failure(String);
-
-impl<E: std::error::Error> From<E> for Failure {
-    fn from(error: E) -> Failure {
-        Failure(error.to_string())
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&without_tokens(&self.0))
-    }
-}
-
-/// Hides join tokens, which a user may have typed in place of any other argument.
-fn without_tokens(text: &str) -> String {
-    let mut parts = text.split("rivven1-");
-    let first = parts.next().unwrap_or_default().to_owned();
-    parts.fold(first, |text, part| {
-        let rest = part.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || it == '-');
-        // A name such as rivven1-a is far shorter than a token.
-        if part.len() - rest.len() > 40 { text + "<token>" + rest } else { text + "rivven1-" + part }
-    })
 }
 
 /// Returns the filter of `RUST_LOG`. A node writes its whole audit log unless that variable names it, or is `off`.

@@ -7,10 +7,9 @@ use rivven_cluster::node::{MemberStatus, Members, Part, PendingJoin};
 use rivven_cluster::raft::Step;
 use serde::Serialize;
 
-use crate::Failure;
 use crate::access::{Access, id};
 use crate::file::settings;
-use crate::output::print_json;
+use crate::output::{Failure, print_json};
 
 /// List, add, promote, demote and remove Raft members, and cancel pending joins.
 #[derive(clap::Args)]

@@ -5,8 +5,7 @@ use std::fmt::Write as _;
 use rivven_cluster::driver::meter::{self, Metric};
 use serde_json::{Value, json};
 
-use crate::Failure;
-use crate::output::print_json;
+use crate::output::{Failure, print_json};
 
 /// Print Prometheus alert rules or a Grafana dashboard.
 ///

@@ -5,9 +5,8 @@ use rivven_cluster::partition::controller::{Explanation, Life};
 use rivven_cluster::partition::metadata::{FEATURE_LEVEL, Metadata, NodeRecord, NodeState};
 use serde::Serialize;
 
-use crate::Failure;
 use crate::access::{Access, id};
-use crate::output::print_json;
+use crate::output::{Failure, print_json};
 
 /// List and drain the nodes that host partitions; show the feature level.
 #[derive(clap::Args)]

@@ -12,9 +12,8 @@ use rivven_cluster::ledger::ClusterState;
 use rivven_cluster::node::Durable;
 use serde_json::json;
 
-use crate::Failure;
 use crate::file::{DEFAULT, load};
-use crate::output::print_json;
+use crate::output::{Failure, print_json};
 
 /// Options that select a data directory.
 #[derive(clap::Args)]

@@ -1,11 +1,9 @@
 //! Prints the output of commands. A reader may close the pipe early, as `head` and `grep -q` do. The command then
 //! finishes its work without further output.
 
-use std::fmt::Arguments;
+use std::fmt::{self, Arguments};
 use std::io::{self, ErrorKind, Write as _};
 use std::sync::{Mutex, PoisonError};
-
-use crate::Failure;
 
 /// The first write error, except that of a closed pipe.
 static PROBLEM: Mutex<Option<String>> = Mutex::new(None);
@@ -41,4 +39,31 @@ pub fn check() -> Result<(), Failure> {
     note(io::stdout().lock().flush());
     let problem = PROBLEM.lock().unwrap_or_else(PoisonError::into_inner).take();
     problem.map_or(Ok(()), |problem| Err(Failure(format!("cannot write the output: {problem}"))))
+}
+
+/// An error message for the terminal.
+#[derive(Debug)]
+pub struct Failure(pub String);
+
+impl<E: std::error::Error> From<E> for Failure {
+    fn from(error: E) -> Failure {
+        Failure(error.to_string())
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&without_tokens(&self.0))
+    }
+}
+
+/// Hides join tokens, which a user may have typed in place of any other argument.
+pub fn without_tokens(text: &str) -> String {
+    let mut parts = text.split("rivven1-");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |text, part| {
+        let rest = part.trim_start_matches(|it: char| it.is_ascii_alphanumeric() || it == '-');
+        // A name such as rivven1-a is far shorter than a token.
+        if part.len() - rest.len() > 40 { text + "<token>" + rest } else { text + "rivven1-" + part }
+    })
 }

@@ -6,9 +6,8 @@ use rivven_cluster::partition::planner::steps::Schedule;
 use rivven_cluster::partition::planner::{Certificate, Change, Plan, PlanNode, Proof};
 use serde::Serialize;
 
-use crate::Failure;
 use crate::access::{Access, id, ids};
-use crate::output::print_json;
+use crate::output::{Failure, print_json};
 
 /// Preview, start and cancel a rebalance of partition replicas.
 #[derive(clap::Args)]

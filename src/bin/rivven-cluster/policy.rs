@@ -13,8 +13,8 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use crate::access::Access;
-use crate::output::print_json;
-use crate::{Failure, values};
+use crate::output::{Failure, print_json};
+use crate::values;
 
 /// Maximum lifetime of a certificate, in seconds.
 const CENTURY: u64 = 100 * 366 * 24 * 3600;

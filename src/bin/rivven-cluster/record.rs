@@ -2,9 +2,9 @@
 
 use rivven_cluster::quic::Recorded;
 
-use crate::Failure;
 use crate::access::Access;
 use crate::file::settings;
+use crate::output::Failure;
 
 /// Save the flight recording of a running node.
 ///

@@ -7,9 +7,9 @@ use rivven_cluster::driver::{Clock as _, Owner, SegmentStorage, Storage, SystemF
 use rivven_cluster::node::{ForcedRecovery, Holdings};
 use rivven_cluster::quic::system_entropy;
 
-use crate::Failure;
 use crate::file::load;
 use crate::offline::check_whole;
+use crate::output::Failure;
 
 /// Make a stopped node the only voter after permanent quorum loss.
 ///

@@ -10,8 +10,9 @@ use rivven_cluster::driver::SystemFolder;
 use rivven_cluster::driver::backup::{Backup, BackupError, check_vacant};
 use rivven_cluster::id::PeerName;
 
+use crate::output::Failure;
 use crate::recover::{NEXT, explain, is_confirmed};
-use crate::{Failure, file, join, values};
+use crate::{file, join, values};
 
 /// Restore a backup as a new single-voter cluster.
 ///

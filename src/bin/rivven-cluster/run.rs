@@ -11,10 +11,10 @@ use rivven_cluster::node::Halt;
 use rivven_cluster::quic::RaftNodeError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::Failure;
 use crate::events::{Printer, say};
 use crate::join::Unattended;
 use crate::lines::{EVENTS, LOG};
+use crate::output::Failure;
 use crate::signals::Signals;
 use crate::supervisor::Supervisor;
 

@@ -1,8 +1,8 @@
 //! `snapshot`: makes a running node take a snapshot.
 
-use crate::Failure;
 use crate::access::Access;
 use crate::file::settings;
+use crate::output::Failure;
 
 /// Make a running node take a snapshot now.
 ///

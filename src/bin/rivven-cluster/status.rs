@@ -11,10 +11,9 @@ use rivven_cluster::quic::{Client, ClientConfig, Environment};
 use serde::Serialize;
 use tokio::time::{sleep, timeout};
 
-use crate::Failure;
 use crate::file::{files_of, settings};
 use crate::health::Described;
-use crate::output::print_json;
+use crate::output::{Failure, print_json};
 
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);

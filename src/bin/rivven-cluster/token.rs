@@ -7,8 +7,8 @@ use rivven_cluster::quic::{Authority, Client, TokenStatus};
 use tokio::time::sleep;
 
 use crate::access::{Access, ids};
-use crate::output::print_json;
-use crate::{Failure, values};
+use crate::output::{Failure, print_json};
+use crate::values;
 
 /// Maximum lifetime of a token, in seconds.
 const YEAR: u64 = 366 * 24 * 3600;

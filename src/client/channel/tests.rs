@@ -1,12 +1,12 @@
 //! One channel, whose exchanges are answered by hand.
 
 use super::*;
-use crate::id::{LeaderEpoch, Offset, PartitionId, TopicId};
+use crate::base::id::{LeaderEpoch, Offset, PartitionId, TopicId};
+use crate::base::rng::Seed;
+use crate::base::time::WallSeconds;
 use crate::partition::replica::io::{Acks, Batch};
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, Produce};
-use crate::rng::Seed;
-use crate::time::WallSeconds;
 
 const NOW: Instant = Instant::ORIGIN;
 

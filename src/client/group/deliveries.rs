@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
+use crate::base::id::{LogIndex, Offset};
 use crate::client::position::RecordPosition;
 use crate::client::reader::Consumed;
-use crate::id::{LogIndex, Offset};
 
 /// A batch of consecutive records from one partition, as a group member receives it.
 #[derive(Clone, Debug, Eq, PartialEq)]

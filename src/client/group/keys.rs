@@ -14,12 +14,12 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::application::kv::system::{escape, unescape};
+use crate::application::kv::{Operation, Range, SYSTEM_PREFIX, Transaction};
+use crate::base::codec;
+use crate::base::id::LogIndex;
 use crate::client::outcome::ClientError;
 use crate::client::position::RecordPosition;
-use crate::id::LogIndex;
-use crate::kv::system::{escape, unescape};
-use crate::kv::{Operation, Range, SYSTEM_PREFIX, Transaction};
-use crate::wire::codec;
 
 const FORMAT: u8 = 1;
 
@@ -128,7 +128,7 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::{LeaderEpoch, Offset, PartitionId, TopicId};
+    use crate::base::id::{LeaderEpoch, Offset, PartitionId, TopicId};
 
     #[test]
     fn group_names_are_escaped_so_key_ranges_do_not_overlap() {

@@ -3,10 +3,10 @@
 use core::time::Duration;
 
 use super::*;
+use crate::application::kv::{INDEXES, KeyValue, SYSTEM_KEYS};
+use crate::application::state_machine::{Context, StateMachine};
+use crate::base::time::Instant;
 use crate::client::{Holding, LeaseTime};
-use crate::kv::{INDEXES, KeyValue, SYSTEM_KEYS};
-use crate::state_machine::{Context, StateMachine};
-use crate::time::Instant;
 
 /// A map, the index of its last command, and its answer.
 #[derive(Default)]

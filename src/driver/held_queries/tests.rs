@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::kv::{Changes, Operation, Query, Range, Transaction, WithMap, decode_answer};
+use crate::application::kv::{Changes, Operation, Query, Range, Transaction, WithMap, decode_answer};
+use crate::application::state_machine::Context;
+use crate::cluster_state::session::Proposal;
 use crate::node::Request;
 use crate::node::tests::cluster::Cluster;
-use crate::session::Proposal;
-use crate::state_machine::Context;
 use crate::{Replicated, Typed};
 
 /// The index at which each key was last touched. A query waits for the key that it names, and returns a constant.

@@ -3,8 +3,8 @@
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use super::*;
+use crate::base::id::{Offset, PartitionId, TopicId};
 use crate::driver::{Disk as _, ThreadDisk, run_dedicated};
-use crate::id::{Offset, PartitionId, TopicId};
 use crate::node::Durable;
 
 type Outcome = fn() -> Result<(), StorageError>;

@@ -3,12 +3,12 @@
 use core::time::Duration;
 
 use super::*;
+use crate::application::kv::{Command, KeyValue};
+use crate::base::rng::Seed;
+use crate::cluster_state::session::Proposal;
 use crate::flight::Flight;
-use crate::kv::{Command, KeyValue};
 use crate::node::tests::cluster::{Cluster, Observer};
 use crate::node::{Caller, Limits, Reply, Request};
-use crate::rng::Seed;
-use crate::session::Proposal;
 
 #[test]
 fn steps_span_blocks_in_order_and_blocks_are_reused() {

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::problem::Problem;
 use super::status::NotReady;
-use crate::enrollment::PendingJoin;
-use crate::id::LogIndex;
+use crate::base::id::LogIndex;
+use crate::cluster_state::enrollment::PendingJoin;
 use crate::node::extension::Fields;
 
 /// The health of a node, as returned by [`Node::health`](crate::node::Node::health).

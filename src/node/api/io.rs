@@ -13,17 +13,16 @@ use super::message::Message;
 use super::problem::Problem;
 use super::request::{Caller, Reply, Request};
 use super::status::{Halt, LinkState};
-use crate::about::Difference;
-use crate::directory::AddressConflict;
-use crate::formation;
-use crate::id::{BootId, LogIndex, NodeId, Offset, PartitionId, PeerName, ReadId, RequestId, WriteId};
+use crate::base::id::{BootId, LogIndex, NodeId, Offset, PartitionId, PeerName, ReadId, RequestId, WriteId};
+use crate::base::payload;
+use crate::base::time::WallSeconds;
+use crate::cluster_state::about::Difference;
+use crate::cluster_state::directory::AddressConflict;
 use crate::partition::log::{self, Read};
 use crate::partition::metadata::Delta;
 use crate::partition::replica::io::Batch;
-use crate::payload;
 use crate::raft::{self, Entry, HardState, Refusal, Snapshot};
-use crate::swim;
-use crate::time::WallSeconds;
+use crate::{formation, swim};
 
 /// An input that the driver passes to [`Machine::handle`](crate::machine::Machine::handle) of a node.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -303,7 +302,7 @@ pub enum Event {
         duration: Duration,
     },
     /// The node's [database](crate::state_machine::Stored) lacks the state, so it begins to fetch that from the leader.
-    FetchingState(crate::state_machine::StateGap),
+    FetchingState(crate::application::state_machine::StateGap),
     /// The node's database has the state again.
     StateFetched {
         /// Bytes that the node has received.

@@ -6,15 +6,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::request::Reply;
-use crate::directory::Listing;
+use crate::base::id::{BootId, LogIndex, NodeId, PeerName, Term, Token};
+use crate::base::payload;
+use crate::cluster_state::directory::Listing;
+use crate::cluster_state::session::Proposal;
 use crate::formation;
-use crate::id::{BootId, LogIndex, NodeId, PeerName, Term, Token};
 use crate::partition::controller::Heartbeat;
 use crate::partition::metadata::Alteration;
 use crate::partition::replicas;
-use crate::payload;
 use crate::raft::{self, Membership, Position};
-use crate::session::Proposal;
 
 /// A message from one node to another.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

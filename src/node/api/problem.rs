@@ -6,7 +6,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::status::NotReady;
-use crate::id::{NodeId, PeerName};
+use crate::base::id::{NodeId, PeerName};
 
 /// A lasting fault that a node has diagnosed. Its message says what to check.
 ///

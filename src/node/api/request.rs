@@ -4,15 +4,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::status::{Members, Status};
-use crate::access::Denial;
-pub use crate::access::principal::Caller;
-use crate::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName};
+use crate::application::access::Denial;
+pub use crate::application::access::principal::Caller;
+use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName};
+use crate::base::payload;
+use crate::cluster_state::session::Proposal;
 use crate::partition::controller::Explanation;
 use crate::partition::metadata::{self, Command, Outcome};
 use crate::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError};
-use crate::payload;
 use crate::raft::{ChangeError, Entry, Position, Step};
-use crate::session::Proposal;
 
 /// A request to a node. The node responds with one [`Reply`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -117,7 +117,7 @@ pub enum Reply {
         answer: Bytes,
     },
     /// The request had no effect and never will have, so it is safe to retry.
-    Rejected(#[serde(with = "crate::node::extension::rejection")] Rejection),
+    Rejected(#[serde(with = "rejection")] Rejection),
     /// The outcome is unknown: the command may or may not take effect.
     ///
     /// A retry may apply it twice, unless the command belongs to a session.
@@ -352,5 +352,54 @@ fn leader_hint(leader: &Option<NodeId>, address: &Option<PeerName>) -> String {
         (Some(leader), Some(address)) => format!("; send the request to node {leader} at {address}"),
         (Some(leader), None) => format!("; send the request to node {leader}"),
         (None, _) => ", and no leader is known; retry in a moment".to_owned(),
+    }
+}
+
+/// Encodes a [`Rejection`] so that every released client can decode it. For serde's `with`.
+pub(crate) mod rejection {
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    use super::Rejection;
+    use crate::base::payload;
+
+    const QUERY_PANICKED: &str = "the state machine panicked on this query: ";
+    const DENIED: &str = "access denied: ";
+
+    /// Returns [`Rejection::DiskFull`] in the form that releases before 0.1.2 can decode.
+    pub(in crate::node) fn disk_full() -> Rejection {
+        Rejection::NotRecorded(Rejection::DiskFull.to_string())
+    }
+
+    /// Returns the rejection that a released variant carries, or else that variant.
+    pub(crate) fn carried(rejection: Rejection) -> Rejection {
+        let Rejection::NotRecorded(text) = &rejection else { return rejection };
+        match (text.strip_prefix(QUERY_PANICKED), text.strip_prefix(DENIED)) {
+            (Some(text), _) => Rejection::QueryPanicked(text.to_owned()),
+            (_, Some(text)) => Rejection::Denied(text.to_owned()),
+            (None, None) if rejection == disk_full() => Rejection::DiskFull,
+            (None, None) => rejection,
+        }
+    }
+
+    pub(in crate::node) fn serialize<S: Serializer>(
+        rejection: &Rejection,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        let (prefix, text) = if let Rejection::QueryPanicked(text) = rejection {
+            (QUERY_PANICKED, text)
+        } else if let Rejection::Denied(text) = rejection {
+            (DENIED, text)
+        } else {
+            return rejection.serialize(serializer);
+        };
+        Rejection::NotRecorded(format!("{prefix}{}", payload::shown(text))).serialize(serializer)
+    }
+
+    pub(in crate::node) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Rejection, D::Error> {
+        // A follower passes the carrier of a full disk on as it is, because its client may be of an earlier release.
+        let rejection = Rejection::deserialize(deserializer)?;
+        Ok(if rejection == disk_full() { rejection } else { carried(rejection) })
     }
 }

@@ -5,12 +5,11 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::formation;
-use crate::id::{BootId, LogIndex, NodeId, PeerName, Term, WriteId};
+use crate::application::state_machine::{OtherRules, StateGap};
+use crate::base::id::{BootId, LogIndex, NodeId, PeerName, Term, WriteId};
 use crate::node::stats::Stats;
 use crate::raft::{self, Indexes};
-use crate::state_machine::{OtherRules, StateGap};
-use crate::swim;
+use crate::{formation, swim};
 
 /// The status of a node, as returned by [`Node::status`](crate::node::Node::status).
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -303,7 +302,7 @@ pub enum Halt {
     #[error("the state machine's database has failed: {reason}; check its disk, and restart the node")]
     DatabaseFailed {
         /// Error that the database reported.
-        #[serde(serialize_with = "crate::payload::text")]
+        #[serde(serialize_with = "crate::base::payload::text")]
         reason: String,
     },
 }
@@ -326,7 +325,7 @@ pub struct StateMachineFailure {
     /// Whether the state machine was restoring a snapshot.
     pub is_restoring: bool,
     /// Message of the panic or the error.
-    #[serde(serialize_with = "crate::payload::text")]
+    #[serde(serialize_with = "crate::base::payload::text")]
     pub message: String,
 }
 

@@ -5,9 +5,9 @@ use core::cell::Cell;
 use bytes::Bytes;
 
 use super::*;
+use crate::application::state_machine::{Frozen, RestoreError, StateMachine};
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Caller, Request};
-use crate::state_machine::{Frozen, RestoreError, StateMachine};
 
 /// Joins all commands, with something between them. What comes between them may differ in the answers, or only in the state.
 #[derive(Default)]

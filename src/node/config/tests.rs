@@ -3,11 +3,11 @@
 use super::super::Node;
 use super::super::tests::{config, elected, formed, propose, replies, settle};
 use super::*;
-use crate::kv::KeyValue;
+use crate::application::kv::KeyValue;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
 use crate::node::{Rejection, Reply};
 use crate::partition::replica;
-use crate::rng::Seed;
-use crate::time::Instant;
 use crate::wire::FRAME_BYTES_MAX;
 
 fn start(config: Config) -> Result<Node<KeyValue>, StartError> {

@@ -16,17 +16,17 @@ use super::policy::LoggedPolicy;
 use super::requests::replies::Replies;
 use super::snapshots::jobs::Jobs;
 use super::{Config, Output, Stats};
-use crate::access::ACCESS_CONTROL;
+use crate::application::access::ACCESS_CONTROL;
+use crate::base::id::{BootId, LogIndex, NodeId, Term, Token};
+use crate::base::machine::Machine;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
+use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::formation::Formation;
-use crate::id::{BootId, LogIndex, NodeId, Term, Token};
-use crate::ledger::ClusterState;
-use crate::machine::Machine;
 use crate::partition::metadata::{Command, FEATURE_LEVEL, Metadata};
 use crate::raft::{self, Raft, Refusal, Role, Snapshot};
-use crate::rng::Seed;
-use crate::session::{ClusterTime, Proposal};
 use crate::swim::Swim;
-use crate::time::Instant;
 
 /// Token of a member that an operator has added and that has not announced itself yet.
 pub(super) const UNCLAIMED: Token = Token::new(u64::MAX);

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use super::{Context, UNCLAIMED};
-use crate::id::{NodeId, PeerName, RequestId, Token};
+use crate::base::id::{NodeId, PeerName, RequestId, Token};
 use crate::node::gate::OutboundMessage;
 use crate::node::{CallId, Event, Message, Notice, Output, Peer, Rejection, Reply};
 use crate::raft;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::Context;
-use crate::description::Description;
-use crate::directory::Listing;
+use crate::base::id::{NodeId, PeerName, Token};
+use crate::cluster_state::description::Description;
+use crate::cluster_state::directory::Listing;
 use crate::formation::FormationState;
-use crate::id::{NodeId, PeerName, Token};
 use crate::node::Rejection;
 
 impl Context {

@@ -5,13 +5,13 @@ use core::time::Duration;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::effort;
-use crate::id::LogIndex;
-use crate::ledger::Effect;
-use crate::node::snapshots::read_back;
-use crate::state_machine::{
+use crate::application::state_machine::{
     ApplyError, Context, Decoder, Frozen, QueryContext, RestoreError, StateMachine, catch_panic,
 };
+use crate::base::effort;
+use crate::base::id::LogIndex;
+use crate::cluster_state::ledger::Effect;
+use crate::node::snapshots::read_back;
 
 /// Changes the state. The error is the message of a failure, after which the state is undefined.
 pub(in crate::node) fn change(

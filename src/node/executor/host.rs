@@ -14,14 +14,14 @@ use super::Query;
 use super::calls::{self, Examination, Examined, Found, Services, Unrestored};
 use super::loan::{Lend, Shelf, lend};
 use super::task::{self, Results, Task};
-use crate::access::{Authorizer, Denial, Permissions};
-use crate::id::{LogIndex, RequestId};
-use crate::ledger::{ClusterState, Effect};
+use crate::application::access::{Authorizer, Denial, Permissions};
+use crate::application::state_machine::stored::RowHasher;
+use crate::application::state_machine::{Context, Decoded, Hashes, QueryContext, StateMachine, catch_panic};
+use crate::base::id::{LogIndex, RequestId};
+use crate::cluster_state::ledger::{ClusterState, Effect};
 use crate::node::background::Work;
 use crate::node::extension::encode;
 use crate::node::observed::{Said, StateMachineTap};
-use crate::state_machine::stored::RowHasher;
-use crate::state_machine::{Context, Decoded, Hashes, QueryContext, StateMachine, catch_panic};
 
 /// What a driver that holds back waiting queries has to know. No output of the node depends on it.
 #[cfg_attr(not(feature = "driver-core"), expect(dead_code, reason = "only the driver reads it"))]

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
 use super::task::{Results, Task};
+use crate::application::state_machine::StateMachine;
 use crate::node::background::Work;
 use crate::node::extension::NodeRequest;
-use crate::state_machine::StateMachine;
 
 /// The place to which a job returns the state machine.
 pub(super) struct Shelf<S> {

@@ -47,10 +47,10 @@ use super::requests::permissions::Submitted;
 use super::requests::replies::Query;
 use super::requests::throttle::WAIT_MAX;
 use super::{Event, Rejection, extension};
-use crate::id::{LogIndex, RequestId};
+use crate::base::id::{LogIndex, RequestId};
+use crate::base::time::Instant;
+use crate::cluster_state::session::{Lookahead, Note};
 use crate::raft::Raft;
-use crate::session::{Lookahead, Note};
-use crate::time::Instant;
 
 /// Maximum number of inquiries in one order.
 const INQUIRIES_MAX: usize = 1024;

@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::Inquiry;
 use super::calls::{self, Examination, Examined, Found, Progress, Services, Unrestored};
-use crate::id::LogIndex;
-use crate::ledger::{ClusterState, Rehearsal};
+use crate::application::state_machine::stored::RowHasher;
+use crate::application::state_machine::{QueryContext, StateMachine};
+use crate::base::id::LogIndex;
+use crate::cluster_state::ledger::{ClusterState, Rehearsal};
 use crate::raft::Entry;
-use crate::state_machine::stored::RowHasher;
-use crate::state_machine::{QueryContext, StateMachine};
 
 /// Number of calls after which a task applies no further entry. The node applies all of its entries in one step.
 const CALLS_MAX: usize = 2048;

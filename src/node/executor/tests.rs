@@ -3,10 +3,12 @@
 use bytes::Bytes;
 
 use super::*;
+use crate::application::state_machine::{
+    ApplyError, Context, Frozen, QueryContext, RestoreError, StateMachine,
+};
+use crate::cluster_state::session::Proposal;
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Caller, Halt, Limits, Node, NotReady, Reply, Request};
-use crate::session::Proposal;
-use crate::state_machine::{ApplyError, Context, Frozen, QueryContext, RestoreError, StateMachine};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -169,13 +171,13 @@ fn renewals_are_answered_ahead_of_a_slow_state_machine_only_while_their_session_
         session
     });
     let is_renewed = |cluster: &mut Cluster<Text>, session, number| {
-        let ticket = crate::session::Ticket { session, number, oldest: 0 };
+        let ticket = crate::cluster_state::session::Ticket { session, number, oldest: 0 };
         send(cluster, leader, Request::Propose(Proposal::Once { ticket, command: Bytes::new() }));
         cluster.pass(SECOND / 2);
         matches!(cluster.replies.pop(), Some((_, Reply::Done { .. })))
     };
     send(&mut cluster, leader, command("x"));
-    assert!(!is_renewed(&mut cluster, ended, crate::session::Ticket::END));
+    assert!(!is_renewed(&mut cluster, ended, crate::cluster_state::session::Ticket::END));
     assert!(!is_renewed(&mut cluster, ended, 0));
     assert!((0..20).all(|_| is_renewed(&mut cluster, kept, 0)));
     assert!(!is_renewed(&mut cluster, idle, 0));

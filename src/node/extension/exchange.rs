@@ -5,11 +5,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::MARK;
-use crate::id::{LeaderEpoch, LogIndex, PartitionId};
+use crate::base::codec;
+use crate::base::id::{LeaderEpoch, LogIndex, PartitionId};
 use crate::node::{Reply, Request};
 use crate::partition::replicas::exchange::{Addressed, Exchange, Exchanged, Question};
 use crate::partition::replicas::io::{PartitionRequest, PartitionRequestError};
-use crate::wire::codec;
 
 /// Bytes after the mark: of an exchange of producers, of one of consumers, and of a reply.
 pub(super) const WRITE: u8 = u8::MAX - 3;

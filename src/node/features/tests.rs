@@ -8,18 +8,18 @@ use bytes::Bytes;
 use super::super::tests::{config, elected, formed, hear, id, messages, replies, settle};
 use super::super::{Config, Node, Partitioning};
 use super::*;
-use crate::id::{BootId, LogIndex, PeerName, RequestId, Term, Token};
-use crate::kv::KeyValue;
-use crate::ledger::ClusterState;
-use crate::machine::Machine as _;
+use crate::application::kv::KeyValue;
+use crate::application::state_machine::StateMachine as _;
+use crate::base::id::{BootId, LogIndex, PeerName, RequestId, Term, Token};
+use crate::base::machine::Machine as _;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
+use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::session::{Applied, ClusterTime, Ticket};
 use crate::node::{Caller, Durable, Halt, Input, Message, Output, Rejection, Reply, Request, StartError};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST, Outcome};
 use crate::raft::{Body, Position, Role};
-use crate::rng::Seed;
-use crate::session::{Applied, ClusterTime, Ticket};
-use crate::state_machine::StateMachine as _;
-use crate::time::Instant;
 
 const RAISE: Command = Command::SetFeatureLevel { from: FEATURE_LEVEL_FIRST, to: FEATURE_LEVEL };
 
@@ -147,7 +147,7 @@ fn earlier_release_halts_when_level_is_raised_and_applies_nothing_more() {
     settle(&mut node);
     let time = ClusterTime::default();
     let raise = Proposal::Metadata(Box::new(RAISE)).seal(time);
-    let put = crate::kv::Command::Put { key: "k".into(), value: "v".into() }.encode();
+    let put = crate::application::kv::Command::Put { key: "k".into(), value: "v".into() }.encode();
     let entries = [raise, Proposal::Command(put).seal(time)];
     let entries = entries.into_iter().zip(2..).map(|(command, index)| crate::raft::Entry {
         at: Position { index: LogIndex::new(index), term: Term::new(2) },

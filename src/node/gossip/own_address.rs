@@ -17,11 +17,11 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::PeerName;
+use crate::base::id::PeerName;
+use crate::base::time::Instant;
 use crate::node::context::Context;
 use crate::node::{Gossip, Output};
 use crate::swim;
-use crate::time::Instant;
 
 /// Interval between searches while the address is unknown.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);

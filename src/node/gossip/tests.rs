@@ -3,10 +3,10 @@
 use super::super::Config;
 use super::super::tests::{self, formed, hear, id, replies, settle};
 use super::*;
-use crate::id::{RequestId, Token};
-use crate::kv::KeyValue;
+use crate::application::kv::KeyValue;
+use crate::base::id::{RequestId, Token};
+use crate::base::rng::Seed;
 use crate::node::{Caller, Durable, Input, LinkState, Node, Output, Rejection, Reply, Request};
-use crate::rng::Seed;
 use crate::swim::{CallId, Card, Epoch, Question, Record};
 
 const WALL: WallSeconds = WallSeconds(200_000_000);

@@ -5,13 +5,13 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::*;
-use crate::id::{LogIndex, RequestId};
-use crate::kv::KeyValue;
-use crate::machine::Machine as _;
+use crate::application::kv::KeyValue;
+use crate::base::id::{LogIndex, RequestId};
+use crate::base::machine::Machine as _;
+use crate::cluster_state::session::{ENDED_AT_ONCE, LEASES, Proposal};
 use crate::node::tests::{elected, formed_at, hear, replies, settle, start};
 use crate::node::{Caller, Input, Node, Output, Reply, Request};
 use crate::raft::Body;
-use crate::session::{ENDED_AT_ONCE, LEASES, Proposal};
 
 /// Lifetime of all sessions.
 const LIFETIME: Duration = Duration::from_secs(10);

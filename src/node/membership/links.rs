@@ -21,9 +21,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{NodeId, PeerName};
+use crate::base::id::{NodeId, PeerName};
+use crate::base::time::Instant;
 use crate::node::{LinkState, Output, PeerStatus};
-use crate::time::Instant;
 
 /// Time after which the link to a silent temporary peer is closed.
 const TEMPORARY_PEER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,12 +4,12 @@ use core::time::Duration;
 
 use super::super::tests::{elected, formed, hear, id, leader, messages, replies, settle, start};
 use super::*;
-use crate::id::{LogIndex, RequestId, Term};
-use crate::kv::KeyValue;
-use crate::machine::Machine as _;
+use crate::application::kv::KeyValue;
+use crate::base::id::{LogIndex, RequestId, Term};
+use crate::base::machine::Machine as _;
+use crate::cluster_state::session::Proposal;
 use crate::node::{CallId, Caller, Input, Node, Output, Peer, Request};
 use crate::raft::Message as RaftMessage;
-use crate::session::Proposal;
 
 fn says(node: &mut Node<KeyValue>, from: u64, message: Message) -> Vec<Output> {
     node.handle(node.cx.now, Input::Message { from: id(from), message });
@@ -86,14 +86,14 @@ fn member_unknown_to_another_leader_reports_conflict_and_continues() {
 
 /// What the leader of a cluster says that was led for so long.
 fn time(node: u64, led_for: Duration) -> Message {
-    let listing = crate::directory::Listing {
+    let listing = crate::cluster_state::directory::Listing {
         address: "node9:9093".parse().unwrap(),
-        token: crate::id::Token::default(),
+        token: crate::base::id::Token::default(),
         votes: true,
     };
     let command = seal_listing(ClusterTime::default().after(led_for), id(node), listing);
     let entry = Entry { at: Position::default(), content: Content::Command(command) };
-    let call = CallId { node: id(node), boot: crate::id::BootId::new(1), number: 0 };
+    let call = CallId { node: id(node), boot: crate::base::id::BootId::new(1), number: 0 };
     Message::Forwarded { call, reply: Box::new(Reply::Entries(vec![entry])) }
 }
 
@@ -128,7 +128,7 @@ fn follower_introduces_its_leader_to_the_other_cluster() {
     settle(&mut node);
     let body = Body::Heartbeat { commit: LogIndex::new(1), context: bytes::Bytes::new() };
     hear(&mut node, 2, body);
-    let address: crate::id::PeerName = "node9:9093".parse().unwrap();
+    let address: crate::base::id::PeerName = "node9:9093".parse().unwrap();
     let greeting = crate::formation::Message::Greeting {
         standing: FormationState::Formed(VoterSet::new([id(9)].into()).unwrap()),
         names: None,

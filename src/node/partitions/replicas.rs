@@ -13,9 +13,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::controller::Control;
-use crate::access::{Access, Sender};
-use crate::id::{ClusterId, LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
-use crate::knobs::Knob;
+use crate::application::access::{Access, Sender};
+use crate::base::id::{ClusterId, LeaderEpoch, LogIndex, NodeEpoch, Offset, PartitionId, ReadId, RequestId};
+use crate::base::knobs::Knob;
+use crate::base::time::{Instant, WallSeconds};
+use crate::cluster_state::session::{Note, Ordered};
 use crate::node::context::Context;
 use crate::node::part::Part;
 use crate::node::requests::permissions::{check_records, fingerprint};
@@ -29,8 +31,6 @@ use crate::partition::replicas::Replicas;
 use crate::partition::replicas::exchange::{Addressed, EXCHANGES, Exchange, bytes_of};
 use crate::partition::replicas::io::{Answer, Output as Wanted, PartitionRequest, PartitionRequestError};
 use crate::raft;
-use crate::session::{Note, Ordered};
-use crate::time::{Instant, WallSeconds};
 
 /// Maximum number of changed partitions that are passed to the replicas in one turn.
 const PASSED_ON_PER_TURN: usize = 500;

@@ -6,9 +6,9 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::time::Instant;
 use crate::node::Integrity;
 use crate::partition::upkeep::{SCRUB_RATE, Scrubbed};
-use crate::time::Instant;
 
 /// Time from the start of a node to the first step. The disk is busy with catching up meanwhile.
 const DELAY: Duration = Duration::from_secs(10);

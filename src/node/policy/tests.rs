@@ -6,14 +6,16 @@ use core::time::Duration;
 use bytes::Bytes;
 
 use super::*;
-use crate::access::{Access, Authorizer, CertificateId, Grant, PolicyError, Resource, Revocation};
-use crate::kv::{Command, KeyValue};
-use crate::machine::Machine as _;
+use crate::application::access::{
+    Access, Authorizer, CertificateId, Grant, PolicyError, Resource, Revocation,
+};
+use crate::application::kv::{Command, KeyValue};
+use crate::application::state_machine::{Context, QueryContext, RestoreError, StateMachine};
+use crate::base::machine::Machine as _;
+use crate::cluster_state::session::{Proposal, Ticket};
 use crate::node::extension::{self, NodeRequest};
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::{Input, Limits, Message, Rejection, Reply, Request};
-use crate::session::{Proposal, Ticket};
-use crate::state_machine::{Context, QueryContext, RestoreError, StateMachine};
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -1,13 +1,13 @@
 //! When whole nodes in memory report that they are ready.
 
 use super::*;
-use crate::kv::KeyValue;
+use crate::application::kv::KeyValue;
+use crate::cluster_state::session::Proposal;
 use crate::node::extension::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::{Caller, Config, Health, Lane, Limits, Partitioning, Reply, Request};
 use crate::partition::metadata::{Command, Recovery, TopicSpec};
 use crate::partition::retention::Retention;
-use crate::session::Proposal;
 
 const SECOND: Duration = Duration::from_secs(1);
 const STEP: Duration = Duration::from_millis(10);

@@ -3,19 +3,19 @@
 use core::time::Duration;
 
 use super::*;
-use crate::directory::Listing;
-use crate::id::{LeaderEpoch, NodeEpoch, RequestId, Token};
-use crate::kv::{self, KeyValue};
-use crate::machine::Machine as _;
+use crate::application::kv::{self, KeyValue};
+use crate::base::id::{LeaderEpoch, NodeEpoch, RequestId, Token};
+use crate::base::machine::Machine as _;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
+use crate::cluster_state::directory::Listing;
+use crate::cluster_state::session::{ClusterTime, Proposal, Ticket, seal_listing};
 use crate::node::tests::{config, formed, id, replies, settle};
 use crate::node::{Caller, Config, Input, Node, Output, Partitioning, Reply, Request, WriteBatch};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Command, FEATURE_LEVEL, NodeState, Outcome, Recovery, TopicSpec};
 use crate::partition::retention::Retention;
 use crate::raft::{Change, Step};
-use crate::rng::Seed;
-use crate::session::{ClusterTime, Proposal, Ticket, seal_listing};
-use crate::time::Instant;
 
 /// Some day in 2026.
 const WALL: WallSeconds = WallSeconds(200_000_000);

@@ -17,16 +17,16 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::permissions::Submitted;
-use crate::id::{BootId, NodeId, RequestId, Term};
-use crate::knobs::Knob;
+use crate::base::id::{BootId, NodeId, RequestId, Term};
+use crate::base::knobs::Knob;
+use crate::base::time::Instant;
+use crate::cluster_state::session::Proposal;
 use crate::node::context::Context;
 use crate::node::extension::{self, NodeRequest};
 use crate::node::features::forwards_travel_together;
 use crate::node::part::Part;
 use crate::node::{CallId, Message, Reply};
 use crate::raft::SoftState;
-use crate::session::Proposal;
-use crate::time::Instant;
 
 /// Factor of the longest election timeout after which a forwarded proposal expires.
 const PATIENCE_FACTOR: u32 = 4;

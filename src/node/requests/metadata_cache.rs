@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 use super::metadata_watch::MetadataWatchers;
 use super::origin::Origin;
 use super::replies::Question;
-use crate::id::{LogIndex, RequestId};
-use crate::knobs::Knob;
+use crate::base::id::{LogIndex, RequestId};
+use crate::base::knobs::Knob;
+use crate::base::time::Instant;
 use crate::node::background::Work;
 use crate::node::context::Context;
 use crate::node::part::Part;
 use crate::node::partitions::controller::Control;
 use crate::node::{BackgroundJob, Reply};
-use crate::time::Instant;
 
 /// Number of partitions above which the metadata is encoded in the background.
 pub(in crate::node) const PARTITIONS_AT_ONCE: usize = 5000;

@@ -1,6 +1,6 @@
 //! Request IDs with a special meaning. The two highest bits of an ID tell who has assigned it.
 
-use crate::id::RequestId;
+use crate::base::id::RequestId;
 
 /// Source of a request ID that no driver assigns. Those of drivers are below 2^63.
 #[derive(Clone, Copy, Debug)]

@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use super::authority::{Rank, check_sender};
-use crate::access::{Access, Denial, Grant, Permissions, Policy, Resource, Sender};
-use crate::id::{PartitionId, TopicId};
+use crate::application::access::{Access, Denial, Grant, Permissions, Policy, Resource, Sender};
+use crate::base::codec;
+use crate::base::id::{PartitionId, TopicId};
+use crate::cluster_state::session::{Proposal, Stamp};
 use crate::node::context::Context;
 use crate::node::{Rejection, Reply};
 use crate::partition::metadata::{Command, Refusal};
 use crate::partition::replicas::io::PartitionRequestError;
 use crate::raft::Position;
-use crate::session::{Proposal, Stamp};
-use crate::wire::codec;
 
 /// Asks the authorizer of the state machine about a command or a query.
 pub(in crate::node) type Authorize<'a> = &'a mut dyn FnMut(&Permissions<'_>, &[u8]) -> Result<(), Denial>;

@@ -9,15 +9,15 @@ use super::origin::Origin;
 use super::permissions::{Authorize, Submitted};
 use super::queue::Queue;
 use super::throttle::Throttle;
-use crate::id::{LogIndex, NodeId, RequestId, Term};
-use crate::knobs::Knob;
+use crate::base::id::{LogIndex, NodeId, RequestId, Term};
+use crate::base::knobs::Knob;
+use crate::base::time::Instant;
+use crate::cluster_state::session::{Applied, Proposal};
 use crate::node::context::Context;
 use crate::node::features::holds_proposals_until;
 use crate::node::part::Part;
 use crate::node::{CallId, Message, Rejection, Reply};
 use crate::raft::{self, Decline, Position};
-use crate::session::{Applied, Proposal};
-use crate::time::Instant;
 
 /// Maximum number of command bytes in one proposal, unless a single command is larger.
 const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;

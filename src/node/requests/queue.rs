@@ -9,8 +9,8 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::permissions::Submitted;
-use crate::id::RequestId;
-use crate::time::Instant;
+use crate::base::id::RequestId;
+use crate::base::time::Instant;
 
 /// Number of commands in flight below which new ones do not wait. An append costs little then, and a caller would notice
 /// the delay.
@@ -69,16 +69,16 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::KeyValue;
-    use crate::machine::Machine as _;
+    use crate::application::kv::KeyValue;
+    use crate::base::machine::Machine as _;
+    use crate::base::rng::Seed;
     use crate::node::tests::{config, elected, formed, propose, settle};
     use crate::node::{Config, Limits, Node};
-    use crate::rng::Seed;
 
     fn queue_of(proposals: u64, bytes: usize) -> Queue {
         let mut queue = Queue::default();
         for number in 0..proposals {
-            let proposal = crate::session::Proposal::Command(vec![7; bytes].into());
+            let proposal = crate::cluster_state::session::Proposal::Command(vec![7; bytes].into());
             queue.push(Instant::ORIGIN, RequestId::new(number), Submitted { sender: None, proposal });
         }
         queue

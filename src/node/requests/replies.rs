@@ -24,11 +24,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::access::Sender;
-use crate::id::{LogIndex, RequestId};
+use crate::application::access::Sender;
+use crate::application::state_machine::QueryContext;
+use crate::base::id::{LogIndex, RequestId};
+use crate::base::payload;
 use crate::node::{Limits, Reply};
-use crate::payload;
-use crate::state_machine::QueryContext;
 
 /// Maximum number of bytes of answers to commands in one turn.
 pub(in crate::node) const APPLIED_BYTES_MAX: usize = 16 * 1024 * 1024;

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::permissions::Submitted;
-use crate::id::{NodeId, RequestId};
+use crate::base::id::{NodeId, RequestId};
+use crate::base::time::Instant;
 use crate::node::context::Context;
-use crate::time::Instant;
 
 /// Maximum time for which a request waits for the state machine. It is less than a client's usual timeout, so that the
 /// client learns that the request had no effect.

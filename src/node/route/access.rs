@@ -1,14 +1,14 @@
 //! Changes the access policy, and passes the changes in the log on to the checks.
 
-use crate::access::{Change, Policy, PolicyError, Sender};
-use crate::id::RequestId;
+use crate::application::access::{Change, Policy, PolicyError, Sender};
+use crate::application::state_machine::StateMachine;
+use crate::base::id::RequestId;
+use crate::cluster_state::session::Note;
 use crate::node::extension::{self, NodeRequest};
 use crate::node::features::is_raising_first_level;
 use crate::node::requests::origin::Origin;
 use crate::node::{Input, Node, Rejection, Reply, Request};
 use crate::raft::{self, Persist};
-use crate::session::Note;
-use crate::state_machine::StateMachine;
 
 /// Number of the input that announces a sender.
 const ANNOUNCEMENT: u64 = u64::MAX - 1;

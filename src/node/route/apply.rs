@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 
-use crate::effort;
-use crate::id::LogIndex;
-use crate::ledger::Effect;
+use crate::application::state_machine::{Hashes, StateMachine};
+use crate::base::effort;
+use crate::base::id::LogIndex;
+use crate::cluster_state::ledger::Effect;
+use crate::cluster_state::session::{Applied, Call, ClusterTime, Note, Ordered};
 use crate::node::executor::{Order, calls};
 use crate::node::features::outdated;
 use crate::node::{Event, Halt, Node, StateMachineFailure};
 use crate::raft::{self, Content, Entry, Position, Raft};
-use crate::session::{Applied, Call, ClusterTime, Note, Ordered};
-use crate::state_machine::{Hashes, StateMachine};
 
 /// Work for a mark, in entries. It limits the number of states that a node encodes in one step while it replays its log.
 const MARK_WORK: usize = 256;

@@ -4,8 +4,10 @@ use core::time::Duration;
 
 use bytes::Bytes;
 
-use crate::id::RequestId;
-use crate::knobs::Knob;
+use crate::application::state_machine::StateMachine;
+use crate::base::id::RequestId;
+use crate::base::knobs::Knob;
+use crate::cluster_state::session::{Applied, SESSIONS_END};
 use crate::node::executor::task::Task;
 use crate::node::executor::{Inquiry, Order};
 use crate::node::extension::NodeRequest;
@@ -13,8 +15,6 @@ use crate::node::requests::origin::Origin;
 use crate::node::snapshots::SnapshotTask;
 use crate::node::{BackgroundJob, Caller, Input, Node, Rejection};
 use crate::raft::{self, Entry};
-use crate::session::{Applied, SESSIONS_END};
-use crate::state_machine::StateMachine;
 
 /// Maximum number of entries in one task.
 const ENTRIES_MAX: usize = 2048;

@@ -1,12 +1,12 @@
 //! Passes jobs to the driver, and their results back to the parts that wait for them.
 
-use crate::id::{NodeId, RequestId};
+use crate::application::state_machine::{Frozen, StateMachine};
+use crate::base::id::{NodeId, RequestId};
+use crate::cluster_state::session::Proposal;
 use crate::node::extension::{self, NodeRequest};
 use crate::node::requests::origin::Origin;
 use crate::node::{BackgroundJob, Caller, Input, Job, Node, Request};
 use crate::partition::upkeep::{Upkeep, UpkeepResult};
-use crate::session::Proposal;
-use crate::state_machine::{Frozen, StateMachine};
 
 impl Input {
     /// Creates the input that reports the result of the task of [`Node::poll_upkeep`] to `node`.

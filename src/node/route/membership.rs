@@ -1,15 +1,15 @@
 //! Routes the steps of bootstrapping, joining and leaving a cluster between formation, the gate, Raft and the parts.
 
-use crate::directory::Listing;
+use crate::application::state_machine::StateMachine;
+use crate::base::id::NodeId;
+use crate::base::machine::Machine;
+use crate::cluster_state::directory::Listing;
 use crate::formation::{self, Addressee, FormationState};
-use crate::id::NodeId;
-use crate::machine::Machine;
 use crate::node::gate::{self, OutboundMessage};
 use crate::node::membership::join::{JoinStep, handle_announce, next_join_step, record_listing};
 use crate::node::requests::authority::Rank;
 use crate::node::{CallId, Caller, Event, Halt, Life, Message, Node, Notice, Peer};
 use crate::raft::{self, Membership, Recovered};
-use crate::state_machine::StateMachine;
 
 impl<S: StateMachine> Node<S> {
     pub(super) fn route_formation(&mut self, output: formation::Output) {

@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::access::Sender;
-use crate::id::{NodeId, RequestId, Term};
+use crate::application::access::Sender;
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{NodeId, RequestId, Term};
+use crate::cluster_state::session::{LEASES, Proposal, SESSIONS_END};
 use crate::node::executor::Inquiry;
 use crate::node::extension::exchange::Direction;
 use crate::node::extension::{self, NodeRequest};
@@ -15,12 +17,9 @@ use crate::node::requests::forward::with_senders;
 use crate::node::requests::origin::Origin;
 use crate::node::requests::permissions::Submitted;
 use crate::node::requests::proposals::has_command;
-use crate::node::requests::replies::Query;
-use crate::node::requests::replies::Question;
+use crate::node::requests::replies::{Query, Question};
 use crate::node::{CallId, Caller, Event, Message, Node, Rejection, Reply, Request};
 use crate::raft::{Role, SoftState};
-use crate::session::{LEASES, Proposal, SESSIONS_END};
-use crate::state_machine::StateMachine;
 
 impl<S: StateMachine> Node<S> {
     pub(in crate::node) fn handle_request(&mut self, id: RequestId, from: Caller, request: Request) {

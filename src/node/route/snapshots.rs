@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::application::state_machine::{Decoder, StateMachine, catch_panic};
+use crate::base::id::{NodeId, Term};
+use crate::base::machine::Machine;
+use crate::cluster_state::ledger::ClusterState;
 use crate::formation;
-use crate::id::{NodeId, Term};
-use crate::ledger::ClusterState;
-use crate::machine::Machine;
 use crate::node::executor::Order;
 use crate::node::executor::calls::Unrestored;
 use crate::node::snapshots::SnapshotTask;
@@ -15,7 +16,6 @@ use crate::node::snapshots::jobs::{self, Restored};
 use crate::node::snapshots::transfer::{excessive_length, transfer_done};
 use crate::node::{Event, Halt, Node, NotReady, SnapshotMessage, StartError, StateMachineFailure};
 use crate::raft::{self, HardState, Membership, Position, Recovered, Refusal, Snapshot};
-use crate::state_machine::{Decoder, StateMachine, catch_panic};
 
 impl<S: StateMachine> Node<S> {
     /// Begins a snapshot if one is due. With an executor, that waits until it is idle.

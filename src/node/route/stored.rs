@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use crate::id::{LogIndex, NodeId, RequestId};
+use crate::application::state_machine::stored::Report;
+use crate::application::state_machine::{DatabaseError, StateMachine};
+use crate::base::id::{LogIndex, NodeId, RequestId};
+use crate::cluster_state::session::ClusterTime;
 use crate::node::extension::{NodeRequest, StateMessage};
 use crate::node::{Config, Durable, Event, Halt, Node, Rejection, StartError};
 use crate::raft::Content;
-use crate::session::ClusterTime;
-use crate::state_machine::stored::Report;
-use crate::state_machine::{DatabaseError, StateMachine};
 
 impl<S: StateMachine> Node<S> {
     /// Returns whether no other node could lead, according to the whole log.

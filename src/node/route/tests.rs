@@ -3,17 +3,17 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::effort;
-use crate::id::{BootId, LogIndex, NodeEpoch, Token};
-use crate::kv::KeyValue;
+use crate::application::kv::KeyValue;
+use crate::base::effort;
+use crate::base::id::{BootId, LogIndex, NodeEpoch, Token};
+use crate::base::time::Instant;
+use crate::cluster_state::session::{ClusterTime, Proposal};
 use crate::node::Durable;
 use crate::node::tests::{formed, hear, id, parts_at, settle, start, told_by_2};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Command, FenceReason, Recovery, TopicSpec};
 use crate::partition::retention::Retention;
 use crate::raft::{Body, Entry, Position};
-use crate::session::{ClusterTime, Proposal};
-use crate::time::Instant;
 
 /// Number of partitions, all of which node 2 leads.
 const PARTITIONS: usize = 3000;

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::id::LogIndex;
+use crate::application::state_machine::{Context, RestoreError, StateMachine};
+use crate::base::id::LogIndex;
+use crate::cluster_state::session::Proposal;
 use crate::node::tests::cluster::Cluster;
 use crate::node::{Caller, Halt, Reply, Request, StartError};
 use crate::raft::Role;
-use crate::session::Proposal;
-use crate::state_machine::{Context, RestoreError, StateMachine};
 
 /// A list of commands, each with the version by which it was executed.
 #[derive(Clone, Debug)]

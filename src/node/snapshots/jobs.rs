@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::effort;
-use crate::ledger::ClusterState;
+use crate::application::state_machine::stored::Replica;
+use crate::application::state_machine::{Decoded, Decoder, Frozen, RestoreError, Rules, catch_panic};
+use crate::base::effort;
+use crate::cluster_state::ledger::ClusterState;
 use crate::node::background::BackgroundJob;
 use crate::node::exported::Export;
-use crate::state_machine::stored::Replica;
-use crate::state_machine::{Decoded, Decoder, Frozen, RestoreError, Rules, catch_panic};
 
 /// Bytes that are hashed, and bytes that are decoded, in one unit of effort.
 const HASHED_PER_UNIT: usize = 500;

@@ -33,10 +33,10 @@ use super::context::Context;
 use super::executor::calls;
 use super::part::Part;
 use super::{Event, Halt, NotReady, Output, SnapshotMeta};
-use crate::id::{LogIndex, NodeId, Term};
+use crate::base::id::{LogIndex, NodeId, Term};
+use crate::base::time::Instant;
 use crate::partition::log::Room;
 use crate::raft::{self, Entry, Membership, Position, Recovered, Refusal, Snapshot};
-use crate::time::Instant;
 
 /// Shortest and longest pause after a snapshot that had no room, or could not be read back.
 const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));

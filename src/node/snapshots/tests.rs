@@ -8,9 +8,12 @@ use super::super::tests::{
     config, elected, formed, hear, id, messages, propose, replies, settle, settle_saving,
 };
 use super::first_limit;
-use crate::id::{LogIndex, NodeId, RequestId, Term};
-use crate::kv::{self, KeyValue, Operation, Transaction};
-use crate::machine::Machine as _;
+use crate::application::kv::{self, KeyValue, Operation, Transaction};
+use crate::base::id::{LogIndex, NodeId, RequestId, Term};
+use crate::base::machine::Machine as _;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
+use crate::cluster_state::session::Proposal;
 use crate::node::extension::rejection;
 use crate::node::part::Part as _;
 use crate::node::{
@@ -18,9 +21,6 @@ use crate::node::{
 };
 use crate::partition::log::{Logs, Room};
 use crate::raft::{self, BIRTH, Body, Change, Step};
-use crate::rng::Seed;
-use crate::session::Proposal;
-use crate::time::Instant;
 
 #[test]
 fn entries_retained_after_compaction_are_bounded_in_bytes() {

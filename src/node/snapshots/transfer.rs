@@ -24,16 +24,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{SnapshotTask, Snapshots};
-use crate::flow::Window;
+use crate::base::flow::Window;
+use crate::base::id::{LogIndex, NodeId, Term};
+use crate::base::payload;
+use crate::base::time::Instant;
 use crate::formation::FormationState;
-use crate::id::{LogIndex, NodeId, Term};
 use crate::node::context::Context;
 use crate::node::membership::join::JoinState;
 use crate::node::part::Part;
 use crate::node::{Message, SnapshotMessage, SnapshotMeta};
-use crate::payload;
 use crate::raft::{self, Position, Refusal, Snapshot};
-use crate::time::Instant;
 
 /// Maximum number of parts in flight to one follower.
 const PARTS_UNDER_WAY: u64 = 32;

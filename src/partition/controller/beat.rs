@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{LogIndex, Token};
+use crate::base::id::{LogIndex, Token};
 use crate::partition::metadata::command::Registration;
 
 /// The heartbeat that each node sends to the Raft leader every [`beat_interval`](super::Settings::beat_interval).

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::watch::Watch;
 use super::{Controller, Hint, NodeObservation, Verdict};
-use crate::id::{NodeId, TopicId};
+use crate::base::id::{NodeId, TopicId};
+use crate::base::time::Instant;
 use crate::partition::metadata::{Metadata, NodeRecord};
-use crate::time::Instant;
 
 /// The controller's decision about a node, and its reasons.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

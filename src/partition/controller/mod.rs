@@ -88,9 +88,9 @@ use self::progress::Moves;
 use self::watch::Watch;
 use super::metadata::{Command, Delta, Election, FenceReason, Metadata, NodeState, Outcome, Refusal, Why};
 use super::planner::steps;
-use crate::id::{LogIndex, NodeId, PartitionId};
-use crate::knobs::Knob;
-use crate::time::Instant;
+use crate::base::id::{LogIndex, NodeId, PartitionId};
+use crate::base::knobs::Knob;
+use crate::base::time::Instant;
 
 /// Timeouts and limits of the controller. All nodes of a cluster should use the same values.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

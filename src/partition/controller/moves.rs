@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::search::{Search, SearchState, have_replicas, plan_evacuation};
 use super::{Controller, NodeObservation, Subject};
-use crate::id::{NodeId, PartitionEpoch, PartitionId};
-use crate::knobs::Knob;
+use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
+use crate::base::knobs::Knob;
+use crate::base::time::Instant;
 use crate::partition::metadata::{ActivePlan, Command, Metadata, NodeState, PLAN_PART, PlanPart};
 use crate::partition::planner::{Change, steps};
-use crate::time::Instant;
 
 /// Maximum number of reassignments that are started or canceled in one review.
 const AT_ONCE: usize = 64;

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::search::SearchState;
-use crate::id::{NodeId, PartitionEpoch, PartitionId};
-use crate::knobs::Knob;
+use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
+use crate::base::knobs::Knob;
+use crate::base::time::Instant;
 use crate::partition::metadata::{ActivePlan, Command, PlanId, Refusal};
 use crate::partition::planner::Change;
-use crate::time::Instant;
 
 /// Number of changes of a plan that are processed in one heartbeat interval. The next ones follow when nothing is left
 /// to do for these.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{NodeId, PartitionEpoch, PartitionId};
+use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
 use crate::partition::metadata::{Metadata, Shared};
 use crate::partition::planner::Change;
 use crate::partition::planning;

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::watch::{HeartbeatSender, Watch};
 use super::{Controller, Life, NodeObservation, seems_failed};
-use crate::id::NodeId;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 use crate::partition::metadata::{Command, FenceReason, Metadata, NodeRecord, NodeState};
-use crate::time::Instant;
 
 /// The controller's decision about a node.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]

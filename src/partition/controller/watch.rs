@@ -5,9 +5,9 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Heartbeat;
-use crate::id::{BootId, Token};
+use crate::base::id::{BootId, Token};
+use crate::base::time::Instant;
 use crate::partition::metadata::{NodeRecord, NodeState};
-use crate::time::Instant;
 
 /// Time without a heartbeat after which a node that is not in the metadata is forgotten.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);

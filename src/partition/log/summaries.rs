@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, Stored, What};
-use crate::id::{Offset, PartitionId};
-use crate::time::WallSeconds;
+use crate::base::id::{Offset, PartitionId};
+use crate::base::time::WallSeconds;
 
 /// The runs of each log, by ascending offsets.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Recovery, TopicSpec};
-use crate::id::{
+use crate::base::id::{
     BootId, LeaderEpoch, LogIndex, NodeEpoch, NodeId, PartitionEpoch, PartitionId, PeerName, Token, TopicId,
 };
 use crate::partition::planner::Change;

@@ -73,8 +73,8 @@ pub use self::spec::{Recovery, TopicSpec};
 pub(crate) use self::survivor::Copies;
 pub use self::survivor::Holding;
 pub use self::topics::Topic;
-use crate::effort;
-use crate::id::{LogIndex, NodeId, PartitionId, TopicId};
+use crate::base::effort;
+use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
 
 /// Maximum number of partitions that the metadata can hold. Leaders enforce the lower [`PARTITIONS_ACCEPTED`].
 pub const PARTITIONS_MAX: usize = 1_000_000;

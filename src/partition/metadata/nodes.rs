@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::command::Registration;
 use super::{Delta, FenceReason, Metadata, Outcome, Refusal, Why};
-use crate::id::{BootId, LogIndex, NodeEpoch, NodeId, PartitionId, PeerName, Token};
+use crate::base::id::{BootId, LogIndex, NodeEpoch, NodeId, PartitionId, PeerName, Token};
 
 /// The record of a node in the metadata.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::Recovery;
-use crate::id::{LeaderEpoch, NodeId, PartitionEpoch};
+use crate::base::id::{LeaderEpoch, NodeId, PartitionEpoch};
 
 /// Highest valid epoch. No log is long enough to reach a higher one, so a record that has one is not from this cluster.
 const EPOCH_MAX: u64 = u64::MAX / 2;

@@ -8,8 +8,8 @@ use super::{
     Alteration, Command, Delta, Election, Metadata, Outcome, PARTITIONS_ACCEPTED, Partition, Reassignment,
     Refusal, Why,
 };
-use crate::effort;
-use crate::id::{NodeId, PartitionEpoch, PartitionId};
+use crate::base::effort;
+use crate::base::id::{NodeId, PartitionEpoch, PartitionId};
 
 impl Metadata {
     /// Changes a partition's record, and updates everything that depends on it. The caller has checked the change.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Delta, Metadata, Outcome, PARTITIONS_MAX, PlanId, PlanPart, Refusal};
-use crate::id::{LogIndex, NodeId};
+use crate::base::id::{LogIndex, NodeId};
 use crate::partition::planner::Change;
 
 /// Maximum number of changes in one part of a plan. A part must fit into a log entry.

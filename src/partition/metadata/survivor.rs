@@ -15,7 +15,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{FenceReason, Metadata, NodeRecord, NodeState, Partition, Why};
-use crate::id::{
+use crate::base::id::{
     BootId, LeaderEpoch, LogIndex, NodeEpoch, NodeId, PartitionEpoch, PartitionId, PeerName, Token, TopicId,
 };
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Delta, Metadata, Outcome, PARTITIONS_MAX, Partition, Recovery, Refusal, TopicSpec, Why};
-use crate::effort;
-use crate::id::{LogIndex, NodeId, PartitionId, TopicId};
+use crate::base::effort;
+use crate::base::id::{LogIndex, NodeId, PartitionId, TopicId};
 use crate::partition::retention::Retention;
 
 /// Maximum length of a topic's name in bytes.

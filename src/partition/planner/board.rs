@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use super::super::{hash, size};
 use super::{Change, Placement, PlanError, PlanNode, PlanNodeState};
-use crate::effort;
-use crate::id::{NodeId, PartitionId};
+use crate::base::effort;
+use crate::base::id::{NodeId, PartitionId};
 
 /// Marks an empty slot.
 pub(super) const NO_NODE: u32 = u32::MAX;

@@ -6,7 +6,7 @@ use super::super::size;
 use super::board::{Board, NO_NODE};
 use super::leaders;
 use super::quota::Levels;
-use crate::id::{NodeId, PartitionId};
+use crate::base::id::{NodeId, PartitionId};
 
 /// The quality of a plan: its cost, the resulting balance, and the constraints that it could not meet.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

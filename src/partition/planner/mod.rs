@@ -53,7 +53,7 @@ pub mod steps;
 use serde::{Deserialize, Serialize};
 
 pub use self::certificate::{Certificate, Proof, Unsatisfied};
-use crate::id::{NodeId, PartitionId};
+use crate::base::id::{NodeId, PartitionId};
 
 /// A node that a plan may use.
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Change;
-use crate::id::{NodeId, PartitionId};
+use crate::base::id::{NodeId, PartitionId};
 
 /// Limits on the number of replicas that are copied concurrently.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -245,7 +245,7 @@ impl Loads {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::TopicId;
+    use crate::base::id::TopicId;
 
     fn ids(numbers: &[u64]) -> Vec<NodeId> {
         numbers.iter().map(|number| NodeId::new(*number).unwrap()).collect()

@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{LeaderEpoch, Offset};
+use crate::base::id::{LeaderEpoch, Offset};
 
 /// The leader epochs of a log, each with the offset of its first record, in ascending order.
 #[derive(Clone, Debug, Default, Deserialize, Eq, Hash, PartialEq, Serialize)]

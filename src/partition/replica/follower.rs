@@ -2,7 +2,7 @@
 
 use super::io::{Answer, Batch, Effect, Fetch, Fetched};
 use super::{Replica, Role};
-use crate::id::{LeaderEpoch, NodeId, Offset};
+use crate::base::id::{LeaderEpoch, NodeId, Offset};
 
 impl Replica {
     /// Returns the leader and the next fetch to send to it.

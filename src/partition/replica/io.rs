@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, ProducerId, RequestId};
+use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, ProducerId, RequestId};
+use crate::base::payload;
+use crate::base::time::WallSeconds;
 use crate::partition::metadata::Alteration;
-use crate::payload;
-use crate::time::WallSeconds;
 
 /// A batch of consecutive records that a leader appended together.
 #[derive(Clone, Debug, Deserialize, Eq, Hash, PartialEq, Serialize)]

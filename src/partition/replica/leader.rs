@@ -9,10 +9,10 @@ use super::io::{Acks, Answer, Batch, Effect, Fetch, FetchRefusal, Fetched, Produ
 use super::leadership::{Leader, PendingWrite, Progress};
 use super::producers::Written;
 use super::{Replica, Role};
-use crate::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, RequestId};
+use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionEpoch, RequestId};
+use crate::base::payload;
+use crate::base::time::{Instant, WallSeconds};
 use crate::partition::metadata::{Alteration, Refusal};
-use crate::payload;
-use crate::time::{Instant, WallSeconds};
 
 /// A batch of records to append.
 #[derive(Clone, Debug, Deserialize, Serialize)]

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, RequestId};
+use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, RequestId};
+use crate::base::time::Instant;
 use crate::partition::metadata::Alteration;
-use crate::time::Instant;
 
 /// State that only a leader has.
 #[derive(Clone, Debug, Deserialize, Hash, Serialize)]

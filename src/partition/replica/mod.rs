@@ -71,8 +71,8 @@ pub use self::leader::Produce;
 use self::leadership::Leader;
 use super::metadata::{Metadata, NodeState, Partition};
 use super::retention::Retention;
-use crate::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId};
-use crate::time::Instant;
+use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId};
+use crate::base::time::Instant;
 
 /// Timeouts of a partition leader.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::io::{Batch, Stamp};
-use crate::id::{Offset, ProducerId};
+use crate::base::id::{Offset, ProducerId};
 
 /// Maximum number of producers that are remembered for a partition.
 const PRODUCERS_MAX: usize = 4096;

@@ -4,13 +4,13 @@ use bytes::Bytes;
 
 use super::io::{Acks, Answer, Batch, Fetch, FetchRefusal, Fetched};
 use super::*;
-use crate::id::{BootId, LogIndex, PartitionEpoch, RequestId, Token, TopicId};
+use crate::base::id::{BootId, LogIndex, PartitionEpoch, RequestId, Token, TopicId};
+use crate::base::time::WallSeconds;
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{
     Alteration, Command, Election, FenceReason, Outcome, Recovery, Refusal, TopicSpec,
 };
 use crate::partition::retention::Retention;
-use crate::time::WallSeconds;
 
 fn id(node: u64) -> NodeId {
     NodeId::new(node).unwrap()

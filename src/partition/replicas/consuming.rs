@@ -9,9 +9,9 @@ use super::io::{Answer, Consume, PartitionRequestError, offset_error};
 use super::reading::Found;
 use super::tail::length;
 use super::{Due as _, Replicas};
-use crate::id::{Offset, PartitionId, RequestId};
+use crate::base::id::{Offset, PartitionId, RequestId};
+use crate::base::time::{Instant, WallSeconds};
 use crate::partition::replica::io::{Batch, OffsetError};
-use crate::time::{Instant, WallSeconds};
 
 /// Minimum and maximum time that a consumer waits for records.
 const WAIT_MIN: Duration = Duration::from_millis(1);

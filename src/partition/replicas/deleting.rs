@@ -8,8 +8,8 @@ use core::time::Duration;
 use super::Replicas;
 use super::hosted::Wanted;
 use super::io::{Consume, PartitionRequestError, offset_error};
-use crate::id::{Offset, PartitionId, RequestId};
-use crate::time::Instant;
+use crate::base::id::{Offset, PartitionId, RequestId};
+use crate::base::time::Instant;
 
 /// Time after which a deletion that a follower has not confirmed fails, so that the client retries it.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -23,8 +23,8 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::io::{Answer, Consume, PartitionRequest, PartitionRequestError, Produce};
-use crate::id::{ClusterId, LeaderEpoch, NodeEpoch, Offset, PartitionId};
-use crate::knobs::Knob;
+use crate::base::id::{ClusterId, LeaderEpoch, NodeEpoch, Offset, PartitionId};
+use crate::base::knobs::Knob;
 use crate::partition::replica::io::Stamp;
 
 /// Lowest feature level with exchanges, opaque batches, and followers that accept several responses to one fetch.

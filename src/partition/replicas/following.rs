@@ -6,11 +6,11 @@ use super::Replicas;
 use super::hosted::Asked;
 use super::io::Delivery;
 use super::upstreams::Upstream;
-use crate::id::{NodeId, PartitionId};
+use crate::base::id::{NodeId, PartitionId};
+use crate::base::time::Instant;
 use crate::partition::records;
 use crate::partition::replica::Replica;
 use crate::partition::replica::io::{Answer, Fetch};
-use crate::time::Instant;
 
 impl Replicas {
     /// Prepares a fetch for a partition, unless the leader already has the same one.

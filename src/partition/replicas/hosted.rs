@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use super::io::Consume;
 use super::mailboxes::Asked as Origin;
 use super::tail::{Tail, Tails};
-use crate::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
+use crate::base::id::{NodeId, Offset, PartitionId, ReadId, RequestId};
+use crate::base::time::Instant;
 use crate::partition::replica::io::Fetch;
 use crate::partition::replica::producers::Producers;
 use crate::partition::replica::{Mark, Replica};
 use crate::partition::retention::Chunks;
-use crate::time::Instant;
 
 /// A replica and its state on this node.
 #[derive(Clone, Debug, Deserialize, Serialize)]

@@ -4,12 +4,12 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{LeaderEpoch, NodeId, Offset, PartitionId, PeerName, ReadId, RequestId};
+use crate::base::id::{LeaderEpoch, NodeId, Offset, PartitionId, PeerName, ReadId, RequestId};
+use crate::base::payload;
 use crate::partition::log::{Change, Read};
 use crate::partition::metadata::Alteration;
 use crate::partition::records::RecordsError;
 use crate::partition::replica::io::{Acks, Batch, Fetch, Fetched, OffsetError, ProduceError, Stamp};
-use crate::payload;
 
 /// A message between the replicas of two nodes.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::exchange::{Exchange, MailboxId, Question, bytes_of, questions_max};
 use super::io::{Answer, PartitionRequestError};
-use crate::effort;
-use crate::flow;
-use crate::id::{NodeEpoch, PartitionId, RequestId};
-use crate::time::Instant;
+use crate::base::id::{NodeEpoch, PartitionId, RequestId};
+use crate::base::time::Instant;
+use crate::base::{effort, flow};
 
 /// Maximum time for which an exchange waits.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -290,7 +289,7 @@ impl Mailboxes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::id::Offset;
+    use crate::base::id::Offset;
     use crate::partition::replicas::io::{Consume, PartitionRequest};
 
     #[test]

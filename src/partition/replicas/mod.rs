@@ -96,9 +96,9 @@ use super::metadata::{Alteration, Metadata, Refusal};
 use super::replica::io::{Effect, Fetch};
 use super::replica::{Replica, View};
 use super::retention::{Keep, Retention};
-use crate::effort;
-use crate::id::{ClusterId, NodeEpoch, NodeId, PartitionId, ReadId, RequestId, TopicId};
-use crate::time::{Instant, WallSeconds};
+use crate::base::effort;
+use crate::base::id::{ClusterId, NodeEpoch, NodeId, PartitionId, ReadId, RequestId, TopicId};
+use crate::base::time::{Instant, WallSeconds};
 
 pub use self::settings::Settings;
 

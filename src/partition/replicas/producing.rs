@@ -7,12 +7,12 @@ use super::Replicas;
 use super::exchange::{Addressed, Exchange, Question};
 use super::hosted::Wanted;
 use super::io::{Answer, PartitionRequest, PartitionRequestError, Produce};
-use crate::id::{LeaderEpoch, Offset, PartitionId, RequestId};
+use crate::base::id::{LeaderEpoch, Offset, PartitionId, RequestId};
+use crate::base::time::Instant;
 use crate::partition::records;
 use crate::partition::replica::io::{Acks, ProduceError, Stamp};
 use crate::partition::replica::producers::Sequel;
 use crate::partition::replica::{self};
-use crate::time::Instant;
 
 /// Minimum and maximum time that a producer waits for an acknowledgment.
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);

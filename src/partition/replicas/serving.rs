@@ -11,9 +11,9 @@ use super::io::{Delivery, Message, Output};
 use super::reading::Found;
 use super::tail::length;
 use super::window::{Flight, PROBE};
-use crate::id::{NodeId, PartitionId};
+use crate::base::id::{NodeId, PartitionId};
+use crate::base::time::Instant;
 use crate::partition::replica::io::{Answer, Batch, Fetch, FetchRefusal, Fetched};
-use crate::time::Instant;
 
 /// Responses that are sent together, by follower.
 pub(super) type Deliveries = BTreeMap<NodeId, Vec<Delivery>>;

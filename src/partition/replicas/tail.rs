@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::effort;
-use crate::id::{Offset, PartitionId};
-use crate::knobs::Knob;
+use crate::base::effort;
+use crate::base::id::{Offset, PartitionId};
+use crate::base::knobs::Knob;
 use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::io::Batch;
 
@@ -153,8 +153,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::id::{LeaderEpoch, TopicId};
-    use crate::time::WallSeconds;
+    use crate::base::id::{LeaderEpoch, TopicId};
+    use crate::base::time::WallSeconds;
 
     fn batch(first: u64, count: u32) -> Batch {
         let (first, epoch, records) = (Offset::new(first), LeaderEpoch::new(1), Bytes::from_static(&[0; 10]));

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::settings::Settings;
-use crate::id::NodeId;
-use crate::time::Instant;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
 
 /// The leaders from which this node fetches, and when it next checks for missing answers.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]

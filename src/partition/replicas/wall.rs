@@ -8,8 +8,8 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::time::{Instant, WallSeconds};
 use crate::partition::retention::STEP;
-use crate::time::{Instant, WallSeconds};
 
 /// Wall-clock time, extended by the monotonic clock.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]

@@ -28,10 +28,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::flow::Window;
-use crate::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId, TopicId};
+use crate::base::flow::Window;
+use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId, TopicId};
+use crate::base::time::Instant;
 use crate::partition::replica::io::Fetch;
-use crate::time::Instant;
 
 /// Partition that a probe fetches. No topic has this ID, since no log entry has the index 0.
 pub(super) const PROBE: PartitionId = PartitionId { topic: TopicId::new(0), number: 0 };

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Replicas;
 use super::hosted::Hosted;
-use crate::effort;
-use crate::id::PartitionId;
+use crate::base::effort;
+use crate::base::id::PartitionId;
 use crate::partition::log::{Change, What};
 use crate::partition::replica::Mark;
 

@@ -5,7 +5,7 @@ use core::time::Duration;
 use tokio::time::timeout;
 
 use super::{Client, Wire};
-use crate::access::{CertificateId, Change, Grant, Policy, PolicyError, Principal, Revocation};
+use crate::application::access::{CertificateId, Change, Grant, Policy, PolicyError, Principal, Revocation};
 use crate::client::ClientError;
 use crate::node::Reply;
 use crate::node::extension::{self, NodeRequest};

@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering;
 
 use tokio::time::{Instant, sleep};
 
-use crate::id::{NodeId, PeerName};
-use crate::kv::TRANSACTIONS;
+use crate::application::kv::TRANSACTIONS;
+use crate::base::id::{NodeId, PeerName};
+use crate::cluster_state::session::Proposal;
 use crate::node::{MemberStatus, Members, Part, Rejection, Reply, Request};
 use crate::partition::metadata::{Command, FEATURE_LEVEL_FIRST, Refusal as MetadataRefusal};
 use crate::quic::{Client, ClientError};
 use crate::raft::{ChangeError, Step};
-use crate::session::Proposal;
 
 /// Interval between two checks whether a change has taken effect.
 const INTERVAL: Duration = Duration::from_millis(50);

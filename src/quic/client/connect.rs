@@ -9,12 +9,12 @@ use tokio::sync::Semaphore;
 use super::connections::Connections;
 use super::simulated::SimulatedTransport;
 use super::{Client, ClientConfig, OWN_REQUESTS_MAX, OwnNode, Shared, Wire};
+use crate::base::id::PeerName;
+use crate::base::rng::Seed;
 use crate::client::{Namespace, Nodes};
 use crate::driver::{Handle, TokioClock};
-use crate::id::PeerName;
 use crate::quic::connection::endpoint::{self, Use};
 use crate::quic::{CertificateReloader, Credentials, EndpointError, Environment};
-use crate::rng::Seed;
 
 /// # Connecting
 impl Client {

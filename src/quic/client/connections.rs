@@ -11,9 +11,9 @@ use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout_at};
 
 use super::request_stream::RequestStream;
-use crate::access::CertificateId;
+use crate::application::access::CertificateId;
+use crate::base::id::{ClusterName, NodeId, PeerName};
 use crate::client::Failure;
-use crate::id::{ClusterName, NodeId, PeerName};
 use crate::node::extension::exchange::Direction;
 use crate::node::{Caller, Members, Request};
 use crate::quic::connection::dial::{DialError, dial};

@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::connections::Traffic;
 use super::{Client, Wire};
-use crate::id::PeerName;
+use crate::base::id::PeerName;
+use crate::base::time;
 use crate::node::{Reply, Request};
-use crate::time;
 
 /// Time between two questions, and the time limit for each.
 const INTERVAL: Duration = Duration::from_secs(3);

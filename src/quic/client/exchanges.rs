@@ -14,8 +14,8 @@ use tokio::task::{AbortHandle, JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until};
 
 use super::Client;
+use crate::base::id::PeerName;
 use crate::client::{Channel, Failure, Outcome};
-use crate::id::PeerName;
 use crate::node::extension::exchange::Direction;
 use crate::node::{Reply, Request};
 use crate::partition::replicas::exchange::Addressed;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::Client;
 use super::consumer::{ConsumeFailure, Consumer};
 use super::partition_manager::PartitionManager;
+use crate::application::kv::{OPERATIONS_MAX, Operation, Scan, Test, Transaction};
 use crate::client::{ClientError, GroupKeys, GroupMember, PartitionError, RecordPosition, StartAt};
-use crate::kv::{OPERATIONS_MAX, Operation, Scan, Test, Transaction};
 
 /// Reads and resets the committed positions of a consumer group, without joining it.
 ///

@@ -7,7 +7,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::id::{NodeId, PeerName};
+use crate::base::id::{NodeId, PeerName};
 use crate::node::{LinkState, MemberStatus, Members, Part, PendingJoin, Problem};
 use crate::partition::metadata::{Metadata, Topic};
 use crate::quic::{Client, ClientError};

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::exchanges::Ticket;
+use crate::base::id::{ClusterId, PartitionId};
+use crate::base::time;
 use crate::client::{ClientError, Failure, Outcome, PartitionCall, PartitionError, Unanswered};
-use crate::id::{ClusterId, PartitionId};
 use crate::partition::replicas::exchange::{Addressed, Question};
 use crate::partition::replicas::io::Answer;
 use crate::quic::{PartitionManager, Route, RouteBy};
-use crate::time;
 
 /// Delay before the next attempt.
 const PAUSE: Duration = Duration::from_millis(30);

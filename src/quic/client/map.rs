@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use crate::client::decode;
-use crate::id::LogIndex;
-use crate::kv::{
+use crate::application::kv::{
     self, Answer, Command, Entry, Operation, Outcome, Page, Query, Range, Refusal, Scan, Transacted,
     Transaction,
 };
+use crate::base::id::LogIndex;
+use crate::client::decode;
 use crate::quic::{Client, ClientError, ClientSession, Committed};
 use crate::raft::Position;
 

@@ -1,13 +1,13 @@
 //! Requests that fetch, watch and change the partition metadata.
 
-use crate::id::{LogIndex, NodeId};
+use crate::base::codec;
+use crate::base::id::{LogIndex, NodeId};
+use crate::cluster_state::session::Proposal;
 use crate::node::{Rejection, Reply, Request};
 use crate::partition::controller::Explanation;
 use crate::partition::metadata::{Command, Metadata, Outcome, Refusal};
 use crate::quic::{Client, ClientError};
 use crate::raft::Position;
-use crate::session::Proposal;
-use crate::wire::codec;
 
 /// The result of a metadata command, returned by [`Client::propose_metadata`].
 #[derive(Clone, Debug, Eq, PartialEq)]

@@ -9,13 +9,13 @@ use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant as TokioInstant, sleep, timeout_at};
 
 use super::committed;
+use crate::application::kv::Query;
+use crate::base::id::LogIndex;
+use crate::base::time::Instant;
 use crate::client::{Answered, ClientError, Committed, LeaseTime, Numbers, Place, check_length};
-use crate::id::LogIndex;
-use crate::kv::Query;
+use crate::cluster_state::session::{Proposal, Ticket};
 use crate::node::{Reply, Request};
 use crate::quic::Client;
-use crate::session::{Proposal, Ticket};
-use crate::time::Instant;
 
 /// Delay before a failed request is repeated.
 pub(super) const PAUSE: Duration = Duration::from_millis(100);

@@ -2,8 +2,8 @@
 
 use tokio::time::Instant;
 
+use crate::base::id::PeerName;
 use crate::client::Failure;
-use crate::id::PeerName;
 use crate::node::{Reply, Request};
 use crate::quic::BoxFuture;
 

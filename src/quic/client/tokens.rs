@@ -7,11 +7,11 @@ use tokio::time::{Instant, sleep};
 
 use super::connections::Connections;
 use super::{Client, Wire};
+use crate::base::id::{NodeId, PeerName};
 use crate::client::ClientError;
-use crate::enrollment::{
+use crate::cluster_state::enrollment::{
     Answer, Change, Former, JoinRefusal, JoinStage, Newcomer, Order, PendingJoin, TokenStatus, shown_id,
 };
-use crate::id::{NodeId, PeerName};
 use crate::node::extension::{self, NodeRequest};
 use crate::node::{Caller, Health, Members, Reply, Request};
 use crate::quic::tls::authority::Authority;

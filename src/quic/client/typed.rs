@@ -11,16 +11,16 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::session::PAUSE;
 use super::watch::INTERVAL;
 use super::{HELD_BACK_MAX, committed};
+use crate::application::kv::Answer;
+use crate::application::typed::Replicated;
+use crate::application::typed::encoding::{self, Done, Mode, Replied, check_round_trip, decode_done};
+use crate::base::codec;
+use crate::base::id::LogIndex;
 use crate::client::{Failure, check_length};
-use crate::id::LogIndex;
-use crate::kv::Answer;
+use crate::cluster_state::session::Proposal;
 use crate::node::extension::{self, NodeRequest};
 use crate::node::{MachineStatus, Rejection, Reply, Request};
 use crate::quic::{Answered, Client, ClientError, ClientSession, Committed};
-use crate::session::Proposal;
-use crate::typed::Replicated;
-use crate::typed::encoding::{self, Done, Mode, Replied, check_round_trip, decode_done};
-use crate::wire::codec;
 
 /// A client that sends typed commands and queries to a [`Replicated`] state.
 ///

@@ -8,9 +8,9 @@ use core::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
+use crate::application::kv::{Changes, Query, Range, Scan, Transaction};
+use crate::base::id::LogIndex;
 use crate::client::{Answered, WatchPosition};
-use crate::id::LogIndex;
-use crate::kv::{Changes, Query, Range, Scan, Transaction};
 use crate::quic::{Client, ClientError};
 
 /// Minimum interval between two empty answers. Only an overloaded node answers sooner.

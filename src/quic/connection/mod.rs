@@ -24,7 +24,7 @@ use self::quota::Reservation;
 use self::reason::Reason;
 pub(super) use self::writer::{BATCH_BYTES, BULK_PRIORITY, FrameWriter, Turns};
 use super::{Identity, IdentityError};
-use crate::id::ClusterName;
+use crate::base::id::ClusterName;
 use crate::wire::{self, Decoded, Frame, HEADER_BYTES, WireError};
 
 /// Maximum number of bytes that are read or written at once. A timeout applies to each such piece of a frame.

@@ -22,7 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::time::timeout;
 
-use crate::id::PeerName;
+use crate::base::id::PeerName;
 use crate::quic::signal::Signal;
 
 /// A boxed future, as returned by trait objects.

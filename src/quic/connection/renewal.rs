@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::endpoint::Renewable;
-use crate::access::Principal;
+use crate::application::access::Principal;
 use crate::quic::{Credentials, CredentialsError, EndpointError, Identity};
 
 /// Replaces the credentials of a running node or client, without a restart.

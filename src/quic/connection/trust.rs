@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::{CloseReason, chain_of};
-use crate::access::{Policy, Sender};
+use crate::application::access::{Policy, Sender};
 use crate::node::Caller;
 use crate::quic::tls::credentials::expiry;
 use crate::quic::tls::identity::holder_of;

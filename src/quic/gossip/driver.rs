@@ -10,11 +10,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant as TokioInstant, sleep_until};
 
 use super::{Gossip, Incoming, PendingAnswers};
+use crate::base::id::NodeId;
+use crate::base::machine::Machine as _;
+use crate::base::time::Instant;
 use crate::driver::{Clock as _, TokioClock};
-use crate::id::NodeId;
-use crate::machine::Machine as _;
 use crate::swim::{Event, Input, Lifecycle, Member, Output, Stats, Swim};
-use crate::time::Instant;
 
 /// Maximum number of commands that wait. Beyond it, their senders wait.
 const COMMANDS_MAX: usize = 64;

@@ -10,9 +10,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::{Gossip, Incoming, PendingAnswers};
-use crate::access::Policy;
+use crate::application::access::Policy;
+use crate::base::id::{ClusterName, NodeId};
 use crate::driver::Handle;
-use crate::id::{ClusterName, NodeId};
 use crate::node::Input;
 use crate::quic::connection::closing;
 use crate::quic::connection::endpoint::{self, Renewable, Use};

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use super::Gossip;
 use super::driver::{self, Command, Controls};
 use super::port::Port;
+use crate::base::id::{ClusterName, NameError, NodeId, PeerName};
 use crate::driver::{Clock as _, TokioClock};
-use crate::id::{ClusterName, NameError, NodeId, PeerName};
 use crate::node::Caller;
 use crate::quic::connection::endpoint::{self, Use};
 use crate::quic::{

@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{Application, Outcome, Setting};
-use crate::enrollment::{Former, Newcomer};
-use crate::id::{NodeId, PeerName};
+use crate::base::id::{NodeId, PeerName};
+use crate::cluster_state::enrollment::{Former, Newcomer};
 use crate::node::{Members, Part};
 use crate::quic::connection::socket::bind;
 use crate::quic::{Client, TokenError};
@@ -153,8 +153,8 @@ impl Listener {
         address: &PeerName,
         inspection: &Inspection,
         nonce: &Nonce,
-    ) -> Result<(), crate::quic::JoinError> {
-        use crate::quic::{JoinError, JoinRefusal};
+    ) -> Result<(), super::JoinError> {
+        use super::{JoinError, JoinRefusal};
 
         let socket = self.1.map_err(|error| match &inspection.former {
             Some(former)

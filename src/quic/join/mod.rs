@@ -15,15 +15,17 @@ pub(super) mod inspection;
 pub(super) mod newcomer;
 pub(super) mod reception;
 
+use std::net::SocketAddr;
+
 use quinn::Connection;
 use rustls::pki_types::PrivateKeyDer;
 use serde::{Deserialize, Serialize};
 
-use crate::enrollment::{JoinRefusal, Newcomer};
-use crate::id::{ClusterName, NodeId, PeerName};
+use crate::base::codec;
+use crate::base::id::{ClusterName, NodeId, PeerName};
+use crate::cluster_state::enrollment::{JoinRefusal, Newcomer};
 use crate::node::Caller;
 use crate::quic::{Credentials, Identity};
-use crate::wire::codec;
 
 #[derive(Deserialize, Serialize)]
 struct Application {
@@ -117,10 +119,39 @@ impl Welcome {
     /// Decodes bytes as each message of the exchange, for a fuzzer. Returns the request, encoded again, and the response.
     #[must_use]
     #[doc(hidden)]
-    pub fn decode_exchange(bytes: &[u8]) -> (Option<Vec<u8>>, Option<Result<Welcome, newcomer::JoinError>>) {
+    pub fn decode_exchange(bytes: &[u8]) -> (Option<Vec<u8>>, Option<Result<Welcome, JoinError>>) {
         let _ = codec::decode_borrowed::<inspection::Inquiry>(bytes);
         let _ = codec::decode::<Result<inspection::Inspection, Outcome>>(bytes);
         let request = codec::decode_borrowed::<Application>(bytes).ok();
         (request.map(|request| codec::encode(&request)), codec::decode(bytes).ok().map(Outcome::into))
     }
+}
+
+/// The reason why a node failed to join.
+///
+/// Retrying with the same private key does not consume another use of the token.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum JoinError {
+    /// The cluster rejected the request.
+    #[error(transparent)]
+    Refused(#[from] JoinRefusal),
+    /// The peer at this address could not be authenticated as a node of the token's cluster.
+    #[error(
+        "{0} is not a node of the token's cluster ({1}): check the address, the token and this host's clock; no secret was sent"
+    )]
+    Untrusted(SocketAddr, String),
+    /// The timeout expired. Contains the reason why the last attempt failed.
+    #[error("{0}")]
+    #[doc(alias = "Timeout")]
+    TooLate(String),
+    /// The private key is not an Ed25519 key in PEM format.
+    #[error("the joining node's private key is not an Ed25519 key in PEM format: remove it")]
+    Key,
+    /// The socket cannot be used.
+    #[error("cannot use a socket: {0}")]
+    Socket(#[from] std::io::Error),
+    /// The node cannot listen on its own port, so the cluster cannot verify its address.
+    #[error("cannot listen on {0}: {1}; stop the process that uses the port, or choose another --address")]
+    Listen(SocketAddr, std::io::Error),
 }

@@ -12,14 +12,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::reception::admit;
-use super::{Application, Outcome, SharedSettings, Welcome, challenge};
-use crate::enrollment::{JoinRefusal, Newcomer, PublicKey};
-use crate::id::{NodeId, PeerName};
+use super::{Application, JoinError, Outcome, SharedSettings, Welcome, challenge};
+use crate::base::codec;
+use crate::base::id::{NodeId, PeerName};
+use crate::cluster_state::enrollment::{JoinRefusal, Newcomer, PublicKey};
 use crate::quic::Client;
 use crate::quic::connection::endpoint::Environment;
 use crate::quic::connection::endpoint::joining::{Applicant, NotConnected, has_proof};
 use crate::quic::tls::token::JoinToken;
-use crate::wire::codec;
 
 /// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -50,35 +50,6 @@ pub struct JoinConfig {
     ///
     /// Disable this if the node will run on another host, or in another container.
     pub verifies_address: bool,
-}
-
-/// The reason why a node failed to join.
-///
-/// Retrying with the same private key does not consume another use of the token.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum JoinError {
-    /// The cluster rejected the request.
-    #[error(transparent)]
-    Refused(#[from] JoinRefusal),
-    /// The peer at this address could not be authenticated as a node of the token's cluster.
-    #[error(
-        "{0} is not a node of the token's cluster ({1}): check the address, the token and this host's clock; no secret was sent"
-    )]
-    Untrusted(SocketAddr, String),
-    /// The timeout expired. Contains the reason why the last attempt failed.
-    #[error("{0}")]
-    #[doc(alias = "Timeout")]
-    TooLate(String),
-    /// The private key is not an Ed25519 key in PEM format.
-    #[error("the joining node's private key is not an Ed25519 key in PEM format: remove it")]
-    Key,
-    /// The socket cannot be used.
-    #[error("cannot use a socket: {0}")]
-    Socket(#[from] std::io::Error),
-    /// The node cannot listen on its own port, so the cluster cannot verify its address.
-    #[error("cannot listen on {0}: {1}; stop the process that uses the port, or choose another --address")]
-    Listen(SocketAddr, std::io::Error),
 }
 
 impl JoinConfig {
@@ -305,8 +276,8 @@ async fn say_goodbye(applicant: &Applicant) {
 #[cfg(feature = "config")]
 mod tests {
     use super::*;
+    use crate::application::kv::KeyValue;
     use crate::config::{NodeFolder, NodeOptions};
-    use crate::kv::KeyValue;
     use crate::quic::RaftNode;
 
     #[tokio::test]

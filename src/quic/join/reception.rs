@@ -11,14 +11,14 @@ use tokio::time::timeout;
 
 use super::inspection::{Inquiry, inspect};
 use super::{Application, Outcome, SharedSettings, Welcome, challenge};
+use crate::base::codec;
+use crate::cluster_state::enrollment::{Answer, JoinRefusal, Newcomer, Order};
 use crate::driver::audit::Audit;
-use crate::enrollment::{Answer, JoinRefusal, Newcomer, Order};
 use crate::quic::client::Client;
 use crate::quic::client::tokens::TokenError;
 use crate::quic::connection::endpoint::joining::{REQUEST_BYTES_MAX, has_proof, is_inspection};
 use crate::quic::connection::socket::canonical;
 use crate::quic::server::newcomers::Newcomers;
-use crate::wire::codec;
 
 /// Maximum number of joining nodes that are served at a time, and of those that wait. Further ones retry.
 const NEWCOMERS_MAX: usize = 16;

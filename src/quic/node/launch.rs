@@ -13,6 +13,8 @@ use tokio::task::JoinHandle;
 use tracing::Instrument as _;
 
 use super::memory::{MemoryBudget, index_bytes};
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{NodeId, PeerName};
 use crate::driver::recorder::{self, Recorder};
 use crate::driver::{
     Clock, Disk, Driver, DriverError, Handle, Observer, Owner, SegmentStorage, StartReport, Storage,
@@ -20,14 +22,12 @@ use crate::driver::{
     watched,
 };
 use crate::flight::Key;
-use crate::id::{NodeId, PeerName};
 use crate::node::{Caller, Config, Durable, Node, StartError};
 use crate::quic::server::newcomers::Newcomers;
 use crate::quic::{
     BoxFuture, CertificateReloader, ConnectionLimits, Credentials, Environment, Identity, QuicTransport,
     TransportError,
 };
-use crate::state_machine::StateMachine;
 
 /// Starts a node from a complete [`Config`], optionally with your own sockets, store and clock.
 ///

@@ -16,9 +16,10 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
 use super::launch::{DriverHandle, DriverTask, Tether, system};
+use crate::application::kv::KeyValue;
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{ClusterName, NameError, NodeId, PeerName};
 use crate::driver::{Clock, Disk, DriverError, Handle, Meter, Observer, Watched, recorder};
-use crate::id::{ClusterName, NameError, NodeId, PeerName};
-use crate::kv::KeyValue;
 use crate::node::extension::NodeRequest;
 use crate::node::{Caller, Config, Health, Limits, NotReady, Partitioning, Reply, Request, Status};
 use crate::quic::join::{SharedSettings, reception};
@@ -28,7 +29,6 @@ use crate::quic::{
     Identity, LaunchError, MemoryBudget, NodeBuilder, Parts, RunningNode, resolve,
 };
 use crate::raft::{Timing, TimingError};
-use crate::state_machine::StateMachine;
 
 /// Default base port. Node `n` listens on this port plus `n`.
 const BASE_PORT: u16 = 9093;

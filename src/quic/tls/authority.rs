@@ -19,11 +19,11 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::credentials::what_is_wrong;
 use super::identity::names_of;
 use super::token::authority_hash;
-use crate::access::Principal;
-use crate::enrollment::{AuthorityHash, PublicKey};
-use crate::id::ClusterName;
+use crate::application::access::Principal;
+use crate::base::id::ClusterName;
+use crate::base::rng::Seed;
+use crate::cluster_state::enrollment::{AuthorityHash, PublicKey};
 use crate::quic::{Credentials, CredentialsError, Identity};
-use crate::rng::Seed;
 
 /// Source of the keys of an authority.
 enum Keys {

@@ -9,7 +9,7 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::identity::holder_of;
-use crate::access::{CertificateId, Principal, Sender};
+use crate::application::access::{CertificateId, Principal, Sender};
 use crate::quic::{Identity, IdentityError};
 
 /// A certificate and its private key, with the certificate authorities (CAs) that its holder trusts.

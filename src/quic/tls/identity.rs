@@ -18,8 +18,8 @@ use core::fmt;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 
-use crate::access::{CertificateId, Principal, Sender};
-use crate::id::{ClusterName, NodeId};
+use crate::application::access::{CertificateId, Principal, Sender};
+use crate::base::id::{ClusterName, NodeId};
 use crate::node::Caller;
 
 /// Last label of all names.

@@ -11,8 +11,8 @@ use ring::digest::{SHA256, digest};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use rustls::pki_types::CertificateDer;
 
-use crate::enrollment::{AuthorityHash, PublicKey, token_id};
-use crate::id::ClusterName;
+use crate::base::id::ClusterName;
+use crate::cluster_state::enrollment::{AuthorityHash, PublicKey, token_id};
 
 const PREFIX: &str = "rivven1-";
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::rng::Seed;
+use crate::base::rng::Seed;
 
 fn record(id: u64, epoch: u64) -> Record {
     Record {

@@ -19,8 +19,8 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::task::JoinSet;
 use tokio::time::{interval, sleep, timeout};
 
-use crate::Failure;
 use crate::cluster::{CLUSTER, Cluster};
+use crate::output::Failure;
 
 /// Number of attackers for each node.
 const ATTACKERS: usize = 4;

@@ -15,8 +15,8 @@ use serde::Serialize;
 use super::load::Work;
 use super::report::{Disk, Row};
 use super::{Bench, Options, PARTITIONING, measure_disk};
-use crate::Failure;
 use crate::cluster::Cluster;
+use crate::output::Failure;
 
 /// Election timeouts for both builds. Their defaults may differ, and short timeouts cause spurious elections under
 /// load.

@@ -8,7 +8,7 @@ use std::process::{Output, Stdio};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::{Child, Command};
 
-use crate::Failure;
+use crate::output::Failure;
 
 /// System calls, context switches, calls that send datagrams, and page faults.
 const EVENTS: [&str; 4] =

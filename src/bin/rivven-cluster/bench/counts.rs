@@ -15,8 +15,8 @@ use super::load::{Load, Work};
 use super::pace::Plan;
 use super::report::in_float;
 use super::{Options, connect};
-use crate::Failure;
 use crate::cluster::Cluster;
+use crate::output::Failure;
 
 /// Number of keys. The nodes compare their states now and then, which must be a small part of the work.
 const KEYS: u64 = 100;

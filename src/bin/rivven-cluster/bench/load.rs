@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::machine;
 use super::pace::{Pace, Plan};
-use crate::Failure;
+use crate::output::Failure;
 
 /// Number of records in a topic that consumers read. They fit into the memory that a node has for recent records.
 const RECORDS: u64 = 100_000;

@@ -1,16 +1,14 @@
 //! Measures the host: the CPU time of processes, and the latency of the raw disk.
 
-use std::fs;
-use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, io, thread};
 
 use hdrhistogram::Histogram;
 
 use super::report::Disk;
-use crate::Failure;
+use crate::output::Failure;
 
 /// Number of concurrent writers, which is the number of nodes.
 const WRITERS: u32 = 3;

@@ -30,8 +30,8 @@ use self::attack::{Attack, Attackers};
 use self::load::{Load, Measured, Work};
 use self::pace::Plan;
 use self::report::{Against, Disk, Report, Row};
-use crate::Failure;
 use crate::cluster::Cluster;
+use crate::output::Failure;
 
 /// Number of keys.
 const KEYS: u64 = 100_000;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::Failure;
+use crate::output::Failure;
 
 /// Shortest pause of the thread that releases requests. More wake-ups would take CPU time from the nodes.
 const TICK: Duration = Duration::from_micros(250);

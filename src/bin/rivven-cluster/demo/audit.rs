@@ -9,8 +9,8 @@ use rivven_cluster::raft::Entry;
 use rivven_cluster::session::command_in;
 
 use super::workload::Ledger;
-use crate::Failure;
 use crate::cluster::Cluster;
+use crate::output::Failure;
 
 /// Number of entries per request.
 const ENTRIES_PER_REQUEST: u32 = 2000;

@@ -21,8 +21,8 @@ use rivven_cluster::session::Proposal;
 use tokio::time::{Instant, timeout};
 
 use self::workload::{Ledger, Workload};
-use crate::Failure;
 use crate::cluster::{Cluster, Observed};
+use crate::output::Failure;
 
 /// Maximum time for a single step. After that the demo fails.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);

@@ -19,8 +19,8 @@ use rivven_cluster::rng::Stream;
 use tokio::task::JoinSet;
 
 use super::{CLIENT_TIMEOUT, say, within, within_time};
-use crate::Failure;
 use crate::cluster::Cluster;
+use crate::output::Failure;
 
 /// Name of the topic.
 const TOPIC: &str = "demo";

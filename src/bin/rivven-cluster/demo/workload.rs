@@ -11,7 +11,7 @@ use rivven_cluster::kv::Command;
 use rivven_cluster::quic::{Client, ClientError};
 use tokio::task::JoinSet;
 
-use crate::Failure;
+use crate::output::Failure;
 
 /// Outcome of each command. The bytes of a command identify it, because they are unique.
 #[derive(Default)]

@@ -8,7 +8,7 @@ use rivven_cluster::id::LogIndex;
 use rivven_cluster::kv::{Entry, Operation, Outcome, Range, Scan, Test, Transacted, Transaction};
 use serde::{Deserialize, Serialize};
 
-use crate::Failure;
+use crate::output::Failure;
 
 /// Describes the form of a [`Document`] to users.
 pub const TRANSACTION_HELP: &str = r#"The file is a JSON object. All three fields are optional:

@@ -15,8 +15,7 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::SignalKind;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::guard::adopt_orphans;
-use super::processes::{below, signal_below};
+use super::processes::{adopt_orphans, below, signal_below};
 
 /// Environment variable with the fencing token.
 const TOKEN_VARIABLE: &str = "RIVVEN_FENCING_TOKEN";

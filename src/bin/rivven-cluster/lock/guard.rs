@@ -33,8 +33,8 @@ use tokio::time::{Instant, sleep};
 
 use super::PASSED_ON;
 use super::command::{AGAIN, exit_code_of_failure, exit_code_of_signal};
-use super::processes::{below, signal_below};
-use crate::Failure;
+use super::processes::{adopt_orphans, below, signal_below};
+use crate::output::Failure;
 use crate::signals::Signals;
 
 /// Interval between two looks at the parent, for systems that do not report its end.
@@ -96,13 +96,6 @@ pub async fn guard(options: &GuardOptions) -> Result<ExitCode, Failure> {
             () = sleep(if is_alone { AGAIN } else { LOOK }) => {}
         }
     }
-}
-
-/// Makes this process the parent of all orphans below it.
-pub fn adopt_orphans() -> io::Result<()> {
-    #[cfg(target_os = "linux")]
-    rustix::process::set_child_subreaper(Some(getpid()))?;
-    Ok(())
 }
 
 /// Asks the system for a signal when the parent of this process ends.

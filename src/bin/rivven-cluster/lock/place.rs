@@ -14,10 +14,9 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::Failure;
 use crate::access::Access;
 use crate::kv::ABSENT;
-use crate::output::print_json;
+use crate::output::{Failure, print_json};
 
 /// A holder or waiter of a lock, as `--show` prints it.
 #[derive(Serialize)]

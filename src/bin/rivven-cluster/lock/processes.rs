@@ -1,11 +1,11 @@
 //! Finds and signals the descendants of a process.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::process::Command;
+use std::{fs, io};
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getpid, kill_process};
 
 /// Process IDs, by the process that has started them.
 type Started = BTreeMap<i32, Vec<i32>>;
@@ -66,6 +66,13 @@ fn note(started: &mut Started, process: i32, status: &str) {
     {
         started.entry(parent).or_default().push(process);
     }
+}
+
+/// Makes this process the parent of all orphans below it.
+pub fn adopt_orphans() -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_child_subreaper(Some(getpid()))?;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -11,9 +11,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::start_at;
-use crate::Failure;
 use crate::access::Access;
-use crate::output::print_json;
+use crate::output::{Failure, print_json};
 
 /// Time after which a partition is described without its end.
 const END_TIMEOUT: Duration = Duration::from_secs(3);

@@ -14,8 +14,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Exact, Opaque};
-use crate::Failure;
 use crate::access::Access;
+use crate::output::Failure;
 
 /// Maximum number of lines that are sent but not acknowledged.
 const UNDER_WAY_MAX: usize = 10_000;

@@ -9,8 +9,8 @@ use rivven_cluster::partition::log::{Log, Read};
 use rivven_cluster::partition::metadata::Metadata;
 
 use super::print_exactly;
-use crate::Failure;
 use crate::offline::Place;
+use crate::output::Failure;
 
 /// Approximate number of bytes of records per read.
 const READ_BYTES: usize = 1024 * 1024;

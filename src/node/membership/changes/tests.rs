@@ -2,10 +2,10 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "few outputs matter here")]
 
 use super::*;
+use crate::application::kv::KeyValue;
+use crate::base::id::{BootId, Token};
+use crate::base::machine::Machine as _;
 use crate::formation::Refusal;
-use crate::id::{BootId, Token};
-use crate::kv::KeyValue;
-use crate::machine::Machine as _;
 use crate::node::tests::{hear, id, leader, messages, settle, told_by_2};
 use crate::node::{CallId, Input, Life, Node};
 use crate::raft::Body;
@@ -225,7 +225,7 @@ fn removal_notice_from_a_single_peer_does_not_halt_node() {
     settle(&mut node);
     assert!(!is_put_out(&told_by_2(&mut node, dismissed())), "a lie, as far as it knows");
     // Its removal in its own log is its own word, and makes a majority of two.
-    let at = raft::Position { index: LogIndex::new(2), term: crate::id::Term::new(2) };
+    let at = raft::Position { index: LogIndex::new(2), term: crate::base::id::Term::new(2) };
     let content = raft::Content::Change(Change::one(Step::Remove(id(1))));
     let entries = vec![raft::Entry { at, content }];
     hear(&mut node, 2, Body::Append { previous: raft::BIRTH, commit: LogIndex::new(1), entries });
@@ -238,7 +238,7 @@ fn removed_node_keeps_running_until_notified() {
     use crate::node::tests::{formed, start};
     let mut node = start(formed(), Instant::ORIGIN);
     settle(&mut node);
-    let at = raft::Position { index: LogIndex::new(2), term: crate::id::Term::new(2) };
+    let at = raft::Position { index: LogIndex::new(2), term: crate::base::id::Term::new(2) };
     let content = raft::Content::Change(Change::one(Step::Remove(id(1))));
     let entries = vec![raft::Entry { at, content }];
     hear(&mut node, 2, Body::Append { previous: raft::BIRTH, commit: LogIndex::new(2), entries });
@@ -256,7 +256,7 @@ fn removed_member_is_notified_once_commit_of_removal_is_durable() {
     let name = "node2:9093".parse().unwrap();
     node.handle(node.cx.now, Input::Link { name, state: LinkState::Up { node: id(2) } });
     settle(&mut node);
-    let at = raft::Position { index: LogIndex::new(2), term: crate::id::Term::new(2) };
+    let at = raft::Position { index: LogIndex::new(2), term: crate::base::id::Term::new(2) };
     let content = raft::Content::Change(Change::one(Step::Remove(id(2))));
     let entries = vec![raft::Entry { at, content }];
     hear(&mut node, 2, Body::Append { previous: raft::BIRTH, commit: LogIndex::new(1), entries });

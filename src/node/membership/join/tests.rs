@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::application::kv::KeyValue;
+use crate::application::state_machine::StateMachine as _;
+use crate::base::rng::Seed;
+use crate::cluster_state::ledger::ClusterState;
 use crate::formation::VoterSet;
-use crate::kv::KeyValue;
-use crate::ledger::ClusterState;
 use crate::node::tests::{config, id, messages, settle};
 use crate::node::{Durable, Input, LinkState, Node, Output};
 use crate::raft::{BIRTH, HardState, Membership, Snapshot};
-use crate::rng::Seed;
-use crate::state_machine::StateMachine as _;
 
 fn name(text: &str) -> PeerName {
     text.parse().unwrap()

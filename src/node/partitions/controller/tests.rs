@@ -1,21 +1,21 @@
 //! What a leader keeps out of the log.
 
 use super::*;
-use crate::id::{
+use crate::application::kv::KeyValue;
+use crate::application::state_machine::StateMachine as _;
+use crate::base::id::{
     BootId, LeaderEpoch, LogIndex, NodeEpoch, PartitionEpoch, PartitionId, Term, Token, TopicId,
 };
-use crate::kv::KeyValue;
-use crate::ledger::ClusterState;
-use crate::machine::Machine as _;
+use crate::base::machine::Machine as _;
+use crate::base::rng::Seed;
+use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::session::ClusterTime;
 use crate::node::tests::{config, elected, formed, id, replies, settle};
 use crate::node::{Caller, Config, Input, Node, Partitioning, Request};
 use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{Outcome, Recovery, Refusal, TopicSpec};
 use crate::partition::retention::Retention;
 use crate::raft::Position;
-use crate::rng::Seed;
-use crate::session::ClusterTime;
-use crate::state_machine::StateMachine as _;
 
 /// The state after these, of which the first stands at 1.
 fn ledger(commands: impl IntoIterator<Item = Command>) -> ClusterState {

@@ -3,10 +3,13 @@
 use core::time::Duration;
 
 use super::*;
-use crate::id::{LogIndex, NodeId, Offset, PartitionId, RequestId, Term, TopicId};
-use crate::kv::KeyValue;
-use crate::ledger::ClusterState;
-use crate::machine::Machine;
+use crate::application::kv::KeyValue;
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{LogIndex, NodeId, Offset, PartitionId, RequestId, Term, TopicId};
+use crate::base::machine::Machine;
+use crate::base::rng::Seed;
+use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::session::{Applied, ClusterTime, Proposal};
 use crate::node::tests::{config, elected, formed, hear, id, replies, settle};
 use crate::node::{
     Caller, Config, Durable, Event, Input, Limits, Node, Output, Partitioning, Rejection, Reply, Request,
@@ -19,9 +22,6 @@ use crate::partition::replicas;
 use crate::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError, Produce};
 use crate::partition::retention::Retention;
 use crate::raft::{Body, Position};
-use crate::rng::Seed;
-use crate::session::{Applied, ClusterTime, Proposal};
-use crate::state_machine::StateMachine;
 
 /// Node 1 of two, which leads, and has a part in partitions.
 fn leader() -> Node<KeyValue> {

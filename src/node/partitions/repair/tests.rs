@@ -1,7 +1,8 @@
 //! Where a node finds a copy of its damaged records, and which copies it accepts.
 
 use super::*;
-use crate::kv::KeyValue;
+use crate::application::kv::KeyValue;
+use crate::cluster_state::session::Proposal;
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::{Caller, Input, Limits, Partitioning, Rejection, Reply, Request};
 use crate::partition::metadata::{Command, Recovery, TopicSpec};
@@ -9,7 +10,6 @@ use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::Acks;
 use crate::partition::replicas::io::{Consume, PartitionRequest, Produce};
 use crate::partition::retention::Retention;
-use crate::session::Proposal;
 
 /// Three nodes with one partition, which has six batches of one record.
 struct World {

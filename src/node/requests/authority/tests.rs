@@ -7,10 +7,13 @@ use core::time::Duration;
 
 use self::Verdict::{Denied as D, Forbidden as F, Served as S};
 use super::*;
-use crate::access::{self, Access, CertificateId, Grant, Principal, Revocation};
-use crate::enrollment::Newcomer;
-use crate::id::{BootId, LogIndex, NodeEpoch, Offset, PartitionEpoch, PartitionId, Term, Token, TopicId};
-use crate::kv::{self, KeyValue};
+use crate::application::access::{self, Access, CertificateId, Grant, Principal, Revocation};
+use crate::application::kv::{self, KeyValue};
+use crate::base::id::{
+    BootId, LogIndex, NodeEpoch, Offset, PartitionEpoch, PartitionId, Term, Token, TopicId,
+};
+use crate::cluster_state::enrollment::Newcomer;
+use crate::cluster_state::session::Ticket;
 use crate::node::exported::{ExportRequest, ExportResult};
 use crate::node::tests::cluster::{Cluster, id, name};
 use crate::node::{CallId, Config, Event, Input, Life, Limits, Notice, Partitioning, Reply, SnapshotMeta};
@@ -24,7 +27,6 @@ use crate::partition::replicas::io::{Consume, PartitionRequest, Produce};
 use crate::partition::retention::Retention;
 use crate::partition::upkeep::UpkeepResult;
 use crate::raft::{self, Step};
-use crate::session::Ticket;
 
 const SECOND: Duration = Duration::from_secs(1);
 const LEADER: u64 = 1;

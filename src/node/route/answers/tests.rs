@@ -3,9 +3,12 @@
 use bytes::Bytes;
 
 use super::ANSWERS_AT_ONCE;
-use crate::id::{BootId, LogIndex, RequestId, Term, Token, WriteId};
-use crate::kv::{Answer, Command, KeyValue};
-use crate::machine::Machine as _;
+use crate::application::kv::{Answer, Command, KeyValue};
+use crate::base::id::{BootId, LogIndex, RequestId, Term, Token, WriteId};
+use crate::base::machine::Machine as _;
+use crate::base::rng::Seed;
+use crate::base::time::Instant;
+use crate::cluster_state::session::{Applied, ClusterTime, Proposal};
 use crate::node::requests::metadata_cache::PARTITIONS_AT_ONCE;
 use crate::node::requests::replies::{APPLIED_BYTES_MAX, Question};
 use crate::node::tests::{config, hear, id, leader, replies, settle};
@@ -14,9 +17,6 @@ use crate::partition::metadata::command::Registration;
 use crate::partition::metadata::{self, Recovery, TopicSpec};
 use crate::partition::retention::Retention;
 use crate::raft::{Body, Position};
-use crate::rng::Seed;
-use crate::session::{Applied, ClusterTime, Proposal};
-use crate::time::Instant;
 
 const VALUE_BYTES: usize = 100_000;
 

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::kv::WithMap;
+use crate::application::kv::WithMap;
+use crate::application::state_machine::Context;
+use crate::application::typed::{Replicated, Typed};
 use crate::node::tests::cluster::{Cluster, id};
 use crate::node::{Caller, Event, Request, StartError};
 use crate::raft::BIRTH;
-use crate::state_machine::Context;
-use crate::typed::{Replicated, Typed};
 
 #[derive(Clone, Default, Deserialize, Serialize)]
 struct State {

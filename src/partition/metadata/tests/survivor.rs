@@ -1,7 +1,7 @@
 //! One node is left: what it leads, what it waits for, and that nothing names the others.
 
 use super::*;
-use crate::id::PeerName;
+use crate::base::id::PeerName;
 
 impl World {
     /// All others are gone for good.

@@ -10,14 +10,14 @@ use core::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::id::{LeaderEpoch, Offset, PartitionId, PeerName};
+use crate::base::id::{LeaderEpoch, Offset, PartitionId, PeerName};
+use crate::base::time::WallSeconds;
 use crate::node::{Reply, Request};
 use crate::partition::log::What;
 use crate::partition::records::{self, RecordsError};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
 use crate::quic::Client;
-use crate::time::WallSeconds;
 
 /// Time for which a read waits for records to be committed.
 const COMMIT_WAIT: Duration = Duration::from_millis(200);

@@ -11,12 +11,12 @@ use tokio::time::{Instant, sleep_until};
 
 use super::log_copy::{LogCopy, Replicas};
 use super::{OnlineBackupError, Output};
-use crate::driver::backup::{BackupError, Gap, OnGap};
-use crate::id::{LogIndex, PartitionId, TopicId};
+use crate::base::id::{LogIndex, PartitionId, TopicId};
+use crate::base::time::WallSeconds;
 use crate::partition::log::{Change, What};
 use crate::partition::metadata::Metadata;
 use crate::quic::Client;
-use crate::time::WallSeconds;
+use crate::storage::backup::{BackupError, Gap, OnGap};
 
 /// Maximum number of reads in flight.
 const READS_MAX: usize = 8;

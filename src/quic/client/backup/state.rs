@@ -6,16 +6,16 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use super::{OnlineBackupError, Output};
+use crate::base::codec;
+use crate::base::id::{LogIndex, PeerName};
 use crate::client::{Call, ClientError, Failure, Next};
 use crate::driver::Owner;
-use crate::driver::backup::format::{Head, Piece};
-use crate::id::{LogIndex, PeerName};
 use crate::node::exported::{ExportRequest, ExportResult, Source, StatePart};
 use crate::node::extension::{self, NodeRequest};
 use crate::node::{Health, Rejection, Reply, Request};
 use crate::quic::Client;
 use crate::raft::{HardState, Snapshot};
-use crate::wire::codec;
+use crate::storage::backup::format::{Head, Piece};
 
 /// Timeout of a short request, after which another node is tried.
 const ATTEMPT: Duration = Duration::from_secs(5);

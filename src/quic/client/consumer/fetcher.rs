@@ -16,9 +16,9 @@ use std::collections::VecDeque;
 
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::base::flow::PIECES;
+use crate::base::id::{Offset, PartitionId};
 use crate::client::Unanswered;
-use crate::flow::PIECES;
-use crate::id::{Offset, PartitionId};
 use crate::node::extension::exchange::Direction;
 use crate::partition::log::BATCHES_PER_READ;
 use crate::partition::replica::io::Batch;

@@ -3,12 +3,12 @@
 use core::time::Duration;
 
 use super::{ConsumeFailure, Consumer, fetcher};
+use crate::base::id::{NodeId, Offset};
+use crate::base::time::WallSeconds;
 use crate::client::Unanswered;
-use crate::id::{NodeId, Offset};
 use crate::partition::replica::io::Batch;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
-use crate::time::WallSeconds;
 
 /// Time for which a search waits until a new leader knows that a record is committed.
 const SEARCH_WAIT: Duration = Duration::from_secs(3);

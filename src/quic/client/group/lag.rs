@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use metrics::Gauge;
 
-use crate::id::Offset;
+use crate::base::id::Offset;
 
 /// The next offset to deliver and the high watermark of each partition.
 pub(super) struct Lags {

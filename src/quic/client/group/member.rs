@@ -10,8 +10,8 @@ use tokio::time::{sleep, sleep_until};
 
 use super::reader::PartitionReader;
 use super::{GroupEvent, GroupFailure, Shared, State};
+use crate::base::machine::Machine as _;
 use crate::client::{Answered, ClientError, Group, GroupInput, GroupOutput, WatchPosition};
-use crate::machine::Machine as _;
 use crate::quic::client::Client;
 use crate::quic::client::consumer::BYTES;
 use crate::quic::client::lease::Lease;

@@ -4,8 +4,8 @@ use core::fmt;
 use core::time::Duration;
 use std::sync::Arc;
 
+use crate::base::id::LogIndex;
 use crate::client::{GroupSettings, RecordPosition};
-use crate::id::LogIndex;
 use crate::quic::BoxFuture;
 
 /// Looks up the application's position in a partition.

@@ -7,8 +7,8 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::{GroupEvent, GroupFailure, Shared};
+use crate::base::id::{LogIndex, Offset};
 use crate::client::{Discontinuity, GroupInput, GroupRecords, PartitionError, RecordPosition, StartAt};
-use crate::id::{LogIndex, Offset};
 use crate::quic::client::consumer::{ConsumeFailure, Consumer};
 
 /// Time for which a node holds the read of a partition without new records.

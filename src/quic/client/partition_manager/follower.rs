@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::broadcast;
 use tokio::time::sleep;
 
-use crate::id::LogIndex;
+use crate::base::id::LogIndex;
 use crate::partition::metadata::{Delta, Metadata};
 use crate::quic::signal::Signal;
 use crate::quic::{Client, Followed};

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::base::id::{Offset, PartitionId};
 use crate::client::PartitionError;
-use crate::id::{Offset, PartitionId};
 use crate::partition::records::{OpaqueBatch, Record};
 use crate::partition::replicas::io::PartitionRequestError;
 

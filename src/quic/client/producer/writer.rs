@@ -18,16 +18,16 @@ use tokio::time::Instant;
 
 use super::queued::{Caller, Content, ProduceFailure, Queued, Written};
 use super::settings::ProducerSettings;
+use crate::base::flow::Window;
+use crate::base::id::{Offset, ProducerId};
+use crate::base::rng::{Seed, Stream};
 use crate::client::{Stamps, Unanswered};
-use crate::flow::Window;
-use crate::id::{Offset, ProducerId};
 use crate::partition::records;
 use crate::partition::replica::io::Acks;
 use crate::partition::replicas::exchange::Question;
 use crate::partition::replicas::io::{Answer, PartitionRequest, Produce};
 use crate::quic::client::leader_request::{LeaderRequest, Target};
 use crate::quic::client::rounds::{Round, Rounds};
-use crate::rng::{Seed, Stream};
 
 /// Maximum number of batches in flight.
 const BATCHES_MAX: usize = 32;

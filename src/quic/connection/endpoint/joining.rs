@@ -19,7 +19,7 @@ use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureSc
 use super::{
     Endpoint, Environment, TlsSettings, Use, check_chain, endpoint_config, in_tls, secrets, transport_config,
 };
-use crate::enrollment::AuthorityHash;
+use crate::cluster_state::enrollment::AuthorityHash;
 use crate::quic::tls::credentials::{Credentials, CredentialsError};
 use crate::quic::tls::identity::server_name;
 use crate::quic::tls::token::{JoinToken, authority_hash};

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::printing::Printer;
 use super::{ConsumeOptions, OnDifference};
-use crate::Failure;
+use crate::output::Failure;
 use crate::records::group::rows;
 use crate::signals::Signals;
 

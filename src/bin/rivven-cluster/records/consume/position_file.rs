@@ -9,7 +9,7 @@ use rivven_cluster::client::RecordPosition;
 use rivven_cluster::id::{Offset, PartitionId};
 use serde::{Deserialize, Serialize};
 
-use crate::Failure;
+use crate::output::Failure;
 
 /// Errors of a file that can still be written in place, such as a bind mount.
 const IRREPLACEABLE: [ErrorKind; 4] = [

@@ -15,8 +15,9 @@ use rustix::io::{Errno, write};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::output;
+use crate::output::Failure;
 use crate::records::{Form, add_line};
-use crate::{Failure, output};
 
 /// Bytes that a pipe with room takes without blocking (`PIPE_BUF` on Linux).
 const PIECE_BYTES: usize = 4096;

@@ -3,20 +3,19 @@
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
 use super::*;
-use crate::enrollment::token_id;
-use crate::kv::KeyValue;
-use crate::ledger::ClusterState;
+use crate::application::kv::KeyValue;
+use crate::cluster_state::enrollment::token_id;
+use crate::cluster_state::ledger::ClusterState;
+use crate::cluster_state::session::Proposal;
 use crate::node::extension::NodeRequest;
 use crate::node::tests::cluster::{Cluster, id};
-use crate::node::{Caller, Request};
-use crate::node::{Config, Lane, Limits, NotReady, Partitioning};
+use crate::node::{Caller, Config, Lane, Limits, NotReady, Partitioning, Request};
 use crate::partition::metadata::{Command, Recovery, TopicSpec};
 use crate::partition::records::{Record, encode};
 use crate::partition::replica::io::Acks;
 use crate::partition::replicas::io::{PartitionRequest, Produce};
 use crate::partition::retention::Retention;
 use crate::raft::Step;
-use crate::session::Proposal;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -86,8 +85,8 @@ fn each_key_consumes_one_token_use_and_gets_one_unused_id() {
 #[test]
 fn a_newcomer_gets_no_revoked_id() {
     let mut cluster = with_token();
-    let revocation = crate::access::Revocation::Name("node-4".parse().unwrap());
-    let request = NodeRequest::ChangePolicy(crate::access::Change::Revoke(revocation)).into();
+    let revocation = crate::application::access::Revocation::Name("node-4".parse().unwrap());
+    let request = NodeRequest::ChangePolicy(crate::application::access::Change::Revoke(revocation)).into();
     cluster.ask(cluster.leader(), Caller::Operator, request);
     assert_eq!(admit(&mut cluster, 1, 20), Ok(5));
 }

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::id::RequestId;
-use crate::kv::KeyValue;
-use crate::machine::Machine as _;
+use crate::application::kv::KeyValue;
+use crate::base::id::RequestId;
+use crate::base::machine::Machine as _;
+use crate::base::rng::Seed;
+use crate::cluster_state::session::LEASES;
 use crate::node::tests::{config, elected, formed, formed_at, hear, id, replies, settle, start};
 use crate::node::{Caller, Config, Input, Limits, Message, Node, Output, Request};
 use crate::raft::{BIRTH, Ballot, Body, Message as RaftMessage, Position, Refusal, Role};
-use crate::rng::Seed;
-use crate::session::LEASES;
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 /// Length of a lease with the default timing: nine tenths of 500 ms, less two ticks.

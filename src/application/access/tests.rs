@@ -1,0 +1,84 @@
+//! Tests of names and of the policy.
+
+use super::principal::Caller;
+use super::*;
+use crate::base::codec;
+
+fn name(text: &str) -> Principal {
+    text.parse().unwrap()
+}
+
+#[test]
+fn names_round_trip_as_text_and_as_bytes() {
+    let longest = format!("{}.client", "a".repeat(63));
+    for text in ["shop.client", "a-1.operator", "client", "operator", "node-3", "client.client", &longest] {
+        assert_eq!(name(text).to_string(), text);
+        assert_eq!(codec::decode(&codec::encode(&name(text))), Ok(name(text)));
+    }
+    let too_long = format!("a{longest}");
+    for text in [
+        "",
+        "shop",
+        ".client",
+        "Shop.client",
+        "a.b.client",
+        "a.node-3",
+        "node-0",
+        "-a.client",
+        "a\n.client",
+        &too_long,
+    ] {
+        assert_eq!(text.parse::<Principal>(), Err(ParseError::Principal), "{text:?}");
+    }
+    assert!(codec::decode::<Principal>(&codec::encode(&(Caller::Client, "a\nb"))).is_err());
+}
+
+#[test]
+fn certificate_ids_round_trip() {
+    let id = CertificateId::from(core::array::from_fn(|at| u8::try_from(at).unwrap()));
+    assert_eq!(id.to_string(), "000102030405060708090a0b0c0d0e0f");
+    assert_eq!(id.to_string().to_uppercase().parse(), Ok(id));
+    assert_eq!(codec::decode(&codec::encode(&id)), Ok(id));
+    assert!(
+        ["0f", &format!("+{}", "0".repeat(31))].iter().all(|text| text.parse::<CertificateId>().is_err())
+    );
+}
+
+#[test]
+fn the_grants_of_the_unnamed_client_are_the_default() {
+    let (mut policy, public) = (Policy::default(), Grant::all(Access::Read, "public/"));
+    policy.apply(&Change::Restrict(name("client"), public.clone()));
+    policy.apply(&Change::Restrict(name("none.client"), Vec::new()));
+    policy.apply(&Change::Restrict(name("admin.client"), Grant::all(Access::Write, "")));
+    let grants = ["client", "new.client", "none.client", "admin.client", "operator", "node-1"];
+    let grants = grants.map(|text| policy.grants_of(&name(text)));
+    assert_eq!(grants, [Some(&public[..]), Some(&public), Some(&[]), None, None, None]);
+    policy.apply(&Change::Unrestrict(name("none.client")));
+    assert_eq!(policy.grants_of(&name("none.client")), Some(&public[..]));
+}
+
+#[test]
+fn a_full_policy_can_still_be_changed() {
+    let mut policy = Policy::default();
+    let restrict = |number: usize| Change::Restrict(name(&format!("{number}.client")), Vec::new());
+    (0..1024).for_each(|number| policy.apply(&restrict(number)));
+    let revoke = |number: u128| Change::Revoke(Revocation::Certificate(number.to_le_bytes().into()));
+    (1..16_384).for_each(|number| policy.apply(&revoke(number)));
+    let check = |change| policy.check(&name("operator").role().into(), &change, |_| false);
+    assert_eq!([restrict(1024), restrict(7)].map(check), [Err(PolicyError::Full), Ok(())]);
+    assert_eq!(check(Change::Revoke(Revocation::Name(name("7.client")))), Ok(()));
+    let long = Grant::all(Access::Read, &"a".repeat(129));
+    assert_eq!(check(Change::Restrict(name("7.client"), long)), Err(PolicyError::TooLarge));
+    policy.apply(&revoke(0));
+    let check = |change| policy.check(&name("operator").role().into(), &change, |_| false);
+    assert_eq!([revoke(16_384), revoke(7)].map(check), [Err(PolicyError::Full), Ok(())]);
+    assert_eq!(check(Change::Restrict(name("node-1"), Vec::new())), Err(PolicyError::NotAClient));
+}
+
+#[test]
+fn a_denial_keeps_a_name_on_one_short_line() {
+    let denial =
+        Permissions::new(&name("shop.client"), &[]).require(Access::Read, Resource::Key, "a\n".repeat(5000));
+    let text = denial.unwrap_err().to_string();
+    assert!(text.starts_with(r#"shop.client may not read key "a\na\n"#) && text.len() < 400, "{text}");
+}

@@ -1,0 +1,188 @@
+//! A bounded log of recent changes, with which a state machine serves watches.
+//!
+//! A watching client asks for the changes after the last index that it has seen. The history is part of the replicated
+//! state, so every node retains and compacts the same changes. The client can therefore reconnect to any node without
+//! missing a change.
+//!
+//! A client that asks for changes that have been compacted gets [`Compacted`]. It must read the current state and
+//! resume from there.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::LogIndex;
+use crate::base::knobs::Knob;
+
+/// Maximum number of changes that a history retains.
+pub const CHANGES_MAX: usize = 16_384;
+/// Maximum total size of the changes that a history retains, in bytes.
+pub const CHANGE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// A change to one key.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Change<V> {
+    /// Index of the log entry that changed the key, or that ended the session of an ephemeral key.
+    pub at: LogIndex,
+    /// The key.
+    pub key: Bytes,
+    /// Value before the change; `None` if the key was created.
+    pub before: Option<V>,
+    /// Value after the change; `None` if the key was deleted.
+    pub after: Option<V>,
+}
+
+/// The changes after an index are not available. Read the current state, and resume from there.
+///
+/// The history has been compacted, an operator has recovered the cluster, or the index comes from another cluster.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[error("{}; read the current state again", describe(*.after, *.kept))]
+pub struct Compacted {
+    /// The requested index.
+    pub after: LogIndex,
+    /// Lowest index after which the history is complete. If the cluster has never reached `after`, this is the last
+    /// index of its log.
+    pub kept: LogIndex,
+}
+
+fn describe(after: LogIndex, kept: LogIndex) -> String {
+    if after > kept {
+        format!("index {after} is not from this cluster, whose log ends at {kept}")
+    } else {
+        format!("changes after index {after} have been compacted, only those after index {kept} are retained")
+    }
+}
+
+/// The most recent changes to a state machine's keys, in log order.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct History<V> {
+    /// Changes, each with its size in bytes. Copies of the history share them.
+    changes: VecDeque<(Arc<Change<V>>, usize)>,
+    bytes: usize,
+    /// Index up to which changes are unknown or compacted.
+    kept: LogIndex,
+}
+
+impl<V> History<V> {
+    /// Creates an empty history that starts after `index`.
+    #[must_use]
+    pub fn begin(index: LogIndex) -> History<V> {
+        History { changes: VecDeque::new(), bytes: 0, kept: index }
+    }
+
+    /// Appends a change whose values take `length` bytes. Call [`trim`](History::trim) after each command.
+    pub fn record(&mut self, change: Change<V>, length: usize) {
+        let length = length + change.key.len();
+        self.bytes += length;
+        self.changes.push_back((Arc::new(change), length));
+    }
+
+    /// Drops the oldest changes until the history is within [`CHANGES_MAX`] and [`CHANGE_BYTES_MAX`].
+    ///
+    /// The changes of one command are dropped together. Those of the last command are retained, even beyond the limits.
+    pub fn trim(&mut self) {
+        while self.changes.len() > Knob::HistoryChanges.or(CHANGES_MAX) || self.bytes > CHANGE_BYTES_MAX {
+            let (Some((first, _)), Some((last, _))) = (self.changes.front(), self.changes.back()) else {
+                return;
+            };
+            if first.at == last.at {
+                return;
+            }
+            let index = first.at;
+            self.delete(index, &mut |_| {});
+        }
+    }
+
+    /// Drops the oldest changes, even those of the last command, until at most `bytes_max` bytes remain. Passes each
+    /// one to `deleted`, in order.
+    pub(crate) fn trim_to(&mut self, bytes_max: usize, mut deleted: impl FnMut(&Change<V>)) {
+        while self.changes.len() > Knob::HistoryChanges.or(CHANGES_MAX) || self.bytes > bytes_max {
+            let Some((first, _)) = self.changes.front() else { return };
+            let index = first.at;
+            self.delete(index, &mut deleted);
+        }
+    }
+
+    /// Deletes all changes of the command at `index`, so that clients see a command completely or not at all.
+    fn delete(&mut self, index: LogIndex, deleted: &mut impl FnMut(&Change<V>)) {
+        while let Some((change, length)) = self.changes.pop_front_if(|(change, _)| change.at <= index) {
+            self.bytes -= length;
+            deleted(&change);
+        }
+        self.kept = index;
+    }
+
+    /// Returns the index of the last command, if its changes alone have more than `bytes` bytes.
+    pub(crate) fn last_above(&self, bytes: usize) -> Option<LogIndex> {
+        let last = self.changes.back()?.0.at;
+        let own = self.changes.iter().rev().take_while(|(change, _)| change.at == last);
+        (own.map(|(_, length)| length).sum::<usize>() > bytes).then_some(last)
+    }
+
+    /// Returns the size of the changes in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the lowest index after which the history is complete.
+    #[must_use]
+    pub fn kept(&self) -> LogIndex {
+        self.kept
+    }
+
+    /// Returns the changes after `index`, in order.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Compacted`] if any of them have been compacted.
+    pub fn after(&self, index: LogIndex) -> Result<impl Iterator<Item = &Change<V>>, Compacted> {
+        if index < self.kept {
+            return Err(Compacted { after: index, kept: self.kept });
+        }
+        let first = self.changes.partition_point(|(change, _)| change.at <= index);
+        Ok(self.changes.range(first..).map(|(change, _)| &**change))
+    }
+
+    /// Returns the keys that changed after `index`, or `None` if any of those changes have been compacted.
+    #[must_use]
+    pub fn keys_after(&self, index: LogIndex) -> Option<Vec<Bytes>> {
+        Some(self.after(index).ok()?.map(|change| change.key.clone()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(at: u64, key: &'static str) -> Change<u64> {
+        Change { at: LogIndex::new(at), key: Bytes::from(key), before: None, after: Some(at) }
+    }
+
+    #[test]
+    fn history_returns_all_later_changes_or_reports_compaction() {
+        let mut history = History::begin(LogIndex::new(5));
+        for (at, key) in [(6, "a"), (6, "b"), (8, "c")] {
+            history.record(change(at, key), 8);
+        }
+        let keys = |index| history.keys_after(LogIndex::new(index)).map(|keys| keys.concat());
+        assert_eq!(keys(4), None);
+        assert_eq!([keys(5), keys(6), keys(8)].map(Option::unwrap), [&b"abc"[..], b"c", b""]);
+    }
+
+    #[test]
+    fn changes_of_one_command_are_compacted_together() {
+        let mut history = History::begin(LogIndex::new(0));
+        for at in 1..=10 {
+            history.record(change(at, "x"), CHANGE_BYTES_MAX / 8);
+            history.record(change(at, "y"), CHANGE_BYTES_MAX / 8);
+            history.trim();
+        }
+        assert_eq!(history.kept(), LogIndex::new(7));
+        assert_eq!(history.after(history.kept()).unwrap().count(), 6);
+        history.record(change(11, "large"), 2 * CHANGE_BYTES_MAX);
+        history.trim();
+        assert_eq!(history.keys_after(LogIndex::new(10)), Some(vec![Bytes::from("large")]));
+    }
+}

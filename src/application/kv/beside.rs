@@ -1,0 +1,543 @@
+//! Runs the key-value store next to a user's state machine, so that locks, elections and watches work with it.
+
+use core::time::Duration;
+
+use bytes::{BufMut, Bytes};
+
+use super::KeyValue;
+use super::own::{OWN_COMMAND, OWN_QUERY, command_of_own, own_query, query_of_own};
+use crate::application::access::Authorizer;
+use crate::application::state_machine::{
+    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine, Stored,
+};
+use crate::base::id::LogIndex;
+
+/// Prefix of a combined snapshot. No snapshot of the store alone begins with it.
+const BOTH: [u8; 2] = [0xff, OWN_COMMAND];
+/// Size of the field after that prefix, which holds the length of the store's part.
+const LENGTH_BYTES: usize = 8;
+/// Index of the last change of a state machine that was restored. It counts as recent.
+const UNKNOWN: LogIndex = LogIndex::new(u64::MAX);
+
+/// Runs the built-in key-value store next to your own state machine, on the same Raft log.
+///
+/// Keys, locks, elections, watches and the command line work as they do with [`KeyValue`] alone. Because there is only
+/// one log, your commands are ordered with respect to lock operations.
+///
+/// Commands and queries go to the store unless they are wrapped with [`own_command`] or [`own_query`]. A
+/// [typed client](crate::Client::typed) wraps them automatically. The name and the versions are those of your state
+/// machine.
+///
+/// The wrapper changes the snapshot format. To introduce it in an existing cluster, use
+/// [`map_since`](WithMap::map_since) or [`machine_since`](WithMap::machine_since).
+#[derive(Clone, Debug, Default)]
+pub struct WithMap<S> {
+    map: KeyValue,
+    machine: S,
+    /// First version that includes the store.
+    map_since: u16,
+    /// First version that includes the user's state machine.
+    machine_since: u16,
+    /// The active version.
+    version: u16,
+    /// Index of the last call that may have changed the user's state machine.
+    last_own: LogIndex,
+}
+
+/// Part that a command or a query is for.
+enum For<'a> {
+    Map(&'a [u8]),
+    Machine(&'a [u8]),
+}
+
+impl<'a> For<'a> {
+    /// Routes a command or a query. `own` is what follows the prefix, if the bytes have it.
+    fn of(
+        (map_since, machine_since): (u16, u16),
+        version: u16,
+        bytes: &'a [u8],
+        own: Option<&'a [u8]>,
+    ) -> For<'a> {
+        match own {
+            _ if version < map_since => For::Machine(bytes),
+            Some(own) if version >= machine_since => For::Machine(own),
+            Some(_) | None => For::Map(bytes),
+        }
+    }
+}
+
+impl<S: StateMachine> WithMap<S> {
+    /// Combines `machine` with an empty key-value store.
+    #[must_use]
+    pub fn new(machine: S) -> WithMap<S> {
+        WithMap {
+            map: KeyValue::default(),
+            machine,
+            map_since: 1,
+            machine_since: 1,
+            version: 1,
+            last_own: LogIndex::default(),
+        }
+    }
+
+    /// Enables the store only from `version` on, for a cluster that has run your state machine alone.
+    ///
+    /// While an earlier [version](Rules) is active, all commands and queries go to your state machine, and snapshots
+    /// keep its format.
+    #[must_use]
+    pub fn map_since(mut self, version: u16) -> WithMap<S> {
+        self.map_since = version;
+        self
+    }
+
+    /// Enables your state machine only from `version` on, for a cluster that has run the key-value store alone.
+    ///
+    /// Your state machine must declare [`KeyValue::NAME`] as its previous name, with [`Rules::formerly`].
+    #[must_use]
+    pub fn machine_since(mut self, version: u16) -> WithMap<S> {
+        self.machine_since = version;
+        self
+    }
+
+    /// Returns your state machine.
+    #[must_use]
+    pub fn machine(&self) -> &S {
+        &self.machine
+    }
+
+    /// Returns the key-value store.
+    #[must_use]
+    pub fn map(&self) -> &KeyValue {
+        &self.map
+    }
+
+    fn has_map(&self, version: u16) -> bool {
+        version >= self.map_since
+    }
+
+    fn has_machine(&self, version: u16) -> bool {
+        version >= self.machine_since
+    }
+
+    /// Returns whether the user's state machine can tell which keys have changed. Every history covers the future.
+    fn reports_keys(&self) -> bool {
+        self.machine.changed_keys(LogIndex::new(u64::MAX / 2)).is_some()
+    }
+
+    fn part<'a>(&self, version: u16, bytes: &'a [u8], own: Option<&'a [u8]>) -> For<'a> {
+        For::of((self.map_since, self.machine_since), version, bytes, own)
+    }
+
+    fn query_part<'a>(&self, query: &'a [u8]) -> For<'a> {
+        self.part(self.version, query, query_of_own(query))
+    }
+
+    /// Calls only the parts that the active version includes. The other one is not in snapshots, so it must not change.
+    fn each(&mut self, context: &Context, map: impl FnOnce(&mut KeyValue), machine: impl FnOnce(&mut S)) {
+        if self.has_map(context.version) {
+            map(&mut self.map);
+        }
+        if self.has_machine(context.version) {
+            machine(&mut self.machine);
+        }
+    }
+
+    fn has_both(&self, version: u16) -> bool {
+        self.has_map(version) && self.has_machine(version)
+    }
+}
+
+impl<S: StateMachine> StateMachine for WithMap<S> {
+    fn rules(&self) -> Rules {
+        self.machine.rules()
+    }
+
+    fn raised(&mut self, context: &Context) {
+        (self.version, self.last_own) = (context.version, context.index);
+        self.each(context, |part| part.raised(context), |part| part.raised(context));
+    }
+
+    fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
+        self.apply_in(&Context::new(index, 1), command)
+    }
+
+    fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
+        match self.part(context.version, command, command_of_own(command)) {
+            For::Map(command) => self.map.apply_in(context, command),
+            For::Machine(command) => {
+                self.last_own = context.index;
+                self.machine.apply_in(context, command)
+            }
+        }
+    }
+
+    fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
+        match self.part(context.version, command, command_of_own(command)) {
+            For::Map(command) => self.map.try_apply(context, command),
+            For::Machine(command) => {
+                self.last_own = context.index;
+                self.machine.try_apply(context, command)
+            }
+        }
+    }
+
+    fn authorizer(&self) -> Authorizer {
+        let since = (self.map_since, self.machine_since);
+        let (map, machine) = (self.map.authorizer(), self.machine.authorizer());
+        let (map_queries, machine_queries) = (map.clone(), machine.clone());
+        Authorizer::new(
+            move |permissions, bytes| match For::of(since, permissions.version, bytes, command_of_own(bytes))
+            {
+                For::Map(command) => map.command(permissions, command),
+                For::Machine(command) => machine.command(permissions, command),
+            },
+            move |permissions, bytes| match For::of(since, permissions.version, bytes, query_of_own(bytes)) {
+                For::Map(query) => map_queries.query(permissions, query),
+                For::Machine(query) => machine_queries.query(permissions, query),
+            },
+        )
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.has_machine(self.version).then(|| self.machine.next_deadline())?
+    }
+
+    fn deadline_reached(&mut self, context: &Context) {
+        self.last_own = context.index;
+        self.each(context, |_| {}, |part| part.deadline_reached(context));
+    }
+
+    fn runs_inline(&self) -> bool {
+        self.machine.runs_inline()
+    }
+
+    fn stored(&self) -> Option<&Stored> {
+        self.machine.stored()
+    }
+
+    fn session_ended(&mut self, context: &Context, session: LogIndex) {
+        self.last_own = context.index;
+        self.each(
+            context,
+            |part| part.session_ended(context, session),
+            |part| part.session_ended(context, session),
+        );
+    }
+
+    fn recovered(&mut self, context: &Context) {
+        self.each(context, |part| part.recovered(context), |part| part.recovered(context));
+    }
+
+    fn grows(&self, command: &[u8]) -> bool {
+        match self.part(self.version, command, command_of_own(command)) {
+            For::Map(command) => self.map.grows(command),
+            For::Machine(command) => self.machine.grows(command),
+        }
+    }
+
+    fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
+        match self.query_part(query) {
+            For::Map(query) => self.map.waits_for(query),
+            For::Machine(query) => {
+                let prefix = self.machine.waits_for(query)?;
+                Some(own_query(if self.reports_keys() { &prefix } else { &[] }))
+            }
+        }
+    }
+
+    fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
+        let mut keys = self.map.changed_keys(after)?;
+        if self.last_own > after {
+            match self.machine.changed_keys(after) {
+                Some(own) => keys.extend(own.iter().map(|key| own_query(key))),
+                None if self.reports_keys() => return None,
+                None => keys.push(Bytes::from_static(OWN_QUERY)),
+            }
+        }
+        Some(keys)
+    }
+
+    fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
+        match self.query_part(query) {
+            For::Map(query) => self.map.query_in(context, query),
+            For::Machine(query) => self.machine.query_in(context, query),
+        }
+    }
+
+    fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
+        match self.query_part(query) {
+            For::Map(_) => None,
+            For::Machine(query) => self.machine.freeze_query(context, query),
+        }
+    }
+
+    fn query(&self, query: &[u8]) -> Bytes {
+        match self.query_part(query) {
+            For::Map(query) => self.map.query(query),
+            For::Machine(query) => self.machine.query(query),
+        }
+    }
+
+    fn query_again(&self, query: &[u8], seen: LogIndex) -> Bytes {
+        match self.query_part(query) {
+            For::Map(query) => self.map.query_again(query, seen),
+            For::Machine(query) => self.machine.query_again(query, seen),
+        }
+    }
+
+    fn snapshot(&self) -> Bytes {
+        self.freeze().write()
+    }
+
+    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
+        let Some(rest) = bytes.checked_sub(self.map.snapshot_bytes_min()) else { return Some(true) };
+        if self.has_machine(self.version) { self.machine.is_larger_than(rest) } else { Some(false) }
+    }
+
+    fn freeze(&self) -> Frozen {
+        if !self.has_both(self.version) {
+            return if self.has_map(self.version) { self.map.freeze() } else { self.machine.freeze() };
+        }
+        let (map, machine) = (self.map.freeze(), self.machine.freeze());
+        Frozen::appending(move |bytes| {
+            bytes.extend_from_slice(&BOTH);
+            let length_at = bytes.len();
+            bytes.put_bytes(0, LENGTH_BYTES);
+            map.append_to(bytes);
+            let length = u64::try_from(bytes.len() - length_at - LENGTH_BYTES).unwrap_or(u64::MAX);
+            bytes[length_at..length_at + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+            machine.append_to(bytes);
+        })
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.restore_as(1, snapshot)
+    }
+
+    fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
+        let (map, machine) = split(snapshot, self.has_map(version), self.has_machine(version))?;
+        if let Some(machine) = machine {
+            self.machine.restore_as(version, machine)?;
+        }
+        if let Some(map) = map {
+            self.map = map;
+        }
+        (self.version, self.last_own) = (version, UNKNOWN);
+        Ok(())
+    }
+
+    fn decoder(&self) -> Option<Decoder> {
+        let (decoder, map_since, machine_since) =
+            (self.machine.decoder()?, self.map_since, self.machine_since);
+        Some(Decoder::new(move |version, snapshot| {
+            let (map, machine) = split(snapshot, version >= map_since, version >= machine_since)?;
+            let machine = machine.map(|machine| decoder.decode(version, machine)).transpose()?;
+            Ok(DecodedParts { version, map, machine })
+        }))
+    }
+
+    fn verifier(&self) -> Option<Decoder> {
+        let verifier = self.machine.verifier().filter(|_| self.has_machine(self.version))?;
+        let has_map = self.has_map(self.version);
+        Some(Decoder::new(move |version, snapshot| {
+            verifier.decode(version, if has_map { both_parts(snapshot)?.1 } else { snapshot })
+        }))
+    }
+
+    fn exchange(&mut self, decoded: &mut Decoded) -> bool {
+        let Some(DecodedParts { version, map, machine }) = decoded.value() else { return false };
+        if machine.as_mut().is_some_and(|machine| !self.machine.exchange(machine)) {
+            return false;
+        }
+        if let Some(map) = map {
+            core::mem::swap(&mut self.map, map);
+        }
+        (self.version, self.last_own) = (*version, UNKNOWN);
+        true
+    }
+}
+
+/// The parts that exist in the version of a snapshot.
+struct DecodedParts {
+    version: u16,
+    map: Option<KeyValue>,
+    machine: Option<Decoded>,
+}
+
+/// Splits a snapshot into the decoded store and the bytes of the user's state machine.
+fn split(
+    snapshot: &[u8],
+    has_map: bool,
+    has_machine: bool,
+) -> Result<(Option<KeyValue>, Option<&[u8]>), RestoreError> {
+    if !has_map {
+        return Ok((None, Some(snapshot)));
+    }
+    let (map, machine) = if has_machine {
+        both_parts(snapshot).map(|(map, machine)| (map, Some(machine)))?
+    } else {
+        (snapshot, None)
+    };
+    let mut restored = KeyValue::default();
+    restored.restore(map)?;
+    Ok((Some(restored), machine))
+}
+
+/// Returns whether a snapshot refers to a state on disk, of a [`Stored`] alone or inside a [`WithMap`].
+pub(crate) fn refers_to_database(snapshot: &[u8]) -> bool {
+    Stored::is_snapshot(both_parts(snapshot).map_or(snapshot, |(_, machine)| machine))
+}
+
+/// Splits a combined snapshot into the bytes of the store and those of the user's state machine.
+fn both_parts(snapshot: &[u8]) -> Result<(&[u8], &[u8]), RestoreError> {
+    let torn = || RestoreError("it lacks the key-value store that `WithMap` expects".to_owned());
+    let rest = snapshot.strip_prefix(&BOTH).ok_or_else(torn)?;
+    let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
+    let length = usize::try_from(u64::from_le_bytes(*length)).unwrap_or(usize::MAX);
+    rest.split_at_checked(length).ok_or_else(torn)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::application::kv::own_command;
+    use crate::application::kv::{Answer, Command};
+
+    /// Joins all commands.
+    #[derive(Clone, Debug, Default, PartialEq)]
+    struct Journal(Vec<u8>);
+
+    impl StateMachine for Journal {
+        fn rules(&self) -> Rules {
+            Rules::new("journal", 1..=2)
+        }
+
+        fn apply(&mut self, _index: LogIndex, command: &[u8]) -> Bytes {
+            self.0.extend_from_slice(command);
+            Bytes::copy_from_slice(&self.0)
+        }
+
+        fn query(&self, query: &[u8]) -> Bytes {
+            [&self.0, query].concat().into()
+        }
+
+        fn session_ended(&mut self, _context: &Context, _session: LogIndex) {
+            self.0.push(b'.');
+        }
+
+        fn waits_for(&self, _query: &[u8]) -> Option<Bytes> {
+            Some("news".into())
+        }
+
+        fn snapshot(&self) -> Bytes {
+            Bytes::copy_from_slice(&self.0)
+        }
+
+        fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+            self.0 = snapshot.to_vec();
+            Ok(())
+        }
+    }
+
+    fn context(index: u64, version: u16) -> Context {
+        let mut context = Context::new(LogIndex::new(index), 4);
+        context.version = version;
+        context
+    }
+
+    fn put(key: &str) -> Bytes {
+        Command::Put { key: Bytes::copy_from_slice(key.as_bytes()), value: "v".into() }.encode()
+    }
+
+    fn value(answer: &[u8]) -> Option<Bytes> {
+        match Answer::decode(answer) {
+            Ok(Answer::Value(value)) => value,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn state_decoded_on_another_thread_equals_a_restored_state() {
+        let [mut both, mut copy] = [(); 2].map(|()| WithMap::new(KeyValue::default()));
+        both.apply_in(&context(1, 1), &own_command(&put("own")));
+        both.apply_in(&context(2, 1), &put("key"));
+        let mut decoded = copy.decoder().unwrap().decode(1, &both.snapshot()).unwrap();
+        assert!(copy.exchange(&mut decoded));
+        assert_eq!((copy.machine(), copy.map()), (both.machine(), both.map()));
+    }
+
+    #[test]
+    fn size_is_the_sum_of_both_parts() {
+        let (mut both, command) = (WithMap::new(KeyValue::default()), put(&"k".repeat(100)));
+        both.apply_in(&context(1, 1), &own_command(&command));
+        both.apply_in(&context(2, 1), &command);
+        assert_eq!(both.is_larger_than(both.map().snapshot_bytes_min() + 1), Some(true));
+        assert_eq!(both.is_larger_than(both.snapshot().len()), Some(false));
+    }
+
+    #[test]
+    fn each_part_gets_its_own_commands_and_queries() {
+        let mut both = WithMap::new(Journal::default());
+        assert_eq!(both.apply_in(&context(1, 1), &own_command(b"a")), "a");
+        both.apply_in(&context(2, 1), &put("key"));
+        assert_eq!(both.query(&own_query(b"?")), "a?");
+        assert_eq!(value(&both.query(b"key")), Some("v".into()));
+        let mut copy = WithMap::new(Journal::default());
+        copy.restore_as(1, &both.snapshot()).unwrap();
+        assert_eq!((copy.machine(), copy.map()), (both.machine(), both.map()));
+        assert!(copy.restore_as(1, b"else").is_err());
+        assert_eq!(copy.machine(), both.machine(), "nothing has changed");
+    }
+
+    #[test]
+    fn waiting_query_wakes_after_a_command_to_its_own_part() {
+        let mut both = WithMap::new(Journal::default());
+        let waits = both.waits_for(&own_query(b"")).unwrap();
+        let begin = crate::application::kv::Transaction::new().encode();
+        for (index, command) in [(1, own_command(b"a")), (2, begin), (3, put("key")), (4, own_command(b"b"))]
+        {
+            let mut context = context(index, 1);
+            context.feature_level = crate::application::kv::TRANSACTIONS;
+            both.apply_in(&context, &command);
+        }
+        let wakes = |after| {
+            let keys = both.changed_keys(LogIndex::new(after)).unwrap();
+            keys.iter().any(|key| key.starts_with(&waits))
+        };
+        assert_eq!([wakes(2), wakes(3), wakes(4)], [true, true, false]);
+    }
+
+    #[test]
+    fn key_value_store_can_be_added_in_a_later_version() {
+        let mut alone = Journal::default();
+        let mut both = WithMap::new(Journal::default()).map_since(2);
+        assert_eq!(both.apply_in(&context(1, 1), &put("key")), alone.apply(LogIndex::new(1), &put("key")));
+        assert_eq!(both.snapshot(), alone.snapshot(), "members with the earlier program can read it");
+        both.raised(&context(2, 2));
+        assert_eq!(both.apply_in(&context(3, 2), &put("key")), Answer::Stored.encode());
+        let mut copy = WithMap::new(Journal::default()).map_since(2);
+        copy.restore_as(2, &both.snapshot()).unwrap();
+        assert_eq!(value(&copy.query(b"key")), Some("v".into()));
+        copy.restore_as(1, &alone.snapshot()).unwrap();
+        assert_eq!(copy.machine(), &alone);
+    }
+
+    #[test]
+    fn user_state_machine_can_be_added_in_a_later_version() {
+        let mut alone = KeyValue::default();
+        let mut both = WithMap::new(Journal::default()).machine_since(2);
+        for command in [put("key"), own_command(b"a")] {
+            let context = context(1, 1);
+            assert_eq!(both.apply_in(&context, &command), alone.apply_in(&context, &command));
+        }
+        assert_eq!(both.snapshot(), alone.snapshot());
+        both.session_ended(&context(1, 1), LogIndex::new(1));
+        assert_eq!(
+            both.machine(),
+            &Journal::default(),
+            "a node that starts from the snapshot knows nothing of it"
+        );
+        both.raised(&context(2, 2));
+        assert_eq!(both.apply_in(&context(3, 2), &own_command(b"a")), "a");
+    }
+}

@@ -1,0 +1,101 @@
+//! Commands on a single key, and their answers.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::base::codec;
+
+/// Encoding of [`Answer::Stored`]. It is the answer to almost every command, so it is not allocated each time.
+const STORED: &[u8] = &[0];
+
+/// Variant index of [`Answer::Value`] in the encoding of an [`Answer`].
+const VALUE: u32 = 1;
+
+/// A command on a single key. Its result is an [`Answer`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub enum Command {
+    /// Sets a key.
+    Put {
+        /// The key.
+        key: Bytes,
+        /// Its new value.
+        value: Bytes,
+    },
+    /// Reads a key.
+    Get {
+        /// The key.
+        key: Bytes,
+    },
+    /// Sets a key only if it has the expected value.
+    CompareAndSet {
+        /// The key.
+        key: Bytes,
+        /// The value that the key must have, or `None` if it must be absent.
+        expected: Option<Bytes>,
+        /// Its new value.
+        value: Bytes,
+    },
+}
+
+/// A [`Command`] that borrows its bytes from the log entry.
+#[derive(Deserialize)]
+pub(super) enum ReceivedCommand<'a> {
+    Put {
+        key: &'a [u8],
+        value: &'a [u8],
+    },
+    Get {
+        key: &'a [u8],
+    },
+    CompareAndSet {
+        key: &'a [u8],
+        #[serde(borrow)]
+        expected: Option<&'a [u8]>,
+        value: &'a [u8],
+    },
+}
+
+/// The result of a [`Command`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub enum Answer {
+    /// The key was set.
+    Stored,
+    /// The value of the key, or `None` if the key is absent.
+    Value(Option<Bytes>),
+    /// A compare-and-set failed and changed nothing. Contains the current value.
+    Conflict(Option<Bytes>),
+    /// The command could not be decoded. The store is unchanged.
+    Malformed,
+}
+
+impl Command {
+    /// Encodes the command for the log.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        codec::encode_exactly(self)
+    }
+}
+
+impl Answer {
+    /// Decodes the result of a [`Command`].
+    ///
+    /// # Errors
+    ///
+    /// Returns [`codec::CodecError`] if the bytes are not an `Answer`, for example because the cluster runs a different
+    /// state machine.
+    pub fn decode(bytes: &[u8]) -> Result<Answer, codec::CodecError> {
+        codec::decode(bytes)
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        match self {
+            Answer::Stored => Bytes::from_static(STORED),
+            Answer::Value(_) | Answer::Conflict(_) | Answer::Malformed => codec::encode_exactly(self),
+        }
+    }
+}
+
+/// Encodes an [`Answer::Value`] without copying the value first.
+pub(super) fn encode_value(value: Option<&Bytes>) -> Bytes {
+    codec::encode_exactly(&(VALUE, value))
+}

@@ -1,0 +1,46 @@
+//! Lets watches see a command that is too large for the history.
+//!
+//! The history is part of the snapshot, so it drops such a command at once: otherwise deleting keys would not shrink the
+//! snapshot on a full disk. A node keeps the command in memory instead, until the history drops the next one.
+
+use super::Entry;
+use crate::application::history::{Change, History};
+use crate::base::id::LogIndex;
+
+/// The history as it was before its last command made it drop everything. It is not part of the replicated state.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Oversized(Option<(History<Entry>, LogIndex)>);
+
+impl PartialEq for Oversized {
+    fn eq(&self, _: &Oversized) -> bool {
+        true
+    }
+}
+
+impl Eq for Oversized {}
+
+impl Oversized {
+    /// Trims a history with `trim`, and keeps a copy if its last command has more than `bytes_max` bytes.
+    pub(super) fn trim(
+        &mut self,
+        history: &mut History<Entry>,
+        bytes_max: usize,
+        trim: impl FnOnce(&mut History<Entry>),
+    ) {
+        if let Some(last) = history.last_above(bytes_max) {
+            self.0 = Some((history.clone(), last));
+        }
+        trim(history);
+        self.0.take_if(|(_, last)| *last != history.kept());
+    }
+
+    /// Returns the changes after an index, if the copy has those that `history` lacks.
+    pub(super) fn after<'a>(
+        &'a self,
+        history: &'a History<Entry>,
+        index: LogIndex,
+    ) -> Option<impl Iterator<Item = &'a Change<Entry>>> {
+        let (copy, last) = self.0.as_ref().filter(|(_, last)| index < *last)?;
+        Some(copy.after(index).ok()?.chain(history.after(*last).ok()?))
+    }
+}

@@ -1,0 +1,138 @@
+//! Answers scans, counts and watches.
+
+use core::ops::Bound;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::key::Key;
+use super::last_changes::LastChanges;
+use super::range::Range;
+use super::transaction::{
+    Changes, Entry, Page, Query, Refusal, SCANNED_BYTES_MAX, SCANNED_MAX, Scan, encode_answer,
+};
+use super::{ENTRY_BYTES, KeyValue, SYSTEM_PREFIX};
+use crate::application::history::Change;
+use crate::base::id::LogIndex;
+use crate::base::knobs::Knob;
+
+/// Lowest key that sorts after all system keys.
+const SYSTEM_END: &[u8] = b"rivven0";
+
+impl KeyValue {
+    pub(super) fn answer(&self, query: &Query, seen: LogIndex) -> Bytes {
+        match query {
+            Query::Scan(scan) => encode_answer(&self.scan(scan, &mut Knob::ScanBytes.or(SCANNED_BYTES_MAX))),
+            Query::Count(range) => {
+                let count = self.count(range);
+                encode_answer(&Ok(u64::try_from(count).unwrap_or(u64::MAX)))
+            }
+            Query::Version(key) => encode_answer(&Ok(self.version(key))),
+            Query::Watch { range, after } => encode_answer(&self.changes(range, seen.max(*after))),
+        }
+    }
+
+    pub(super) fn scan(&self, scan: &Scan, bytes_left: &mut usize) -> Result<Page, Refusal> {
+        let at = scan.at.unwrap_or_else(|| self.last());
+        let mut earlier = BTreeMap::new();
+        if at < self.last() {
+            for change in self.changes_after(&scan.range, at)? {
+                earlier.entry(&change.key[..]).or_insert(&change.before);
+            }
+        }
+        let current = self.entries(&scan.range).map(|(key, entry)| (&key[..], entry));
+        let mut unchanged = current.filter(|(key, _)| !earlier.contains_key(key)).peekable();
+        let mut earlier = earlier.iter().filter_map(|(key, entry)| Some((*key, entry.as_ref()?))).peekable();
+        let merged = core::iter::from_fn(|| match (unchanged.peek(), earlier.peek()) {
+            (Some((key, _)), Some((other, _))) if other < key => earlier.next(),
+            (Some(_), _) => unchanged.next(),
+            (None, _) => earlier.next(),
+        });
+        let limit = scan.limit.clamp(1, Knob::ScanKeys.or(SCANNED_MAX));
+        let mut page = Page { entries: Vec::new(), at, next: None };
+        for (key, entry) in merged {
+            if page.entries.len() == limit || *bytes_left == 0 {
+                page.next = Some(Bytes::copy_from_slice(key));
+                break;
+            }
+            *bytes_left = bytes_left.saturating_sub(key.len() + entry.value.len() + ENTRY_BYTES);
+            page.entries.push((Bytes::copy_from_slice(key), entry.clone()));
+        }
+        // Before the first transaction no key is deleted, so a page has not changed since its last write. Clients read
+        // a single key to find out whether there was a transaction, and rely on index 0 if there was none.
+        if !self.has_history() && limit > 1 {
+            page.at = page.entries.iter().map(|(_, entry)| entry.modified).fold(at, LogIndex::max);
+        }
+        Ok(page)
+    }
+
+    fn count(&self, range: &Range) -> usize {
+        let (start, end) = (&range.start()[..], range.end());
+        if !self.skips_system(range) {
+            return self.keys.count(start, end);
+        }
+        let system = SYSTEM_PREFIX.as_bytes();
+        let is_before = match end {
+            Bound::Included(end) | Bound::Excluded(end) => end <= system,
+            Bound::Unbounded => false,
+        };
+        let before = self.keys.count(start, if is_before { end } else { Bound::Excluded(system) });
+        before + self.keys.count(start.max(SYSTEM_END), end)
+    }
+
+    fn changes(&self, range: &Range, after: LogIndex) -> Result<Changes, Refusal> {
+        let length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
+        let (mut changes, mut bytes) = (Vec::<Change<Entry>>::new(), 0);
+        let found: Box<dyn Iterator<Item = &Change<Entry>>> =
+            match self.oversized.after(self.history()?, after) {
+                Some(all) => Box::new(all.filter(|change| self.has(range, &change.key))),
+                None => Box::new(self.changes_after(range, after)?),
+            };
+        for change in found {
+            let mut change = change.clone();
+            if bytes > Knob::ScanBytes.or(SCANNED_BYTES_MAX) {
+                // All changes of a command are in one answer, but the earlier values may not fit into it.
+                match changes.last() {
+                    Some(last) if last.at < change.at => return Ok(Changes { until: last.at, changes }),
+                    Some(_) | None => change.before = None,
+                }
+            }
+            bytes += ENTRY_BYTES + change.key.len() + length(&change.before) + length(&change.after);
+            changes.push(change);
+        }
+        Ok(Changes { changes, until: after.max(self.last()) })
+    }
+
+    /// Returns the changes of a range after an index, in order.
+    pub(super) fn changes_after<'a>(
+        &'a self,
+        range: &'a Range,
+        after: LogIndex,
+    ) -> Result<impl Iterator<Item = &'a Change<Entry>>, Refusal> {
+        let history = self.history()?;
+        // Compacted changes do not matter if they were all outside the range.
+        let are_elsewhere = |last_changes: &LastChanges| last_changes.are_before(range, after);
+        let is_complete = after >= history.kept() || self.last_changes.as_ref().is_some_and(are_elsewhere);
+        let after = if is_complete { after.max(history.kept()) } else { after };
+        Ok(history.after(after)?.filter(|change| self.has(range, &change.key)))
+    }
+
+    /// Returns the current entries of a range, in order.
+    pub(super) fn entries<'a>(&'a self, range: &'a Range) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
+        let skips_system = self.skips_system(range);
+        let is_before = move |key: &Key| !skips_system || key[..] < *SYSTEM_PREFIX.as_bytes();
+        let first = self.keys.from(Bound::Included(&range.start()[..]));
+        let second = skips_system.then(|| self.keys.from(Bound::Included(SYSTEM_END.max(range.start()))));
+        let entries = first.take_while(move |(key, _)| is_before(key)).chain(second.into_iter().flatten());
+        entries.take_while(|(key, _)| range.contains(key)).map(|(key, stored)| (key, &stored.entry))
+    }
+
+    /// Returns whether a range includes a key. It includes system keys only if its start has their prefix.
+    fn has(&self, range: &Range, key: &[u8]) -> bool {
+        range.contains(key) && !(self.skips_system(range) && key.starts_with(SYSTEM_PREFIX.as_bytes()))
+    }
+
+    fn skips_system(&self, range: &Range) -> bool {
+        self.has_versions() && !range.start().starts_with(SYSTEM_PREFIX.as_bytes())
+    }
+}

@@ -1,0 +1,229 @@
+//! Applies commands and transactions, and records their changes in the history.
+
+use bytes::Bytes;
+
+use super::command::{Answer, ReceivedCommand};
+use super::key::Key;
+use super::last_changes::LastChanges;
+use super::levels::INDEXES;
+use super::transaction::{
+    DELETED_MAX, Entry, HELD_MAX, OPERATIONS_MAX, Operation, Outcome, Refusal, SCANNED_BYTES_MAX, Scan, Test,
+    Transacted, Transaction,
+};
+use super::{KeyValue, SYSTEM_PREFIX, Stored, Tracked, untracked};
+use crate::application::history::{CHANGE_BYTES_MAX, Change, History};
+use crate::application::state_machine::Context;
+use crate::base::id::LogIndex;
+use crate::base::knobs::Knob;
+use crate::base::shared_map::SharedMap;
+
+/// Lower bound for the size limit of the history, in bytes.
+const HISTORY_BYTES: usize = 1024 * 1024;
+
+/// Replaces a value, reusing its allocation if the length is the same and no other reference to it exists. That is
+/// faster than freeing one buffer and allocating another.
+fn overwrite(place: &mut Bytes, value: &[u8]) {
+    *place = match core::mem::take(place).try_into_mut() {
+        Ok(mut old) if old.len() == value.len() => {
+            old.copy_from_slice(value);
+            old.freeze()
+        }
+        Ok(_) | Err(_) => Bytes::copy_from_slice(value),
+    };
+}
+
+impl KeyValue {
+    pub(super) fn execute(&mut self, context: &Context, command: &ReceivedCommand<'_>) -> Answer {
+        match *command {
+            ReceivedCommand::Put { key, value } => self.put(context, key, value),
+            ReceivedCommand::Get { key } => return Answer::Value(self.value(key)),
+            ReceivedCommand::CompareAndSet { key, expected, value } => {
+                let current = self.entry(key).map(|entry| &entry.value[..]);
+                if current != expected {
+                    return Answer::Conflict(self.value(key));
+                }
+                self.put(context, key, value);
+            }
+        }
+        Answer::Stored
+    }
+
+    pub(super) fn transact(
+        &mut self,
+        context: &Context,
+        transaction: Transaction,
+    ) -> Result<Transacted, Refusal> {
+        let is_met = transaction.conditions.iter().all(|(key, test)| self.meets(key, test));
+        let Transaction { conditions, then, otherwise } = transaction;
+        let longest = conditions.len().max(then.len()).max(otherwise.len());
+        let operations = if is_met { then } else { otherwise };
+        if longest > OPERATIONS_MAX {
+            return Err(Refusal::TooManyOperations);
+        }
+        // Nothing may fail after the first change.
+        self.check(context, &operations)?;
+        self.track(context.index);
+        let mut bytes_left = Knob::ScanBytes.or(SCANNED_BYTES_MAX);
+        let mut outcomes = Vec::new();
+        for operation in operations {
+            outcomes.push(match operation {
+                Operation::Put { key, value, is_held } => {
+                    let session = self.lasting_session(context, &key).or(context.session.filter(|_| is_held));
+                    Outcome::Put(self.set(key, Some((value, session))))
+                }
+                Operation::Delete(range) => {
+                    let keys: Vec<Bytes> = self.entries(&range).map(|(key, _)| key.to_bytes()).collect();
+                    let count = u64::try_from(keys.len()).unwrap_or(u64::MAX);
+                    keys.into_iter().for_each(|key| drop(self.set(key, None)));
+                    Outcome::Deleted(count)
+                }
+                Operation::Scan(scan) => Outcome::Scanned(self.scan(&scan, &mut bytes_left)?),
+            });
+        }
+        Ok(Transacted { is_met, at: context.index, outcomes })
+    }
+
+    fn meets(&self, key: &[u8], test: &Test) -> bool {
+        let entry = self.entry(key);
+        match test {
+            Test::Absent => entry.is_none(),
+            Test::Present => entry.is_some(),
+            Test::Value(value) => entry.is_some_and(|entry| entry.value == *value),
+            Test::CreatedAt(at) => entry.is_some_and(|entry| entry.created == *at),
+            Test::ModifiedAt(at) => entry.is_some_and(|entry| entry.modified == *at),
+            Test::UnchangedAfter(at) => entry.is_none_or(|entry| entry.modified <= *at),
+            Test::Version(version) => self.version(key) == *version,
+        }
+    }
+
+    /// Checks that all operations will succeed.
+    fn check(&self, context: &Context, operations: &[Operation]) -> Result<(), Refusal> {
+        let (mut held, mut deleted) = (0, 0);
+        let is_held_already = |key: &Bytes| {
+            let session = self.entry(key).and_then(|entry| entry.session);
+            session.is_some() && session == context.session
+        };
+        for operation in operations {
+            match operation {
+                Operation::Put { key, is_held: true, .. } => {
+                    context.session.ok_or(Refusal::NoSession)?;
+                    held += usize::from(!is_held_already(key));
+                }
+                Operation::Put { .. } => {}
+                Operation::Delete(range) => {
+                    deleted += self.entries(range).take(DELETED_MAX + 1).count();
+                    if deleted > Knob::DeletedKeys.or(DELETED_MAX) {
+                        return Err(Refusal::TooManyKeys);
+                    }
+                }
+                Operation::Scan(Scan { range, at: Some(at), .. }) => {
+                    drop(self.changes_after(range, *at)?);
+                }
+                Operation::Scan(_) => {}
+            }
+        }
+        let Some(session) = context.session.filter(|_| held > 0) else { return Ok(()) };
+        let before = self.tracked.iter().flat_map(|tracked| tracked.held_by(session)).count();
+        if before + held > Knob::SessionKeys.or(HELD_MAX) { Err(Refusal::SessionFull) } else { Ok(()) }
+    }
+
+    /// Sets a key outside of a transaction.
+    fn put(&mut self, context: &Context, key: &[u8], value: &[u8]) {
+        if self.has_history() {
+            let session = self.lasting_session(context, key);
+            self.set(Bytes::copy_from_slice(key), Some((Bytes::copy_from_slice(value), session)));
+        } else {
+            let counted = u64::from(self.has_versions());
+            let at = if context.feature_level >= INDEXES { context.index } else { LogIndex::default() };
+            let mut before = None;
+            let overwrite = |stored: &mut Stored| {
+                before = Some(stored.entry.value.len());
+                overwrite(&mut stored.entry.value, value);
+                stored.entry.modified = at;
+                stored.version += counted;
+            };
+            let make =
+                || Entry { created: at, modified: at, ..untracked(Bytes::copy_from_slice(value)) }.into();
+            self.keys.change_or_insert(key.into(), overwrite, make);
+            self.bytes += value.len();
+            self.bytes -= before.unwrap_or_default();
+            self.bytes += if before.is_none() { key.len() } else { 0 };
+        }
+    }
+
+    /// Sets a key to a value with an optional session, or deletes the key. Returns the previous entry. The history must
+    /// have started.
+    pub(super) fn set(&mut self, key: Bytes, value: Option<(Bytes, Option<LogIndex>)>) -> Option<Entry> {
+        let has_versions = self.has_versions();
+        let tracked = self.tracked.as_mut().expect("the first transaction begins to keep changes");
+        let at = tracked.last;
+        let (created, version) =
+            Key::find(&self.keys, &key).map_or((at, 0), |stored| (stored.entry.created, stored.version));
+        let after = value.map(|(value, session)| Entry { value, created, modified: at, session });
+        let before = match after.clone() {
+            Some(entry) => {
+                // Releases before 0.1.2 have no version counter, and all replicas must agree.
+                let version = if has_versions { version + 1 } else { 1 };
+                self.keys.insert(key.clone().into(), Stored { entry, version })
+            }
+            None => self.keys.remove(&key[..]),
+        };
+        let before = before.map(|stored| stored.entry);
+        let session = |entry: &Option<Entry>| entry.as_ref().and_then(|entry| entry.session);
+        if let Some(session) = session(&before) {
+            tracked.held.remove(&(session, key.clone()));
+        }
+        if let Some(session) = session(&after) {
+            tracked.held.insert((session, key.clone()), ());
+        }
+        let length = |entry: &Option<Entry>| entry.as_ref().map_or(0, |entry| entry.value.len());
+        let with_key = |entry: &Option<Entry>| length(entry) + entry.as_ref().map_or(0, |_| key.len());
+        self.bytes = self.bytes + with_key(&after) - with_key(&before);
+        let length = length(&before) + length(&after);
+        if before.is_some() || after.is_some() {
+            tracked.history.record(Change { at, key, before: before.clone(), after }, length);
+        }
+        before
+    }
+
+    /// Returns the session that a system key stays attached to when any client overwrites it.
+    fn lasting_session(&self, context: &Context, key: &[u8]) -> Option<LogIndex> {
+        let is_protected = context.feature_level >= INDEXES && key.starts_with(SYSTEM_PREFIX.as_bytes());
+        is_protected.then(|| self.entry(key)?.session).flatten()
+    }
+
+    /// Records the index of a command, and starts the history on the first call.
+    pub(super) fn track(&mut self, index: LogIndex) {
+        let before = LogIndex::new(index.value().saturating_sub(1));
+        if !self.has_history() && self.has_versions() {
+            self.last_changes = Some(LastChanges::begin(before));
+        }
+        let begin = || Tracked { last: index, history: History::begin(before), held: SharedMap::default() };
+        self.tracked.get_or_insert_with(begin).last = index;
+    }
+
+    /// Compacts the history. Must not be called during a transaction, which may still read it.
+    ///
+    /// The history retains deleted values. Its limit follows the size of the live data, so that deleting keys makes the
+    /// snapshot fit on a full disk.
+    pub(super) fn trim_history(&mut self) {
+        let Some(tracked) = &mut self.tracked else { return };
+        match &mut self.last_changes {
+            Some(last_changes) => {
+                let bytes_max = self.bytes.clamp(HISTORY_BYTES, CHANGE_BYTES_MAX);
+                self.oversized.trim(&mut tracked.history, bytes_max, |history| {
+                    history.trim_to(bytes_max, |change| last_changes.note(&change.key, change.at));
+                });
+            }
+            None => tracked.history.trim(),
+        }
+    }
+
+    /// Switches to the semantics of feature level [`SYSTEM_KEYS`].
+    pub(super) fn begin_versions(&mut self) {
+        if !self.has_versions() {
+            let kept = self.tracked.as_ref().map(|tracked| tracked.history.kept());
+            self.last_changes = Some(LastChanges::begin(kept.unwrap_or_default()));
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! The journal: the latest calls that have changed a database, with their answers, stored in that database.
+//!
+//! ```text
+//!   record 0   the stamp: the revision of the rows, and the call at which the journal begins
+//!   record n   the calls of one commit, of which the last one leads to revision n
+//! ```
+//!
+//! A record is a format byte, its value, and an XXH3-64 checksum. So are the messages of a transfer.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::database::{Database, DatabaseResult, View};
+use crate::application::access::Principal;
+use crate::application::state_machine::Context;
+use crate::base::codec;
+use crate::base::id::{LogIndex, NodeId};
+
+/// Version of the format of records.
+pub(super) const FORMAT: u8 = 1;
+/// Number of the record that holds the stamp.
+pub(super) const STAMP: u64 = 0;
+
+/// Identifies a state by the calls that have produced it. States of different clusters have different revisions.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Revision {
+    /// Number of calls.
+    pub(super) calls: u64,
+    /// Hash chain over all of them.
+    pub(super) chain: u64,
+    /// Index of the log entry that made the last one.
+    pub(super) index: LogIndex,
+}
+
+impl Revision {
+    pub(super) fn after(self, call: &Call) -> Revision {
+        let (number, command) = match &call.kind {
+            Kind::Command(command) => (0, &command[..]),
+            Kind::SessionEnd(session) => (session.value(), &[][..]),
+            Kind::Raise => (u64::MAX, &[][..]),
+            Kind::Timer => (u64::MAX - 1, &[][..]),
+            Kind::Recovery => (u64::MAX - 2, &[][..]),
+        };
+        let time = u64::try_from(call.time.as_nanos()).unwrap_or(u64::MAX);
+        let head = [self.chain, call.index.value(), time, number].map(u64::to_le_bytes);
+        let chain = xxh3_64_with_seed(command, xxh3_64(head.as_flattened()));
+        Revision { calls: self.calls + 1, chain, index: call.index }
+    }
+}
+
+/// A call that changes a database, with its context.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Call {
+    pub(super) index: LogIndex,
+    pub(super) time: Duration,
+    session: Option<LogIndex>,
+    caller: Option<Principal>,
+    feature_level: u16,
+    pub(super) version: u16,
+    pub(super) kind: Kind,
+    /// The database's answer, once the call is made.
+    pub(super) answer: Bytes,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Kind {
+    Command(Bytes),
+    SessionEnd(LogIndex),
+    Raise,
+    Timer,
+    Recovery,
+}
+
+impl Call {
+    pub(super) fn new(context: &Context, kind: Kind) -> Call {
+        let Context { index, time, session, caller, feature_level, version } = *context;
+        Call { index, time, session, caller, feature_level, version, kind, answer: Bytes::new() }
+    }
+
+    /// Makes the call, and keeps its answer.
+    pub(super) fn make(&mut self, database: &mut dyn Database) -> DatabaseResult<()> {
+        let Call { index, time, session, caller, feature_level, version, .. } = *self;
+        let context = Context { index, time, session, caller, feature_level, version };
+        match &self.kind {
+            Kind::Command(command) => database.apply(&context, command).map(|answer| self.answer = answer),
+            Kind::SessionEnd(session) => database.session_ended(&context, *session),
+            Kind::Raise => database.raised(&context),
+            Kind::Timer => database.deadline_reached(&context),
+            Kind::Recovery => database.recovered(&context),
+        }
+    }
+
+    /// Returns its approximate length in a record.
+    pub(super) fn length(&self) -> usize {
+        let command = if let Kind::Command(command) = &self.kind { command.len() } else { 0 };
+        command + self.answer.len() + 32
+    }
+}
+
+/// The progress of a database. Every commit includes it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Stamp {
+    /// Revision of the rows.
+    pub(super) head: Revision,
+    /// Number of calls before the first one in the journal.
+    pub(super) base: u64,
+    pub(super) journal_bytes: u64,
+    /// Size of the rows when they were last measured, plus that of all calls since then.
+    pub(super) size: u64,
+    pub(super) phase: Phase,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Phase {
+    /// The rows are those of the head.
+    #[default]
+    Whole,
+    /// The rows up to this key are there. The others are being copied from this node, or from a backup.
+    Copying { after: Option<Bytes>, source: Option<NodeId> },
+    /// The stamp is corrupt.
+    Void,
+}
+
+/// The reason why a node's database lacks the state that its log continues from.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum StateGap {
+    /// The database is empty.
+    #[error("the database is empty")]
+    Empty,
+    /// The database is older than the node's snapshot.
+    #[error("the database is older than the Raft log")]
+    Behind,
+    /// The database contains commands that the node's log lacks, or lacks their answers.
+    #[error("the database is newer than the Raft log, or belongs to another cluster")]
+    Ahead,
+    /// The database was built from other commands than the node's snapshot.
+    #[error("the database belongs to another cluster, or its journal is corrupt")]
+    Foreign,
+    /// A transfer or a restore has not finished.
+    #[error("the database is an incomplete copy")]
+    Incomplete,
+}
+
+/// The calls of one commit.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Record {
+    pub(super) before: Revision,
+    pub(super) after: Revision,
+    pub(super) calls: Vec<Call>,
+}
+
+pub(super) fn seal(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = vec![FORMAT];
+    codec::encode_into(value, &mut bytes);
+    bytes.extend(xxh3_64(&bytes).to_le_bytes());
+    bytes
+}
+
+/// Returns the format and the encoded value, unless the bytes are corrupt.
+pub(super) fn checked(bytes: &[u8]) -> Option<(u8, &[u8])> {
+    let (content, checksum) = bytes.split_last_chunk()?;
+    let (format, value) = content.split_first()?;
+    (xxh3_64(content) == u64::from_le_bytes(*checksum)).then_some((*format, value))
+}
+
+pub(super) fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let (_, value) = checked(bytes).filter(|(format, _)| *format == FORMAT)?;
+    codec::decode_state(value).ok()
+}
+
+/// Reads the record with the call after this many calls. Returns `None` if it is missing or corrupt.
+pub(super) fn record_after(view: &dyn View, calls: u64) -> DatabaseResult<Option<Record>> {
+    let is_it = |record: &Record| (record.before.calls..record.after.calls).contains(&calls);
+    Ok(view.journal(calls.saturating_add(1))?.and_then(|(_, bytes)| unseal(&bytes)).filter(is_it))
+}
+
+/// Returns whether the journal leads from a revision to the head, with all of its records intact.
+pub(super) fn leads_to_head(view: &dyn View, stamp: &Stamp, mut from: Revision) -> DatabaseResult<bool> {
+    while let Some(calls) = calls_after(view, stamp, from)? {
+        if calls.is_empty() {
+            return Ok(true);
+        }
+        from = calls.iter().fold(from, Revision::after);
+    }
+    Ok(false)
+}
+
+/// Returns the next calls after a revision: none at the head, and `None` if the journal does not contain that revision.
+pub(super) fn calls_after(
+    view: &dyn View,
+    stamp: &Stamp,
+    from: Revision,
+) -> DatabaseResult<Option<Vec<Call>>> {
+    if stamp.phase != Phase::Whole {
+        return Ok(None);
+    }
+    if from.calls >= stamp.head.calls {
+        return Ok((from == stamp.head).then(Vec::new));
+    }
+    let Some(Record { before, mut calls, .. }) = record_after(view, from.calls)? else {
+        return Ok(None);
+    };
+    let skipped = usize::try_from(from.calls - before.calls)?.min(calls.len());
+    let reached = calls.drain(..skipped).fold(before, |revision, call| revision.after(&call));
+    Ok((reached == from).then_some(calls))
+}
+
+pub(super) fn length_of(bytes: &[u8]) -> u64 {
+    u64::try_from(bytes.len()).unwrap_or(u64::MAX)
+}

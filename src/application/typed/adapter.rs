@@ -1,0 +1,261 @@
+//! The adapter from [`Replicated`] to [`StateMachine`].
+
+use core::time::Duration;
+
+use bytes::Bytes;
+
+use super::encoding::{self, Done, Mode, Replied, TYPED};
+use super::{Replicated, depth};
+use crate::application::access::{Authorizer, Denial, Permissions};
+use crate::application::kv::{command_of_own, query_of_own};
+use crate::application::state_machine::{
+    ApplyError, Context, Decoded, Decoder, Frozen, QueryContext, RestoreError, Rules, StateMachine,
+};
+use crate::base::codec;
+use crate::base::id::LogIndex;
+
+/// Lowest feature level at which the nesting of a command is limited.
+const DEPTH_LIMITED: u16 = 5;
+/// Limit below that level. Releases without a limit overflowed a stack of 8 MiB before it.
+const EARLIER_DEPTH_MAX: usize = 1 << 18;
+/// Stack for each byte of a command that exceeds the limit below that level, and the least and most in total, in bytes.
+const EARLIER_STACK: (usize, usize, usize) = (4096, 16 << 20, 1 << 30);
+
+/// Adapts a [`Replicated`] state to [`StateMachine`], the byte-level trait that a node calls.
+///
+/// Pass `Typed::new(state)` to [`RaftNode::from_file`](crate::RaftNode::from_file), as in the example of
+/// [`Replicated`]. To use locks, elections and watches as well, wrap it in [`WithMap`](crate::kv::WithMap).
+///
+/// The adapter decodes commands and queries, and skips a command that [needs](Replicated::needs) a later version than
+/// the active one. To take a snapshot, it clones the state and encodes the clone on another thread.
+/// Keep a large state in a [`SharedMap`](crate::shared_map::SharedMap), which is cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Typed<T> {
+    state: T,
+    version: u16,
+}
+
+impl<T: Replicated + Default> Default for Typed<T> {
+    fn default() -> Typed<T> {
+        Typed::new(T::default())
+    }
+}
+
+impl<T: Replicated> Typed<T> {
+    /// Wraps the initial state, which must be the same on all nodes.
+    #[must_use]
+    pub fn new(state: T) -> Typed<T> {
+        Typed { state, version: 1 }
+    }
+
+    /// Returns a reference to the wrapped state.
+    #[must_use]
+    pub fn state(&self) -> &T {
+        &self.state
+    }
+
+    /// Encodes a command as a typed client sends it, for use with or without [`WithMap`](crate::kv::WithMap).
+    ///
+    /// # Panics
+    ///
+    /// Panics if bincode cannot encode the command.
+    #[must_use]
+    pub fn command(command: &T::Command) -> Bytes {
+        encoding::command::<T>(command)
+            .expect("bincode can encode the command, which needs no `serde(flatten)`")
+    }
+
+    /// Encodes a query, for use with or without [`WithMap`](crate::kv::WithMap).
+    ///
+    /// If the query [waits](Replicated::waits), a node delays its answer for up to 5 s.
+    ///
+    /// # Panics
+    ///
+    /// Panics if bincode cannot encode the query.
+    #[must_use]
+    pub fn query_of(query: &T::Query) -> Bytes {
+        encoding::query::<T>(query, None)
+            .expect("bincode can encode the query, which needs no `serde(flatten)`")
+    }
+
+    fn execute(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
+        let Ok((needs, used)) = codec::decode_prefix::<u16>(command) else {
+            return Ok(encode(&Done::<()>::Malformed));
+        };
+        // Check the version first, because an older binary may be unable to decode the command.
+        if needs > context.version {
+            return Ok(encode(&Done::<()>::TooEarly(context.version)));
+        }
+        let command = &command[used..];
+        match encoding::decode_exactly(command, T::max_depth(context.version)) {
+            Err(error) if context.feature_level < DEPTH_LIMITED && depth::is_too_deep(&error) => {
+                // An earlier release may have applied this command, so it must have the same result.
+                let (per_byte, least, most) = EARLIER_STACK;
+                stacker::grow(command.len().saturating_mul(per_byte).clamp(least, most), || {
+                    self.apply_decoded(context, encoding::decode_exactly(command, EARLIER_DEPTH_MAX).ok())
+                })
+            }
+            decoded => self.apply_decoded(context, decoded.ok()),
+        }
+    }
+
+    fn apply_decoded(&mut self, context: &Context, command: Option<T::Command>) -> Result<Bytes, ApplyError> {
+        let Some(command) = command else { return Ok(encode(&Done::<()>::Malformed)) };
+        let answer = codec::try_encode(&Done::Answer(self.state.try_apply(context, command)?));
+        Ok(answer.map_or_else(|error| encode(&Done::<()>::Unencodable(error.to_string())), Bytes::from))
+    }
+
+    fn decode_query(&self, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
+        Self::decode_query_of(self.version, query)
+    }
+
+    fn decode_query_of(version: u16, query: &[u8]) -> Option<(T::Query, Option<Mode>)> {
+        encoding::decode_query(query_of_own(query).unwrap_or(query), T::max_depth(version))
+    }
+
+    fn authorize_command(permissions: &Permissions<'_>, command: &[u8]) -> Result<(), Denial> {
+        let decode = || {
+            let command = command_of_own(command).unwrap_or(command).strip_prefix(&[TYPED])?;
+            let (_, used) = codec::decode_prefix::<u16>(command).ok()?;
+            encoding::decode_exactly(&command[used..], T::max_depth(permissions.version)).ok()
+        };
+        T::authorize_command(permissions, &decode().ok_or_else(undecodable)?)
+    }
+
+    fn authorize_query(permissions: &Permissions<'_>, query: &[u8]) -> Result<(), Denial> {
+        T::authorize_query(
+            permissions,
+            &Self::decode_query_of(permissions.version, query).ok_or_else(undecodable)?.0,
+        )
+    }
+}
+
+/// A later version might decode the request by the time that it is applied, so it is not passed on.
+fn undecodable() -> Denial {
+    Denial::new("this node cannot decode the request, so it cannot check its permissions; upgrade all nodes")
+}
+
+fn encode(result: &impl serde::Serialize) -> Bytes {
+    codec::encode(result).into()
+}
+
+impl<T: Replicated> StateMachine for Typed<T> {
+    fn rules(&self) -> Rules {
+        T::rules()
+    }
+
+    fn raised(&mut self, context: &Context) {
+        self.version = context.version;
+        self.state.raised(context);
+    }
+
+    fn apply(&mut self, index: LogIndex, command: &[u8]) -> Bytes {
+        self.apply_in(&Context::new(index, 1), command)
+    }
+
+    /// # Panics
+    ///
+    /// Panics if [`Replicated::try_apply`] fails.
+    fn apply_in(&mut self, context: &Context, command: &[u8]) -> Bytes {
+        self.try_apply(context, command).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    fn try_apply(&mut self, context: &Context, command: &[u8]) -> Result<Bytes, ApplyError> {
+        let command = command_of_own(command).unwrap_or(command);
+        match command.strip_prefix(&[TYPED]) {
+            Some(command) => self.execute(context, command),
+            None => Ok(self.state.apply_untyped(context, command)),
+        }
+    }
+
+    fn authorizer(&self) -> Authorizer {
+        Authorizer::new(Self::authorize_command, Self::authorize_query)
+    }
+
+    fn next_deadline(&self) -> Option<Duration> {
+        self.state.next_deadline()
+    }
+
+    fn deadline_reached(&mut self, context: &Context) {
+        self.state.deadline_reached(context);
+    }
+
+    fn runs_inline(&self) -> bool {
+        T::runs_inline()
+    }
+
+    fn session_ended(&mut self, context: &Context, session: LogIndex) {
+        self.state.session_ended(context, session);
+    }
+
+    /// Returns the encoding of `Some(reply)`, or no bytes if the query cannot be decoded.
+    fn query(&self, query: &[u8]) -> Bytes {
+        self.query_in(&QueryContext { version: self.version, ..QueryContext::default() }, query)
+    }
+
+    fn query_in(&self, context: &QueryContext, query: &[u8]) -> Bytes {
+        let replied = match self.decode_query(query) {
+            None => return Bytes::new(),
+            Some((query, None)) => Replied::Plain(self.state.query_in(context, query)),
+            Some((query, Some(Mode::Watch))) if self.state.waits(&query) => Replied::Waits,
+            Some((query, Some(_))) => Replied::Reply(self.state.query_in(context, query)),
+        };
+        let reply = codec::try_encode(&replied);
+        reply.map_or_else(|error| encode(&Replied::<()>::Unencodable(error.to_string())), Bytes::from)
+    }
+
+    fn freeze_query(&self, context: &QueryContext, query: &[u8]) -> Option<Frozen> {
+        self.decode_query(query).filter(|(query, _)| T::is_long_query(query))?;
+        let (copy, context, query) = (self.clone(), *context, query.to_vec());
+        Some(Frozen::new(move || copy.query_in(&context, &query)))
+    }
+
+    fn waits_for(&self, query: &[u8]) -> Option<Bytes> {
+        let (query, _) = self.decode_query(query).filter(|(_, mode)| *mode != Some(Mode::Now))?;
+        self.state.waits(&query).then(|| T::watched_prefix(&query))
+    }
+
+    fn changed_keys(&self, after: LogIndex) -> Option<Vec<Bytes>> {
+        self.state.keys_changed_after(after)
+    }
+
+    fn snapshot(&self) -> Bytes {
+        self.state.save(self.version).into()
+    }
+
+    fn is_larger_than(&self, bytes: usize) -> Option<bool> {
+        codec::is_longer_than(&self.state, bytes)
+    }
+
+    fn verifier(&self) -> Option<Decoder> {
+        self.decoder()
+    }
+
+    fn freeze(&self) -> Frozen {
+        let (state, version) = (self.state.clone(), self.version);
+        Frozen::new(move || state.save(version).into())
+    }
+
+    fn decoder(&self) -> Option<Decoder> {
+        Some(Decoder::new(|version, snapshot| Ok(Typed { state: T::load(version, snapshot)?, version })))
+    }
+
+    fn exchange(&mut self, decoded: &mut Decoded) -> bool {
+        decoded.swap(self)
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        self.restore_as(1, snapshot)
+    }
+
+    fn restore_as(&mut self, version: u16, snapshot: &[u8]) -> Result<(), RestoreError> {
+        match T::load(version, snapshot) {
+            Ok(state) => self.state = state,
+            // A cluster that has left bincode because it cannot decode the state still has its initial snapshot.
+            Err(_) if codec::is_encoding_of(&self.state, snapshot) => {}
+            Err(error) => return Err(error),
+        }
+        self.version = version;
+        Ok(())
+    }
+}

@@ -1,0 +1,213 @@
+//! Decodes values with a limit on their nesting, so that a recursive type cannot overflow the stack.
+//!
+//! serde's derived code recurses once for each level of a value, and bincode does not count the levels. A stack overflow
+//! cannot be caught, and a command that causes one would abort every node at every start.
+
+use core::fmt;
+use core::marker::PhantomData;
+
+use serde::de::{
+    DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess,
+    Visitor,
+};
+
+use crate::base::codec::{self, CodecError};
+
+/// Part of the message of a value that is nested too deeply.
+const TOO_DEEP: &str = "the value is nested more deeply than `Replicated::max_depth` allows";
+
+/// Decodes a value of at most `depth` levels from the start of `bytes`. Also returns the rest.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth: usize) -> Result<(T, &[u8]), CodecError> {
+    let (value, used) = codec::decode_seed(Limited(PhantomData, depth), bytes)?;
+    Ok((value, &bytes[used..]))
+}
+
+pub(super) fn is_too_deep(error: &CodecError) -> bool {
+    matches!(error, CodecError::Malformed(reason) if reason.contains(TOO_DEEP))
+}
+
+/// Any of serde's decoding roles, with the number of levels that may still be entered.
+///
+/// It supports what bincode does: only the methods for containers recurse.
+struct Limited<T>(T, usize);
+
+impl<T> Limited<T> {
+    fn enter<V, E: Error>(&self, visitor: V) -> Result<Limited<V>, E> {
+        self.1.checked_sub(1).map(|left| Limited(visitor, left)).ok_or_else(|| E::custom(TOO_DEEP))
+    }
+}
+
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Limited<S> {
+    type Value = S::Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<S::Value, D::Error> {
+        self.0.deserialize(Limited(deserializer, self.1))
+    }
+}
+
+macro_rules! forward {
+    (leaves: $($leaf:ident)*; containers: $($container:ident($($argument:ident: $kind:ty),*))*) => {
+        $(fn $leaf<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+            self.0.$leaf(visitor)
+        })*
+        $(fn $container<V: Visitor<'de>>(self, $($argument: $kind,)* visitor: V) -> Result<V::Value, D::Error> {
+            let visitor = self.enter(visitor)?;
+            self.0.$container($($argument,)* visitor)
+        })*
+    };
+}
+
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for Limited<D> {
+    type Error = D::Error;
+
+    forward! {
+        leaves: deserialize_any deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
+            deserialize_i128 deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
+            deserialize_f32 deserialize_f64 deserialize_char deserialize_str deserialize_string deserialize_bytes
+            deserialize_byte_buf deserialize_unit deserialize_identifier deserialize_ignored_any;
+        containers: deserialize_option() deserialize_seq() deserialize_map() deserialize_tuple(length: usize)
+            deserialize_unit_struct(name: &'static str) deserialize_newtype_struct(name: &'static str)
+            deserialize_tuple_struct(name: &'static str, length: usize)
+            deserialize_struct(name: &'static str, fields: &'static [&'static str])
+            deserialize_enum(name: &'static str, variants: &'static [&'static str])
+    }
+
+    fn is_human_readable(&self) -> bool {
+        self.0.is_human_readable()
+    }
+}
+
+impl<'de, V: Visitor<'de>> Visitor<'de> for Limited<V> {
+    type Value = V::Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.expecting(f)
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<V::Value, E> {
+        self.0.visit_unit()
+    }
+
+    fn visit_none<E: Error>(self) -> Result<V::Value, E> {
+        self.0.visit_none()
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<V::Value, D::Error> {
+        self.0.visit_some(Limited(deserializer, self.1))
+    }
+
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<V::Value, D::Error> {
+        self.0.visit_newtype_struct(Limited(deserializer, self.1))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
+        self.0.visit_seq(Limited(access, self.1))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
+        self.0.visit_map(Limited(access, self.1))
+    }
+
+    fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
+        self.0.visit_enum(Limited(access, self.1))
+    }
+}
+
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Limited<A> {
+    type Error = A::Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+        self.0.next_element_seed(Limited(seed, self.1))
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        self.0.size_hint()
+    }
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Limited<A> {
+    type Error = A::Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+        self.0.next_key_seed(Limited(seed, self.1))
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
+        self.0.next_value_seed(Limited(seed, self.1))
+    }
+
+    fn size_hint(&self) -> Option<usize> {
+        self.0.size_hint()
+    }
+}
+
+impl<'de, A: EnumAccess<'de>> EnumAccess<'de> for Limited<A> {
+    type Error = A::Error;
+    type Variant = Limited<A::Variant>;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
+        self.0.variant_seed(seed).map(|(tag, variant)| (tag, Limited(variant, self.1)))
+    }
+}
+
+impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Limited<A> {
+    type Error = A::Error;
+
+    fn unit_variant(self) -> Result<(), A::Error> {
+        self.0.unit_variant()
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
+        self.0.newtype_variant_seed(Limited(seed, self.1))
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, A::Error> {
+        self.0.tuple_variant(length, Limited(visitor, self.1))
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, A::Error> {
+        self.0.struct_variant(fields, Limited(visitor, self.1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde::{Deserialize, Serialize};
+
+    use super::*;
+
+    #[derive(Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+    struct Wrapper(Option<Box<Tree>>);
+
+    /// A type that recurses through each kind of container.
+    #[derive(Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+    enum Tree {
+        Leaf(String, u128),
+        Newtype(Wrapper),
+        Tuple(u8, Vec<Tree>),
+        Key { map: BTreeMap<Tree, ()> },
+        Value(BTreeMap<u8, (Tree, u8)>),
+    }
+
+    #[test]
+    fn every_kind_of_nesting_counts() {
+        let wraps: [fn(Tree) -> Tree; 4] = [
+            |tree| Tree::Newtype(Wrapper(Some(Box::new(tree)))),
+            |tree| Tree::Tuple(1, vec![tree]),
+            |tree| Tree::Key { map: [(tree, ())].into() },
+            |tree| Tree::Value([(1, (tree, 2))].into()),
+        ];
+        for wrap in wraps {
+            let tree = (0..20).fold(Tree::Leaf("leaf".to_owned(), 7), |tree, _| wrap(tree));
+            let bytes = codec::encode(&tree);
+            assert!(is_too_deep(&decode::<Tree>(&bytes, 40).unwrap_err()));
+            assert_eq!(decode(&bytes, 61), Ok((tree, &[][..])));
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! The bytes of typed commands, queries and their results.
+//!
+//! ```text
+//!   command:   fe │ fd │ required version │ command        result:   variant of `Done` │ answer
+//!   query:     prefix │ query │ `Mode`                     result:   variant of `Replied` │ reply
+//! ```
+//!
+//! The prefixes are those of [`own_command`] and [`own_query`], so the same bytes work with and without the key-value
+//! store. Releases before 0.1.3 send no mode, and answer a query that has one with no bytes.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{Replicated, depth};
+use crate::application::kv::{own_command, own_query};
+use crate::base::codec::{self, CodecError};
+
+/// First byte of a typed command. A command without it was written for a byte-level state machine.
+pub(super) const TYPED: u8 = 0xfd;
+
+/// Result of a typed command.
+#[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Done<A> {
+    /// The command was applied.
+    Answer(A),
+    /// The command needs a later version than the active one, which is given. The state is unchanged.
+    TooEarly(u16),
+    /// The command could not be decoded. The state is unchanged.
+    Malformed,
+    /// The answer of a key-value store that has no state machine next to it, or not yet. The state is unchanged.
+    NoMachine,
+    /// The command was applied, but its answer cannot be encoded, for this reason.
+    Unencodable(String),
+}
+
+/// What a query does if it has nothing to report.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Mode {
+    /// It is answered at once.
+    Now,
+    /// It waits, and is answered with [`Replied::Waits`] if the node gives up.
+    Watch,
+}
+
+/// Result of a typed query. The first two variants are those of an `Option`.
+#[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Replied<R> {
+    /// Never sent.
+    Nothing,
+    /// The reply to a query without a mode. A key-value store's answer can look like this, too.
+    Plain(R),
+    /// The reply to a query with a mode.
+    Reply(R),
+    /// The query still has nothing to report.
+    Waits,
+    /// The reply cannot be encoded, for this reason.
+    Unencodable(String),
+}
+
+/// Encodes a command.
+pub(crate) fn command<T: Replicated>(command: &T::Command) -> Result<Bytes, CodecError> {
+    Ok(own_command(&codec::try_encode(&(TYPED, T::needs(command), command))?))
+}
+
+/// Encodes a query.
+pub(crate) fn query<T: Replicated>(query: &T::Query, mode: Option<Mode>) -> Result<Bytes, CodecError> {
+    let encoded = match mode {
+        Some(mode) => codec::try_encode(&(query, mode)),
+        None => codec::try_encode(query),
+    };
+    Ok(own_query(&encoded?))
+}
+
+/// Decodes a query without its prefix.
+pub(super) fn decode_query<Q: DeserializeOwned>(bytes: &[u8], depth: usize) -> Option<(Q, Option<Mode>)> {
+    let (query, rest) = depth::decode(bytes, depth).ok()?;
+    Some((query, if rest.is_empty() { None } else { Some(codec::decode(rest).ok()?) }))
+}
+
+/// Decodes a value of at most `depth` levels that uses all of `bytes`.
+pub(super) fn decode_exactly<V: DeserializeOwned>(bytes: &[u8], depth: usize) -> Result<V, CodecError> {
+    let (value, rest) = depth::decode(bytes, depth)?;
+    if rest.is_empty() { Ok(value) } else { Err(CodecError::Trailing(rest.len())) }
+}
+
+/// Checks that a node with the same type can decode a command or a query.
+#[cfg(feature = "quic-core")]
+pub(crate) fn check_round_trip<V: DeserializeOwned + Serialize>(
+    value: &V,
+    depth: usize,
+) -> Result<(), CodecError> {
+    decode_exactly::<V>(&codec::try_encode(value)?, depth).map(drop)
+}
+
+/// Decodes the answer to a typed command.
+#[cfg(any(test, feature = "quic-core"))]
+pub(crate) fn decode_done<A: DeserializeOwned>(answer: &[u8]) -> Result<Done<A>, CodecError> {
+    codec::decode(answer)
+}

@@ -1,0 +1,73 @@
+//! The formats in which a typed state is saved.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::application::state_machine::RestoreError;
+use crate::base::codec;
+
+/// First bytes of a state in CBOR: the tag that marks a CBOR document (RFC 8949 §3.4.6), twice. A state in bincode is
+/// unlikely to begin with three bytes by chance, and does not with six.
+const CBOR: [u8; 6] = [0xd9, 0xd9, 0xf7, 0xd9, 0xd9, 0xf7];
+
+/// The format of the snapshots of a [`Replicated`](super::Replicated) state.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum SnapshotFormat {
+    /// bincode 2 in its standard configuration: the values in order, with varints, and without names or types.
+    ///
+    /// It is compact and fast, but cannot handle the serde attributes `skip_serializing_if`, `flatten`, `tag` and
+    /// `untagged`, or `serde_json::Value`. Any change of the fields changes the format.
+    #[default]
+    Bincode,
+    /// CBOR (RFC 8949), which stores the names and types of fields, and so supports these features and `default`.
+    ///
+    /// A state may be nested up to 256 levels deep, and must not contain `Some(None)`, `Some(())` or `Some(Value::Null)`,
+    /// which CBOR cannot tell from `None`. Snapshots in bincode from before the switch can still be loaded.
+    Cbor,
+}
+
+impl SnapshotFormat {
+    /// Encodes a state.
+    ///
+    /// # Panics
+    ///
+    /// Panics with the reason if the format cannot represent the state. A node catches that, and keeps its log.
+    #[must_use]
+    pub fn encode(self, state: &impl Serialize) -> Vec<u8> {
+        match self {
+            SnapshotFormat::Bincode => codec::try_encode(state).unwrap_or_else(|error| {
+                panic!("bincode cannot encode the state, which may use `flatten`; choose `SnapshotFormat::Cbor` ({error})")
+            }),
+            SnapshotFormat::Cbor => {
+                super::nulls::check(state).unwrap_or_else(|error| panic!("CBOR would change the state: {error}"));
+                let mut bytes = CBOR.to_vec();
+                ciborium::into_writer(state, &mut bytes)
+                    .unwrap_or_else(|error| panic!("the state cannot be encoded as CBOR: {error}"));
+                bytes
+            }
+        }
+    }
+
+    /// Decodes a state.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RestoreError`] if the bytes are not exactly one value of this type.
+    pub fn decode<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, RestoreError> {
+        let Some(mut rest) = bytes.strip_prefix(&CBOR).filter(|_| self == SnapshotFormat::Cbor) else {
+            return codec::decode_state(bytes).map_err(|error| {
+                RestoreError(format!(
+                    "the state has another type, or uses a serde feature that bincode cannot decode, such as \
+                     `skip_serializing_if`, `tag`, `untagged` or `serde_json::Value`, and needs \
+                     `SnapshotFormat::Cbor` ({error})"
+                ))
+            });
+        };
+        let state = ciborium::from_reader(&mut rest)
+            .map_err(|error| RestoreError(format!("the state in CBOR has another type ({error})")))?;
+        rest.is_empty()
+            .then_some(state)
+            .ok_or_else(|| RestoreError(format!("{} bytes follow the state", rest.len())))
+    }
+}

@@ -1,0 +1,182 @@
+//! Tests of the typed adapter.
+
+use serde::{Deserialize, Serialize};
+
+use super::encoding::{Done, TYPED, decode_done};
+use super::*;
+use crate::application::kv::own_command;
+use crate::application::state_machine::StateMachine;
+
+/// A counter whose second version can be reset.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+struct Counter(u64);
+
+#[derive(Deserialize, Serialize)]
+enum Change {
+    Add(u64),
+    Reset,
+}
+
+impl Replicated for Counter {
+    type Command = Change;
+    type Answer = u64;
+    type Query = ();
+    type Reply = u64;
+
+    fn rules() -> Rules {
+        Rules::new("counter", 1..=2)
+    }
+
+    fn needs(command: &Change) -> u16 {
+        match command {
+            Change::Add(_) => 1,
+            Change::Reset => 2,
+        }
+    }
+
+    fn apply(&mut self, _context: &Context, command: Change) -> u64 {
+        self.0 = match command {
+            Change::Add(more) => self.0 + more,
+            Change::Reset => 0,
+        };
+        self.0
+    }
+
+    fn query(&self, (): ()) -> u64 {
+        self.0
+    }
+
+    fn waits(&self, (): &()) -> bool {
+        self.0 == 0
+    }
+}
+
+fn context(version: u16) -> Context {
+    let mut context = Context::new(LogIndex::new(1), 4);
+    context.version = version;
+    context
+}
+
+#[test]
+fn a_command_waits_for_the_version_that_it_needs() {
+    let mut counter = Typed::new(Counter::default());
+    let mut apply = |version, command: &Change| {
+        let answer = counter.apply_in(&context(version), &Typed::<Counter>::command(command));
+        decode_done::<u64>(&answer).unwrap()
+    };
+    assert_eq!(apply(1, &Change::Add(5)), Done::Answer(5));
+    assert_eq!(apply(1, &Change::Reset), Done::TooEarly(1));
+    assert_eq!(apply(1, &Change::Add(1)), Done::Answer(6));
+    assert_eq!(apply(2, &Change::Reset), Done::Answer(0));
+}
+
+#[test]
+fn undecodable_and_untyped_commands_change_nothing() {
+    let mut counter = Typed::new(Counter(7));
+    let unknown = own_command(&[TYPED, 1, 9]);
+    assert_eq!(decode_done::<u64>(&counter.apply_in(&context(1), &unknown)), Ok(Done::Malformed));
+    assert_eq!(counter.apply_in(&context(1), b"\x00"), Bytes::new());
+    assert_eq!(counter.state(), &Counter(7));
+}
+
+#[test]
+fn a_query_can_wait_for_the_next_command() {
+    let query = Typed::<Counter>::query_of(&());
+    assert_eq!(Typed::new(Counter(0)).waits_for(&query), Some(Bytes::new()));
+    assert_eq!(Typed::new(Counter(7)).waits_for(&query), None);
+}
+
+#[test]
+fn size_check_does_not_encode_the_whole_state() {
+    let counter = Typed::new(Counter(u64::MAX));
+    assert_eq!([8, 9].map(|bytes| counter.is_larger_than(bytes)), [Some(true), Some(false)]);
+}
+
+#[test]
+fn state_round_trips_through_a_snapshot() {
+    let counter = Typed::new(Counter(7));
+    let mut copy = Typed::new(Counter::default());
+    copy.restore_as(2, &counter.snapshot()).unwrap();
+    assert_eq!(copy.state(), counter.state());
+    assert!(copy.restore_as(2, b"\x07\x07").is_err());
+}
+
+/// Counts the levels of the last command. In CBOR, it is written with an attribute that bincode does not support.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+struct Depth<const IS_CBOR: bool> {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    note: Option<String>,
+    levels: usize,
+}
+
+#[derive(Deserialize, Serialize)]
+enum Nested {
+    End,
+    More(Box<Nested>),
+}
+
+impl<const IS_CBOR: bool> Replicated for Depth<IS_CBOR> {
+    type Command = Nested;
+    type Answer = usize;
+    type Query = Nested;
+    type Reply = ();
+
+    fn apply(&mut self, _context: &Context, mut command: Nested) -> usize {
+        self.levels = 0;
+        while let Nested::More(inner) = command {
+            (command, self.levels) = (*inner, self.levels + 1);
+        }
+        self.levels
+    }
+
+    fn query(&self, _query: Nested) {}
+
+    fn snapshot_format(_version: u16) -> SnapshotFormat {
+        if IS_CBOR { SnapshotFormat::Cbor } else { SnapshotFormat::Bincode }
+    }
+}
+
+fn nested(levels: usize) -> Vec<u8> {
+    [vec![1; levels], vec![0]].concat()
+}
+
+fn apply_nested(feature_level: u16, levels: usize) -> Done<usize> {
+    let command = own_command(&[&[TYPED, 1], &nested(levels)[..]].concat());
+    let context = Context::new(LogIndex::new(1), feature_level);
+    decode_done(&Typed::new(Depth::<false>::default()).apply_in(&context, &command)).unwrap()
+}
+
+#[test]
+fn a_command_or_a_query_that_is_nested_too_deeply_has_no_effect() {
+    assert_eq!(apply_nested(5, 1023), Done::Answer(1023));
+    assert_eq!(apply_nested(5, 1024), Done::Malformed);
+    assert_eq!(apply_nested(5, 1_000_000), Done::Malformed);
+    assert_eq!(Typed::new(Depth::<false>::default()).query(&nested(1_000_000)), Bytes::new());
+}
+
+#[test]
+fn a_deep_command_that_an_earlier_release_has_applied_keeps_its_result() {
+    assert_eq!(apply_nested(4, 20_000), Done::Answer(20_000));
+    assert_eq!(apply_nested(4, 1_000_000), Done::Malformed, "that one aborted the process");
+}
+
+#[test]
+fn a_state_that_bincode_cannot_read_back_is_reported_and_works_in_cbor() {
+    let error = Depth::<false>::load(1, &Depth::<false> { note: None, levels: 7 }.save(1)).unwrap_err();
+    assert!(error.0.contains("skip_serializing_if") && error.0.contains("SnapshotFormat::Cbor"), "{error}");
+    let state = Depth::<true> { note: None, levels: 7 };
+    assert_eq!(Depth::load(1, &state.save(1)), Ok(state));
+    let earlier = Depth::<false> { note: Some("in bincode".to_owned()), levels: 7 }.save(1);
+    assert_eq!(Depth::<true>::load(1, &earlier).unwrap().note.as_deref(), Some("in bincode"));
+}
+
+#[test]
+fn cbor_rejects_the_values_that_it_would_load_as_none() {
+    fn encodes(state: &(impl Serialize + std::panic::RefUnwindSafe)) -> bool {
+        std::panic::catch_unwind(|| SnapshotFormat::Cbor.encode(state)).is_ok()
+    }
+    assert!(encodes(&(Some(Some(1)), None::<Option<u8>>, Some([None::<u8>]), Some(Ok::<(), ()>(())))));
+    assert!(!encodes(&[Some(None::<u8>)]));
+    assert!(!encodes(&Ok::<_, ()>((1, Some(())))));
+    assert!(!encodes(&std::collections::BTreeMap::from([(1, Some(serde_json::Value::Null))])));
+}

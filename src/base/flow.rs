@@ -1,0 +1,99 @@
+//! Flow control for bulk data: records to and from clients, records for followers, and snapshots.
+//!
+//! # The problem
+//!
+//! A link may carry 2 Mbit/s or 10 Gbit/s, with a round trip of 0.1 ms or 200 ms. A fixed window is too small for a long, fast
+//! link, and queues minutes of data on a slow one. A timeout cannot tell a slow transfer from a lost one, and its retry queues a
+//! second copy behind the first.
+//!
+//! # The idea
+//!
+//! Each sender keeps one [`Window`] for each peer, which all partitions share. It allows as many bytes in flight as the peer has
+//! acknowledged in the last second. While the link has spare capacity, the window doubles with each round trip. On a saturated
+//! link, the queue is about one second long.
+//!
+//! No timer ever repeats data. A client sends it again only after it has lost its connection or the leader. Nodes may drop
+//! messages, so a node that gets no answer sends a small *probe* behind the data. The echo of the probe shows whether the data
+//! was lost.
+//!
+//! Congestion control is left to QUIC, which also sends heartbeats and Raft entries ahead of bulk data.
+
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::knobs::Knob;
+use crate::base::time::Instant;
+
+/// Size of the window of a new or idle peer, in bytes. It takes a second at 2 Mbit/s.
+const BYTES_MIN: usize = 256 * 1024;
+/// Maximum size of a window in bytes. It fills a link of 200 Mbit/s with a round trip of 250 ms.
+pub(crate) const BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Number of pieces in a window. The link stays busy with the others while one is acknowledged.
+pub(crate) const PIECES: usize = 8;
+/// Time over which acknowledgements are counted.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The number of bytes that may be in flight to or from one peer.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Window {
+    /// Start of the current period.
+    began: Instant,
+    /// Bytes acknowledged in the current period.
+    current: usize,
+    /// Bytes acknowledged per period before that.
+    previous: usize,
+}
+
+impl Window {
+    /// Counts bytes that have arrived.
+    pub(crate) fn acknowledge(&mut self, now: Instant, bytes: usize) {
+        let elapsed = now.saturating_since(self.began);
+        if elapsed >= PERIOD {
+            let rate = u128::try_from(self.current).unwrap_or(0) * PERIOD.as_millis() / elapsed.as_millis();
+            *self = Window { began: now, current: 0, previous: usize::try_from(rate).unwrap_or(usize::MAX) };
+        }
+        self.current = self.current.saturating_add(bytes);
+    }
+
+    /// Returns the size of the window in bytes.
+    pub(crate) fn limit(&self) -> usize {
+        Knob::WindowBytes.or(self.current.saturating_add(BYTES_MIN).max(self.previous).min(BYTES_MAX))
+    }
+
+    /// Returns the number of bytes that one message should carry.
+    pub(crate) fn piece(&self) -> usize {
+        self.limit().div_ceil(PIECES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the window after ten seconds on a link with this many bytes per second and a round trip of 200 ms.
+    fn settled_on(rate: usize) -> Window {
+        let mut window = Window::default();
+        for round in 1..=50 {
+            window.acknowledge(
+                Instant::ORIGIN + Duration::from_millis(200) * round,
+                window.limit().min(rate / 5),
+            );
+        }
+        window
+    }
+
+    #[test]
+    fn window_holds_one_second_of_the_link_within_its_bounds() {
+        assert!((BYTES_MIN..=BYTES_MIN + 25_000).contains(&settled_on(25_000).limit()));
+        assert!((2_500_000..=BYTES_MIN + 2_500_000).contains(&settled_on(2_500_000).limit()));
+        assert_eq!(settled_on(25_000_000).limit(), BYTES_MAX);
+    }
+
+    #[test]
+    fn window_shrinks_after_a_pause() {
+        let mut window = settled_on(2_500_000);
+        window.acknowledge(Instant::ORIGIN + Duration::from_secs(60), 100);
+        assert_eq!(window.limit(), BYTES_MIN + 100);
+    }
+}

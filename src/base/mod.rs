@@ -1,0 +1,12 @@
+//! The lowest layer: IDs, time, random streams, encodings, and the trait that every protocol implements.
+
+pub mod codec;
+pub mod effort;
+pub(crate) mod flow;
+pub mod id;
+pub mod knobs;
+pub mod machine;
+pub mod payload;
+pub mod rng;
+pub mod shared_map;
+pub mod time;

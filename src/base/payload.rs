@@ -1,0 +1,182 @@
+//! Marks the fields that contain user data, so that a flight recording can redact them.
+//!
+//! # The problem
+//!
+//! Operators share [flight recordings](crate::flight), which must therefore not contain user data. But that data is
+//! embedded in entries, batches, queues, sessions and snapshots, inside envelopes and under checksums that the node
+//! must still be able to read during a replay.
+//!
+//! # The idea
+//!
+//! Each field with user data is marked at its declaration with serde's `serialize_with`. The function named there
+//! identifies the envelope around the data. Inside [`disguised`], the given [`Disguise`] replaces the field as it is
+//! serialized. Everywhere else, the field is serialized exactly as if it were not marked. The code that understands the
+//! envelopes is in [`crate::flight`], because it depends on the types that use this module.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Serialize, Serializer};
+
+/// The replacement for a redacted payload. A short one needs no allocation.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Cover {
+    /// An inline buffer, and the number of its bytes that are used.
+    Short([u8; 16], usize),
+    /// A replacement of any length.
+    Long(Bytes),
+}
+
+impl AsRef<[u8]> for Cover {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Cover::Short(bytes, length) => &bytes[..*length],
+            Cover::Long(bytes) => bytes,
+        }
+    }
+}
+
+/// Redacts user data during serialization.
+pub trait Disguise: Send + Sync {
+    /// Replaces a command, a query, or the result of either.
+    fn plain(&self, bytes: &[u8]) -> Cover;
+    /// Replaces the content of a log entry: a command in the envelope of its session.
+    fn entry(&self, bytes: &[u8]) -> Cover;
+    /// Replaces packed records, including their checksum.
+    fn records(&self, bytes: &[u8]) -> Cover;
+    /// Replaces a snapshot: sessions, metadata, and the state of the state machine.
+    fn snapshot(&self, bytes: &[u8]) -> Cover;
+    /// Replaces a part of a snapshot, which may begin anywhere in it.
+    fn part(&self, bytes: &[u8]) -> Cover;
+    /// Replaces the checksum of a snapshot that is transferred in parts.
+    fn checksum(&self, checksum: u64) -> u64;
+    /// Replaces a message of a state machine, such as an error, which may quote user data.
+    fn text(&self) -> &'static str {
+        "its words are left out"
+    }
+}
+
+thread_local! {
+    static ACTIVE_DISGUISE: RefCell<Option<Arc<dyn Disguise>>> = const { RefCell::new(None) };
+}
+
+/// Runs `work`, with `disguise` replacing every payload that it serializes on this thread.
+pub fn disguised<T>(disguise: Arc<dyn Disguise>, work: impl FnOnce() -> T) -> T {
+    struct ResetOnDrop(Option<Arc<dyn Disguise>>);
+    impl Drop for ResetOnDrop {
+        fn drop(&mut self) {
+            ACTIVE_DISGUISE.set(self.0.take());
+        }
+    }
+    let _reset = ResetOnDrop(ACTIVE_DISGUISE.replace(Some(disguise)));
+    work()
+}
+
+fn write<S: Serializer>(
+    bytes: &[u8],
+    serializer: S,
+    disguise: impl FnOnce(&dyn Disguise, &[u8]) -> Cover,
+) -> Result<S::Ok, S::Error> {
+    ACTIVE_DISGUISE.with_borrow(|active_disguise| match active_disguise {
+        None => serializer.serialize_bytes(bytes),
+        Some(active_disguise) => serializer.serialize_bytes(disguise(&**active_disguise, bytes).as_ref()),
+    })
+}
+
+/// Writes a command, a query, or the answer to one.
+pub(crate) fn plain<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
+    write(bytes.as_ref(), serializer, |active_disguise, bytes| active_disguise.plain(bytes))
+}
+
+/// Writes the content of a log entry.
+pub(crate) fn entry<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
+    write(bytes.as_ref(), serializer, |active_disguise, bytes| active_disguise.entry(bytes))
+}
+
+/// Writes packed records.
+pub(crate) fn records<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
+    write(bytes.as_ref(), serializer, |active_disguise, bytes| active_disguise.records(bytes))
+}
+
+/// Writes a snapshot.
+pub(crate) fn snapshot<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
+    write(bytes.as_ref(), serializer, |active_disguise, bytes| active_disguise.snapshot(bytes))
+}
+
+/// Writes a part of a snapshot.
+pub(crate) fn part<S: Serializer>(bytes: &impl AsRef<[u8]>, serializer: S) -> Result<S::Ok, S::Error> {
+    write(bytes.as_ref(), serializer, |active_disguise, bytes| active_disguise.part(bytes))
+}
+
+/// Writes the checksum of a snapshot.
+pub(crate) fn checksum<S: Serializer>(checksum: &u64, serializer: S) -> Result<S::Ok, S::Error> {
+    let written = ACTIVE_DISGUISE.with_borrow(|active_disguise| {
+        active_disguise.as_ref().map_or(*checksum, |active_disguise| active_disguise.checksum(*checksum))
+    });
+    written.serialize(serializer)
+}
+
+/// Returns a message of a state machine, or its replacement while a disguise is active.
+pub(crate) fn shown(text: &str) -> &str {
+    ACTIVE_DISGUISE.with_borrow(|disguise| disguise.as_ref().map_or(text, |disguise| disguise.text()))
+}
+
+/// Writes a message of a state machine.
+pub(crate) fn text<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(shown(text))
+}
+
+/// Writes a result whose error is a message of a state machine.
+pub(crate) fn result<S: Serializer>(result: &Result<(), String>, serializer: S) -> Result<S::Ok, S::Error> {
+    result.as_ref().map_err(|text| shown(text)).serialize(serializer)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+
+    use super::*;
+    use crate::base::codec;
+
+    #[derive(Deserialize, Serialize)]
+    struct Said {
+        #[serde(serialize_with = "plain")]
+        command: Bytes,
+    }
+
+    struct Stars;
+
+    impl Disguise for Stars {
+        fn plain(&self, bytes: &[u8]) -> Cover {
+            Cover::Long(vec![b'*'; bytes.len()].into())
+        }
+        fn entry(&self, bytes: &[u8]) -> Cover {
+            self.plain(bytes)
+        }
+        fn records(&self, bytes: &[u8]) -> Cover {
+            self.plain(bytes)
+        }
+        fn snapshot(&self, bytes: &[u8]) -> Cover {
+            self.plain(bytes)
+        }
+        fn part(&self, bytes: &[u8]) -> Cover {
+            self.plain(bytes)
+        }
+        fn checksum(&self, _checksum: u64) -> u64 {
+            0
+        }
+    }
+
+    #[test]
+    fn redaction_applies_only_within_its_scope_and_is_reset_by_a_panic() {
+        let said = Said { command: Bytes::from_static(b"secret") };
+        let bare = codec::encode(&said.command);
+        assert_eq!(codec::encode(&said), bare, "nothing else is written than without the declaration");
+        let stars = disguised(Arc::new(Stars), || codec::encode(&said));
+        assert_eq!(codec::decode::<Said>(&stars).unwrap().command, b"******"[..]);
+        let panicked = std::panic::catch_unwind(|| disguised(Arc::new(Stars), || panic!("a bug")));
+        assert!(panicked.is_err());
+        assert_eq!(codec::encode(&said), bare);
+    }
+}

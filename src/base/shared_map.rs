@@ -1,0 +1,326 @@
+//! A copy-on-write ordered map that is cheap to clone.
+//!
+//! # The problem
+//!
+//! A snapshot needs a copy of the replicated state, which the node's task makes between two inputs. Copying a million
+//! keys takes longer than a follower waits for the leader's next heartbeat.
+//!
+//! # The idea
+//!
+//! The map stores its entries in chunks of up to 256, which clones share. Cloning copies only the list of chunks, which
+//! is roughly a hundred times shorter than the list of entries. A write first copies the affected chunk if another
+//! clone still shares it.
+
+use crate::base::knobs::Knob;
+use core::borrow::Borrow;
+use core::ops::Bound;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use serde::ser::SerializeMap as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// Maximum number of entries in a chunk. A longer one is split.
+const CHUNK_MAX: usize = 256;
+/// Number of entries below which a chunk is merged with the one before it, if both fit into one.
+const CHUNK_MIN: usize = 32;
+
+/// Chunks by a lower bound of their keys.
+type Chunks<K, V> = BTreeMap<K, Arc<BTreeMap<K, V>>>;
+
+/// An ordered map whose clones share their entries until one of them is modified.
+///
+/// It serializes like a [`BTreeMap`] with the same entries, so it can replace one without changing the snapshot format.
+#[derive(Clone, Debug)]
+pub struct SharedMap<K, V> {
+    chunks: Chunks<K, V>,
+    length: usize,
+}
+
+impl<K, V> Default for SharedMap<K, V> {
+    fn default() -> SharedMap<K, V> {
+        SharedMap { chunks: BTreeMap::new(), length: 0 }
+    }
+}
+
+impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
+    /// Returns the number of entries.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.length
+    }
+
+    /// Returns whether there are no entries.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.length == 0
+    }
+
+    /// Returns the value of a key.
+    #[must_use]
+    pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        self.chunk_of(key)?.1.get(key)
+    }
+
+    /// Returns a mutable reference to the value of a key.
+    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
+        chunk_with(&mut self.chunks, key)?.1.get_mut(key)
+    }
+
+    /// Sets the value of a key, and returns the previous value.
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let chunk = chunk_for(&mut self.chunks, &key);
+        let earlier = chunk.insert(key, value);
+        if earlier.is_none() {
+            self.length += 1;
+            if let Some((middle, upper)) = split(chunk) {
+                self.chunks.insert(middle, upper);
+            }
+        }
+        earlier
+    }
+
+    /// Changes the value of a key if it has one. Otherwise, sets it to the value that `make` returns.
+    pub(crate) fn change_or_insert(&mut self, key: K, change: impl FnOnce(&mut V), make: impl FnOnce() -> V) {
+        let chunk = chunk_for(&mut self.chunks, &key);
+        match chunk.entry(key) {
+            Entry::Occupied(mut entry) => change(entry.get_mut()),
+            Entry::Vacant(entry) => {
+                entry.insert(make());
+                self.length += 1;
+                if let Some((middle, upper)) = split(chunk) {
+                    self.chunks.insert(middle, upper);
+                }
+            }
+        }
+    }
+
+    /// Removes a key, and returns its value.
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        let (bound, chunk) = chunk_with(&mut self.chunks, key)?;
+        let removed = chunk.remove(key)?;
+        self.length -= 1;
+        if chunk.len() < CHUNK_MIN {
+            let bound = bound.clone();
+            self.merge(&bound);
+        }
+        Some(removed)
+    }
+
+    /// Iterates in key order, starting at the bound `start`.
+    pub fn from<'a, Q: Ord + ?Sized>(
+        &'a self,
+        start: Bound<&'a Q>,
+    ) -> impl Iterator<Item = (&'a K, &'a V)> + use<'a, K, V, Q>
+    where
+        K: Borrow<Q>,
+    {
+        let first = match start {
+            Bound::Included(key) | Bound::Excluded(key) => self.bound_of(key),
+            Bound::Unbounded => self.chunks.keys().next(),
+        };
+        let chunks = first.into_iter().flat_map(|first| self.chunks.range::<K, _>(first..));
+        chunks.flat_map(move |(_, chunk)| chunk.range::<Q, _>((start, Bound::Unbounded)))
+    }
+
+    /// Iterates in key order, starting at the key `start` (inclusive).
+    pub fn iter_from(&self, start: K) -> impl Iterator<Item = (&K, &V)> {
+        let first = self.bound_of(&start).cloned();
+        let chunks = first.into_iter().flat_map(|first| self.chunks.range(first..));
+        chunks.flat_map(move |(_, chunk)| chunk.range(start.clone()..))
+    }
+
+    /// Counts the entries from `start` (inclusive) to `end`, in time proportional to the number of chunks.
+    #[must_use]
+    pub fn count<Q: Ord + ?Sized>(&self, start: &Q, end: Bound<&Q>) -> usize
+    where
+        K: Borrow<Q>,
+    {
+        let below = |end: Bound<&Q>| {
+            let key = match end {
+                Bound::Included(key) | Bound::Excluded(key) => key,
+                Bound::Unbounded => return self.length,
+            };
+            let Some((last, chunk)) = self.chunk_of(key) else { return 0 };
+            let whole: usize = self.chunks.range::<K, _>(..last).map(|(_, chunk)| chunk.len()).sum();
+            whole + chunk.range::<Q, _>((Bound::Unbounded, end)).count()
+        };
+        below(end).saturating_sub(below(Bound::Excluded(start)))
+    }
+
+    /// Iterates over all entries in key order.
+    pub fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.chunks.values().flat_map(|chunk| chunk.iter())
+    }
+
+    /// Returns the chunk in which a key is, or would be, with its lower bound. `None` only if the map is empty.
+    fn chunk_of<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(&K, &Arc<BTreeMap<K, V>>)>
+    where
+        K: Borrow<Q>,
+    {
+        let before = self.chunks.range::<Q, _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        before.or_else(|| self.chunks.first_key_value())
+    }
+
+    fn bound_of<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&K>
+    where
+        K: Borrow<Q>,
+    {
+        self.chunk_of(key).map(|(bound, _)| bound)
+    }
+
+    /// Merges a short chunk with the one before it if both fit into one, and removes an empty one.
+    fn merge(&mut self, bound: &K) {
+        let Some(chunk) = self.chunks.get(bound) else { return };
+        let before = self.chunks.range::<K, _>(..bound).next_back();
+        let fits =
+            before.is_some_and(|(_, before)| before.len() + chunk.len() <= Knob::MapChunk.or(CHUNK_MAX) / 2);
+        if !fits && !chunk.is_empty() {
+            return;
+        }
+        let before = before.map(|(before, _)| before.clone());
+        let Some(chunk) = self.chunks.remove(bound) else { return };
+        if let Some(before) = before.and_then(|before| self.chunks.get_mut(&before)) {
+            Arc::make_mut(before).extend(Arc::unwrap_or_clone(chunk));
+        }
+    }
+}
+
+/// Returns the chunk that a key belongs to, to change it.
+fn chunk_for<'a, K: Clone + Ord, V: Clone>(chunks: &'a mut Chunks<K, V>, key: &K) -> &'a mut BTreeMap<K, V> {
+    if chunks.first_key_value().is_none_or(|(first, _)| key < first) {
+        // The first chunk gets a lower bound.
+        let first = chunks.pop_first().map(|(_, chunk)| chunk).unwrap_or_default();
+        chunks.insert(key.clone(), first);
+    }
+    let found = chunks.range_mut::<K, _>(..=key).next_back();
+    let (_, chunk) = found.expect("no key is below the first bound");
+    Arc::make_mut(chunk)
+}
+
+/// Removes the upper half of a chunk that is too long, and returns it with its lower bound.
+fn split<K: Clone + Ord, V>(chunk: &mut BTreeMap<K, V>) -> Option<(K, Arc<BTreeMap<K, V>>)> {
+    if chunk.len() <= Knob::MapChunk.or(CHUNK_MAX) {
+        return None;
+    }
+    let middle = chunk.keys().nth(chunk.len() / 2).cloned()?;
+    let upper = chunk.split_off(&middle);
+    Some((middle, Arc::new(upper)))
+}
+
+/// Returns the chunk that may have a key, to change it, and the lower bound of the chunk. A chunk that other maps share
+/// is copied only if it has the key.
+fn chunk_with<'a, K, V, Q>(chunks: &'a mut Chunks<K, V>, key: &Q) -> Option<(&'a K, &'a mut BTreeMap<K, V>)>
+where
+    K: Borrow<Q> + Clone + Ord,
+    V: Clone,
+    Q: Ord + ?Sized,
+{
+    let (bound, chunk) = chunks.range_mut::<Q, _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
+    if Arc::strong_count(chunk) > 1 && !chunk.contains_key(key) {
+        return None;
+    }
+    Some((bound, Arc::make_mut(chunk)))
+}
+
+impl<K: Clone + Ord, V: Clone + PartialEq> PartialEq for SharedMap<K, V> {
+    fn eq(&self, other: &SharedMap<K, V>) -> bool {
+        self.length == other.length && self.iter().eq(other.iter())
+    }
+}
+
+impl<K: Clone + Ord, V: Clone + Eq> Eq for SharedMap<K, V> {}
+
+impl<K: Clone + Ord, V: Clone> FromIterator<(K, V)> for SharedMap<K, V> {
+    fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> SharedMap<K, V> {
+        let mut map = SharedMap::default();
+        for (key, value) in entries {
+            map.insert(key, value);
+        }
+        map
+    }
+}
+
+/// Writes the same bytes as a [`BTreeMap`] with the same entries.
+impl<K: Clone + Ord + Serialize, V: Clone + Serialize> Serialize for SharedMap<K, V> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(Some(self.length))?;
+        for (key, value) in self.iter() {
+            map.serialize_entry(key, value)?;
+        }
+        map.end()
+    }
+}
+
+impl<'de, K, V> Deserialize<'de> for SharedMap<K, V>
+where
+    K: Clone + Deserialize<'de> + Ord,
+    V: Clone + Deserialize<'de>,
+{
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SharedMap<K, V>, D::Error> {
+        Ok(BTreeMap::deserialize(deserializer)?.into_iter().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::codec;
+    use crate::base::rng::Seed;
+
+    #[test]
+    fn map_matches_btree_map_and_clones_are_isolated() {
+        let mut draws = Seed::new(1).stream("shared map", 0);
+        let (mut shared, mut plain) = (SharedMap::default(), BTreeMap::new());
+        let mut copies = Vec::new();
+        for step in 0..20_000_u64 {
+            // The map grows, shrinks until it is almost empty, and grows again.
+            let (key, grows) = (draws.below(3000), step % 8000 < 5000);
+            if draws.chance(if grows { 4 } else { 1 }, 5) {
+                if step % 2 == 0 {
+                    assert_eq!(shared.insert(key, step), plain.insert(key, step));
+                } else {
+                    shared.change_or_insert(key, |value| *value += step, || step);
+                    plain.entry(key).and_modify(|value| *value += step).or_insert(step);
+                }
+            } else {
+                assert_eq!(shared.remove(&key), plain.remove(&key));
+            }
+            assert_eq!(shared.get(&key), plain.get(&key));
+            assert_eq!((shared.len(), shared.is_empty()), (plain.len(), plain.is_empty()));
+            if let (Some(value), Some(same)) = (shared.get_mut(&step), plain.get_mut(&step)) {
+                (*value, *same) = (0, 0);
+            }
+            if step % 1000 == 0 {
+                copies.push((shared.clone(), plain.clone()));
+                let from = draws.below(3000);
+                assert!(
+                    shared
+                        .from(Bound::Excluded(&from))
+                        .eq(plain.range((Bound::Excluded(from), Bound::Unbounded)))
+                );
+                assert!(shared.from(Bound::Included(&from)).eq(plain.range(from..)));
+                assert!(shared.iter_from(from).eq(plain.range(from..)));
+                let counted = shared.count(&from, Bound::Excluded(&2000));
+                assert_eq!(counted, plain.range(from..2000.max(from)).count());
+                assert!(shared.chunks.values().all(|chunk| (1..=CHUNK_MAX).contains(&chunk.len())));
+            }
+        }
+        for (shared, plain) in copies {
+            assert!(shared.iter().eq(&plain));
+            let bytes = codec::encode(&shared);
+            assert_eq!(bytes, codec::encode(&plain));
+            assert_eq!(codec::decode::<SharedMap<u64, u64>>(&bytes), Ok(shared));
+        }
+    }
+}

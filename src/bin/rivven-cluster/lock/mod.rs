@@ -1,0 +1,456 @@
+//! `lock` and `elect`: run a command while this process holds a lock or is the elected leader.
+//!
+//! ```text
+//!   wait ─► held ─► command runs ─┬─► command and descendants exit ─► release ─► exit code of the command
+//!                                 └─► lease is lost ─► SIGTERM ─► SIGKILL ─► exit code 124
+//! ```
+//!
+//! The lease reports its loss a tenth of its TTL before the cluster can expire it. The command gets half of that time
+//! between SIGTERM and SIGKILL. The other half is a margin for late signals and clock drift.
+
+mod command;
+mod guard;
+mod place;
+mod processes;
+
+use std::ffi::OsString;
+use std::pin::pin;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::config::ClientFile;
+use rivven_cluster::kv::{Operation, Range, Transaction};
+use rivven_cluster::proto::client::Queue;
+use rivven_cluster::quic::{Client, ClientError, Lease, LockGuard};
+use rivven_cluster::session::LIFETIMES;
+use serde_json::{Value, json};
+use tokio::signal::unix::SignalKind;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::command::{Running, exit_code_of_signal};
+pub use self::guard::{GuardOptions, guard};
+use self::place::describe;
+use crate::access::Access;
+use crate::file::settings;
+use crate::kv::{ABSENT, bytes, print_bytes};
+use crate::output::{Failure, print_json};
+use crate::signals::Signals;
+use crate::values::duration;
+
+/// Exit code if the lock was not free in time.
+const NOT_FREE: u8 = 123;
+/// Exit code if the lease was lost.
+const LEASE_LOST: u8 = 124;
+/// Exit code if the command was not started, because this process did not get the lock.
+const NOT_HELD: u8 = 125;
+/// Maximum time between SIGTERM and SIGKILL.
+const GRACE_MAX: Duration = Duration::from_secs(10);
+/// Maximum time that this process spends on the release at its end. After that, the lock ends with its lease.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Signals that are passed on to the command: all that would end this process otherwise, except SIGKILL.
+const PASSED_ON: [SignalKind; 7] = [
+    SignalKind::hangup(),
+    SignalKind::interrupt(),
+    SignalKind::quit(),
+    SignalKind::user_defined1(),
+    SignalKind::user_defined2(),
+    SignalKind::alarm(),
+    SignalKind::terminate(),
+];
+
+/// Part of the help that `lock` and `elect` have in common.
+const HELP: &str = "\
+The command receives a fencing token in the environment variable RIVVEN_FENCING_TOKEN.
+Each holder's token is greater than those of all earlier holders.
+
+The lock is held until the command and all its descendant processes have exited.
+Signals are forwarded to all of them, and they are killed if this process is killed.
+Orphaned descendants are tracked only on Linux.
+
+Exit codes: that of the command, 128 + N after signal N, or
+  123  the lock was not acquired within --wait, so the command was not started
+  124  the lease was lost, so the command and its descendants were killed
+  125  the command was not started; standard error has the reason
+  126  the command cannot be executed
+  127  the command was not found
+
+The first lock raises the cluster's feature level to 3 if all nodes support it.
+After that, you cannot roll back to 0.1.0.";
+
+/// Run a command while holding a distributed lock.
+#[derive(clap::Args)]
+#[command(after_help = HELP)]
+pub struct LockOptions {
+    #[command(flatten)]
+    access: Access,
+    /// Name of the lock.
+    name: String,
+    /// Acquire the lock in shared mode, together with other shared holders.
+    #[arg(long)]
+    shared: bool,
+    /// Print the holders and waiters instead. Exits with code 3 if the lock is free.
+    #[arg(long, conflicts_with_all = ["shared", "command"])]
+    show: bool,
+    #[command(flatten)]
+    terms: Terms,
+    /// Command to run, with its arguments.
+    #[arg(last = true, required_unless_present = "show")]
+    command: Vec<OsString>,
+}
+
+/// Campaign in a leader election, and run a command once elected.
+///
+/// Without a command, prints the fencing token and stays the leader until interrupted.
+#[derive(clap::Args)]
+#[command(after_help = HELP)]
+pub struct ElectOptions {
+    #[command(flatten)]
+    access: Access,
+    /// Name of the election.
+    name: String,
+    /// Value that the leader publishes, such as an address [default: the node's advertise_address].
+    #[arg(long, value_name = "TEXT")]
+    value: Option<OsString>,
+    /// Print the current leader's value instead. Exits with code 3 if there is no leader.
+    #[arg(long, conflicts_with_all = ["value", "command"])]
+    show: bool,
+    #[command(flatten)]
+    terms: Terms,
+    /// Command to run, with its arguments.
+    #[arg(last = true)]
+    command: Vec<OsString>,
+}
+
+/// Options foreverything that is held under a lease.
+#[derive(clap::Args)]
+struct Terms {
+    /// Lease TTL: time until others take over if this process crashes or is cut off, such as `10s` or `5m`.
+    #[arg(long, default_value = "10s", value_parser = lifetime, value_name = "TIME")]
+    ttl: Duration,
+    /// Maximum time to wait, such as `30s` or `5m`; `0` fails immediately [default: no limit].
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    wait: Option<Duration>,
+    /// Print a JSON line when the lock is held, released or lost (to standard error if there is a command).
+    #[arg(long)]
+    json: bool,
+}
+
+/// Parses the lifetime of a lease.
+fn lifetime(text: &str) -> Result<Duration, String> {
+    let (shortest, longest) = LIFETIMES;
+    duration(text)
+        .ok()
+        .filter(|lifetime| (shortest..=longest).contains(lifetime))
+        .ok_or_else(|| "use a time from `1s` to `24h`".to_owned())
+}
+
+impl Terms {
+    /// Prints an event as JSON, if that is wanted. The standard output belongs to the command, if there is one.
+    fn report(&self, command: &[OsString], event: &Value) {
+        match (self.json, command) {
+            (false, _) => {}
+            (true, []) => println!("{event}"),
+            (true, _) => eprintln!("{event}"),
+        }
+    }
+}
+
+/// What this process waits for.
+enum Wish {
+    Lock,
+    SharedLock,
+    /// To be the leader, with a value for others.
+    Leadership(Bytes),
+}
+
+impl Wish {
+    fn queue(&self) -> Queue {
+        match self {
+            Wish::Lock | Wish::SharedLock => Queue::Lock,
+            Wish::Leadership(_) => Queue::Election,
+        }
+    }
+
+    async fn enter(&self, lease: &Lease, name: &str) -> Result<LockGuard, ClientError> {
+        match self {
+            Wish::Lock => lease.lock(name).await,
+            Wish::SharedLock => lease.lock_shared(name).await,
+            Wish::Leadership(value) => lease.elect(name, value.clone()).await,
+        }
+    }
+}
+
+pub async fn lock(options: &LockOptions) -> Result<ExitCode, Failure> {
+    let LockOptions { access, name, shared, show, terms, command } = options;
+    if *show {
+        return place::show(access, name, terms.json).await;
+    }
+    let wish = if *shared { Wish::SharedLock } else { Wish::Lock };
+    Ok(exit(hold(access, name, &wish, terms, command).await))
+}
+
+pub async fn elect(options: &ElectOptions) -> Result<ExitCode, Failure> {
+    let ElectOptions { access, name, value, show: is_shown, terms, command } = options;
+    if *is_shown {
+        return show(access, name, terms.json).await;
+    }
+    let elected = async {
+        let value = match value {
+            Some(value) => bytes(value),
+            None if ClientFile::is_at(&access.config) => {
+                access.cluster()?.credentials.sender().principal.to_string().into()
+            }
+            None => settings(&access.config)?.1.advertise_address.to_string().into(),
+        };
+        hold(access, name, &Wish::Leadership(value), terms, command).await
+    };
+    Ok(exit(elected.await))
+}
+
+/// Returns an exit code that differs from those of most commands, if this process failed.
+fn exit(ended: Result<u8, Failure>) -> ExitCode {
+    let code = ended.unwrap_or_else(|failure| {
+        eprintln!("error: {failure}");
+        NOT_HELD
+    });
+    ExitCode::from(code)
+}
+
+/// Prints the leader of an election.
+async fn show(access: &Access, name: &str, json: bool) -> Result<ExitCode, Failure> {
+    let client = access.client()?;
+    let leader = client.leader(name).await?;
+    client.close();
+    let Some((value, token)) = leader else {
+        eprintln!("error: election {name:?} has no leader");
+        return Ok(ExitCode::from(ABSENT));
+    };
+    if json {
+        print_json(&json!({ "value": String::from_utf8_lossy(&value), "token": token }))?;
+    } else {
+        print_bytes(&[&value[..], b"\n"].concat());
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Waits for a lock, runs the command and releases the lock. Returns the exit code.
+async fn hold(
+    access: &Access,
+    name: &str,
+    wish: &Wish,
+    terms: &Terms,
+    command: &[OsString],
+) -> Result<u8, Failure> {
+    let mut signals = Signals::listen(&PASSED_ON)?;
+    let client = access.client()?;
+    let waited = Wait { client: &client, name, wish, terms, command }.turn(&mut signals).await?;
+    let held = match waited {
+        Waited::Held(held) => held,
+        Waited::Signalled(signal) => {
+            client.close();
+            return Ok(exit_code_of_signal(signal.as_raw_value()));
+        }
+        Waited::NotFree => {
+            client.close();
+            eprintln!("error: {name:?} is not free; `lock {name:?} --show` lists its holders");
+            return Ok(NOT_FREE);
+        }
+    };
+    let (token, lease) = (held.token(), held.lease().clone());
+    terms.report(command, &json!({ "event": "held", "token": token }));
+    if command.is_empty() && !terms.json {
+        println!("{token}");
+    }
+    let ended = if command.is_empty() {
+        tokio::select! {
+            _ = signals.next() => Some(0),
+            () = held.lost() => None,
+        }
+    } else {
+        run(command, &held, terms.ttl, &mut signals).await
+    };
+    let released = match ended {
+        None => Ok(Err(ClientError::LeaseLost)),
+        Some(_) => timeout(RELEASE_TIMEOUT, held.release()).await,
+    };
+    let code = match (released, ended) {
+        (Ok(Err(ClientError::LeaseLost)), _) | (_, None) => {
+            terms.report(command, &json!({ "event": "lost" }));
+            eprintln!("error: {name:?} is lost: its lease expired, or its key was deleted");
+            LEASE_LOST
+        }
+        (Ok(Ok(())), Some(code)) => {
+            terms.report(command, &json!({ "event": "released" }));
+            code
+        }
+        (Ok(Err(_)) | Err(_), Some(code)) => {
+            eprintln!(
+                "the cluster did not confirm the release of {name:?}: it is free once the lease expires"
+            );
+            code
+        }
+    };
+    // Without an answer, the lease ends when its lifetime has passed.
+    let _ = timeout(RELEASE_TIMEOUT, lease.end()).await;
+    client.close();
+    Ok(code)
+}
+
+/// How a wait for a lock has ended.
+enum Waited {
+    Held(Box<LockGuard>),
+    Signalled(SignalKind),
+    NotFree,
+}
+
+/// A wait for a lock.
+struct Wait<'a> {
+    client: &'a Client,
+    name: &'a str,
+    wish: &'a Wish,
+    terms: &'a Terms,
+    command: &'a [OsString],
+}
+
+impl Wait<'_> {
+    /// Waits until the lock is held, through an outage of any length, once the cluster has answered.
+    async fn turn(&self, signals: &mut Signals) -> Result<Waited, Failure> {
+        let gives_up = self.terms.wait.map(|wait| Instant::now() + wait);
+        let (mut has_reached, mut is_away) = (false, false);
+        loop {
+            let opened = tokio::select! {
+                opened = self.client.lease(self.terms.ttl) => opened,
+                signal = signals.next() => return Ok(Waited::Signalled(signal)),
+            };
+            let failure = match opened {
+                Ok(lease) => {
+                    (has_reached, is_away) = (true, false);
+                    match self.enter(lease, gives_up, signals).await {
+                        Ok(waited) => return Ok(waited),
+                        Err(error) => error,
+                    }
+                }
+                Err(error) => error,
+            };
+            if matches!(failure, ClientError::LeaseLost | ClientError::SessionExpired) {
+                eprintln!("the lease was lost before {:?} was free: waiting again", self.name);
+            } else if let (ClientError::Unavailable(reason) | ClientError::Unknown(reason), true) =
+                (&failure, has_reached)
+            {
+                if !core::mem::replace(&mut is_away, true) {
+                    eprintln!("the cluster is unavailable, still waiting for {:?}: {reason}", self.name);
+                }
+            } else {
+                return Err(failure.into());
+            }
+            if gives_up.is_some_and(|until| until <= Instant::now()) {
+                return Ok(Waited::NotFree);
+            }
+        }
+    }
+
+    async fn enter(
+        &self,
+        lease: Lease,
+        gives_up: Option<Instant>,
+        signals: &mut Signals,
+    ) -> Result<Waited, ClientError> {
+        let patience = gives_up.map(|until| until.saturating_duration_since(Instant::now()));
+        let patient = patience.map_or_else(|| lease.clone(), |patience| lease.with_timeout(patience));
+        let entered = async {
+            describe(&lease, self.command).await;
+            self.wish.enter(&patient, self.name).await
+        };
+        let waited = tokio::select! {
+            held = entered => match held {
+                Ok(held) => {
+                    describe(&lease, self.command).await;
+                    return Ok(Waited::Held(Box::new(held)));
+                }
+                Err(ClientError::NotFree) => Waited::NotFree,
+                Err(error) => return Err(error),
+            },
+            signal = signals.next() => Waited::Signalled(signal),
+        };
+        // Without an answer in time, the place in the queue ends with the lease.
+        let _ = timeout(RELEASE_TIMEOUT, leave(&lease, self.wish.queue().prefix(self.name))).await;
+        Ok(waited)
+    }
+}
+
+/// Deletes the queue entry of a canceled wait.
+///
+/// The library does this in the background, but this process is about to exit. If the request that adds the entry is
+/// still in flight, nothing else would delete it before the lease expires.
+async fn leave(lease: &Lease, queue: String) -> Result<(), ClientError> {
+    let session = lease.session();
+    // When this is answered, the earlier requests of the session are executed.
+    session.transact(&Transaction::new()).await?;
+    let places = session.client().range(Range::prefix(queue)).await?;
+    let own = places.into_iter().filter(|(_, entry)| entry.session == Some(session.id()));
+    let removal = own.fold(Transaction::new(), |removal, (key, _)| removal.then(Operation::delete(key)));
+    session.transact(&removal).await?;
+    lease.clone().end().await
+}
+
+/// Runs a command until it ends, and returns its exit code. If the lease is lost, kills the command and returns `None`.
+async fn run(command: &[OsString], held: &LockGuard, ttl: Duration, signals: &mut Signals) -> Option<u8> {
+    let mut running = match Running::start(command, held.token()) {
+        Ok(running) => running,
+        Err(error) => {
+            eprintln!("error: cannot start the guard process for the command: {error}");
+            return Some(NOT_HELD);
+        }
+    };
+    let mut lost = pin!(lost(held.lease(), ttl));
+    loop {
+        tokio::select! {
+            biased;
+            code = running.ended() => return Some(code.unwrap_or_else(|error| {
+                eprintln!("error: cannot wait for the command: {error}");
+                NOT_HELD
+            })),
+            until = &mut lost => {
+                running.kill(until).await;
+                return None;
+            }
+            signal = signals.next() => running.forward(signal),
+        }
+    }
+}
+
+/// Waits until the lease is lost. Returns the time until which the command may still run.
+async fn lost(lease: &Lease, ttl: Duration) -> Instant {
+    let mut ends = Instant::now();
+    loop {
+        let now = Instant::now();
+        ends = lease.remaining().map_or(ends, |remaining| now + remaining);
+        // The lease is renewed less often than this looks, so `ends` is up to date when it is lost.
+        tokio::select! {
+            () = lease.lost() => break,
+            () = sleep(ttl / 10) => {}
+        }
+    }
+    // If the lease is lost before its time, the cluster has ended it, and another process may already hold the lock.
+    let now = Instant::now();
+    if now < ends { now } else { ends + (ttl / 20).min(GRACE_MAX) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ttl_accepts_units_and_is_bounded() {
+        let seconds = |text| lifetime(text).ok().map(|lifetime| lifetime.as_secs());
+        assert_eq!(["1s", "90", "5m", "24h"].map(seconds), [Some(1), Some(90), Some(300), Some(86_400)]);
+        assert_eq!(seconds("1d"), Some(86_400));
+        assert_eq!(duration("0"), Ok(Duration::ZERO), "to wait for no time makes sense");
+        assert_eq!(
+            ["", "s", "0s", "25h", "2d", "-1s", "1.5s", "99999999999999999999s"].map(seconds),
+            [None; 8]
+        );
+    }
+}

@@ -1,0 +1,313 @@
+//! `consume`: prints the records of a topic as lines, and can store the position for the next run.
+
+mod in_group;
+mod position_file;
+mod printing;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rivven_cluster::client::{Discontinuity, GroupPositions, RecordPosition};
+use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::quic::{ConsumeFailure, Consumed, Consumer, PartitionManager, RouteBy, StartAt};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use self::position_file::PositionFile;
+use self::printing::Printer;
+use super::{Form, start_at};
+use crate::access::Access;
+use crate::output::Failure;
+
+/// Number of empty answers before the end after which a run without `--follow` fails.
+const EMPTY_ANSWERS_MAX: u32 = 30;
+/// The pause before `--follow` reads again after a failure.
+const PAUSE: Duration = Duration::from_millis(500);
+/// How often a position is stored.
+const STORED_EVERY: Duration = Duration::from_secs(1);
+
+/// Print the committed records of a topic, one per line.
+#[derive(clap::Args)]
+pub struct ConsumeOptions {
+    #[command(flatten)]
+    access: Access,
+    /// Name of the topic.
+    topic: String,
+    /// Read only this partition [default: all].
+    #[arg(long)]
+    partition: Option<u32>,
+    /// Where to start: `earliest`, `latest` or an offset. A stored position takes precedence.
+    #[arg(long, default_value = "earliest", value_parser = start_at)]
+    from: StartAt,
+    /// Wait for new records until interrupted, and retry while the cluster is unavailable.
+    #[arg(long)]
+    follow: bool,
+    /// Stop after this many records. The stored position is then the one after the last of them.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Resume from the position in this file, and update it.
+    ///
+    /// Delivery is at least once: after a crash, some records may be printed again, but none is skipped.
+    #[arg(long, value_name = "FILE", value_parser = crate::values::created())]
+    position: Option<PathBuf>,
+    /// Join this consumer group, which stores its positions in the cluster.
+    ///
+    /// The members of a group share the partitions, and take over from a member that fails.
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["position", "partition"], value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    group: Option<String>,
+    /// What to do if the log has diverged from the records already printed.
+    ///
+    /// A log can diverge after a restore or an unclean election, when the topic is recreated, or when the position
+    /// belongs to another cluster.
+    #[arg(long, value_name = "ACTION", default_value = "continue")]
+    on_difference: OnDifference,
+    /// Print one JSON object per line: partition, offset, time (Unix seconds, 0 if unknown), key and value.
+    #[arg(long)]
+    json: bool,
+    /// Print lossless JSON with the key and value in Base64, for `produce --base64`.
+    #[arg(long, conflicts_with = "json")]
+    base64: bool,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq, clap::ValueEnum)]
+enum OnDifference {
+    /// Report the divergence, and continue at the first record that differs.
+    Continue,
+    /// Fail, and keep the stored position.
+    Stop,
+}
+
+impl ConsumeOptions {
+    /// Returns whether the command commits before it ends by a signal.
+    pub fn handles_signals(&self) -> bool {
+        self.group.is_some()
+    }
+
+    fn form(&self) -> Form {
+        match (self.json, self.base64) {
+            (true, _) => Form::Json,
+            (false, true) => Form::Exact,
+            (false, false) => Form::Value,
+        }
+    }
+}
+
+pub async fn consume(options: &ConsumeOptions) -> Result<(), Failure> {
+    let (client, partitions) = options.access.partitions().await?;
+    let ended = match &options.group {
+        Some(group) => in_group::consume(options, group, Arc::new(partitions)).await,
+        None => consume_alone(options, Arc::new(partitions)).await,
+    };
+    client.close();
+    ended
+}
+
+async fn consume_alone(options: &ConsumeOptions, partitions: Arc<PartitionManager>) -> Result<(), Failure> {
+    let topic = &options.topic;
+    let mut numbers = match options.partition {
+        Some(number) => partitions.partition_for(topic, RouteBy::Partition(number))?..number + 1,
+        None => 0..partitions.partitions(topic)?,
+    };
+    let mut file = PositionFile::read(options.position.as_deref(), topic)?;
+    if file.is_empty() {
+        check_start(&partitions, topic, &Vec::from_iter(numbers.clone()), options.from).await?;
+    }
+    if file.is_empty()
+        && options.position.is_some()
+        && options.count.is_some()
+        && options.from != StartAt::Earliest
+    {
+        // The run may end before it has read each partition, and the next one would take the others for new ones.
+        for number in numbers.clone() {
+            file.note(find_start(&partitions, topic, number, options.from).await?);
+        }
+    }
+    let (sender, mut receiver) = mpsc::channel(64);
+    let reader = |number: u32, from: StartAt, file: &PositionFile| {
+        let id = partitions.with_metadata(|metadata| {
+            metadata.topic_named(topic).map(|(topic, _)| PartitionId { topic, number })
+        });
+        let (consumer, from) = match id.and_then(|id| file.position(id)) {
+            Some(position) => (Consumer::resume(partitions.clone(), topic, position), None),
+            None => (Consumer::new(partitions.clone(), topic, number, from), Some(from)),
+        };
+        let (follows, on_difference) = (options.follow, options.on_difference);
+        Reader { consumer, number, from, follows, on_difference, is_away: false }.read(sender.clone())
+    };
+    // A partition that the file does not know was added since. All its records are new.
+    let from = if file.is_empty() || options.partition.is_some() { options.from } else { StartAt::Earliest };
+    let mut readers: JoinSet<_> = numbers.clone().map(|number| reader(number, from, &file)).collect();
+    let mut printer = Printer::start(options.form(), options.count)?;
+    let mut ticks = tokio::time::interval(STORED_EVERY);
+    let ended = loop {
+        tokio::select! {
+            biased;
+            _ = ticks.tick() => {
+                file.write()?;
+                if options.follow && options.partition.is_none() {
+                    numbers = numbers.end..partitions.partitions(topic).unwrap_or(0).max(numbers.end);
+                    readers.extend(numbers.clone().map(|number| reader(number, StartAt::Earliest, &file)));
+                }
+            }
+            Some(read) = receiver.recv() => match print(&mut printer, &mut file, read).await {
+                Ok(true) => {}
+                ended => break ended.map(drop),
+            },
+            ended = readers.join_next(), if receiver.is_empty() => match ended.transpose()? {
+                Some(Ok(())) => {}
+                Some(Err(failure)) => break Err(failure),
+                None => break Ok(()),
+            }
+        }
+    };
+    file.write()?;
+    ended
+}
+
+/// Prints records, and notes the position after those that were written. Returns whether more may follow.
+async fn print(
+    printer: &mut Printer,
+    file: &mut PositionFile,
+    (position, records): (RecordPosition, Vec<Consumed>),
+) -> Result<bool, Failure> {
+    if records.is_empty() {
+        file.note(position);
+        return Ok(true);
+    }
+    printer.begin(position.partition().number, records);
+    loop {
+        let ended = printer.ended(STORED_EVERY).await;
+        file.note(position.before(printer.written()));
+        match ended? {
+            Some(continues) => return Ok(continues),
+            None => file.write()?,
+        }
+    }
+}
+
+/// Returns the position at `from`, or at the end of a partition that is shorter.
+async fn find_start(
+    partitions: &Arc<PartitionManager>,
+    topic: &str,
+    number: u32,
+    from: StartAt,
+) -> Result<RecordPosition, Failure> {
+    let end = Consumer::new(partitions.clone(), topic, number, from).offsets().await?.high_watermark;
+    let from = if matches!(from, StartAt::Offset(offset) if end < offset) { StartAt::Latest } else { from };
+    Ok(GroupPositions::new(partitions.clone(), "", topic).find(number, from).await?)
+}
+
+/// Rejects an offset beyond the end of all partitions. Accepts any while the cluster does not answer.
+async fn check_start(
+    partitions: &Arc<PartitionManager>,
+    topic: &str,
+    numbers: &[u32],
+    from: StartAt,
+) -> Result<(), Failure> {
+    let StartAt::Offset(from) = from else { return Ok(()) };
+    let mut end = Offset::default();
+    for number in numbers {
+        let mut consumer = Consumer::new(partitions.clone(), topic, *number, StartAt::Earliest);
+        let Ok(offsets) = consumer.offsets().await else { return Ok(()) };
+        end = end.max(offsets.high_watermark);
+        if end >= from {
+            return Ok(());
+        }
+    }
+    let what = if let [number] = numbers {
+        format!("partition {number} ends")
+    } else {
+        "all partitions end".to_owned()
+    };
+    Err(Failure(format!("{what} at offset {end}, before the requested offset {from}")))
+}
+
+/// Reads one partition.
+struct Reader {
+    consumer: Consumer,
+    number: u32,
+    /// Where it starts, unless it continues at a stored position.
+    from: Option<StartAt>,
+    on_difference: OnDifference,
+    follows: bool,
+    /// Whether the current outage was reported.
+    is_away: bool,
+}
+
+impl Reader {
+    /// Reads until the end of what was committed at the start, or forever.
+    /// Sends the records, each time with the position after them.
+    async fn read(mut self, sender: mpsc::Sender<(RecordPosition, Vec<Consumed>)>) -> Result<(), Failure> {
+        let mut end = self.find_end().await?;
+        if matches!((self.from, end), (Some(StartAt::Offset(from)), Some(end)) if end < from) {
+            self.consumer.seek(StartAt::Latest);
+        }
+        let (mut wait, mut empty) = (Duration::ZERO, 0);
+        while self.follows || empty < EMPTY_ANSWERS_MAX {
+            let consumed = match self.consumer.next_within(wait).await {
+                Ok(consumed) => consumed,
+                Err(failure) => {
+                    self.go_on(failure).await?;
+                    end = end.min(self.find_end().await?);
+                    continue;
+                }
+            };
+            (self.is_away, wait) = (false, PAUSE);
+            empty = if consumed.is_empty() { empty.saturating_add(1) } else { 0 };
+            let Some(position) = self.consumer.position().filter(|_| self.consumer.is_checked()) else {
+                continue;
+            };
+            if sender.send((position.clone(), consumed)).await.is_err()
+                || end.is_some_and(|end| end <= position.offset())
+            {
+                return Ok(());
+            }
+        }
+        let number = self.number;
+        Err(Failure(format!(
+            "the leader of partition {number} does not know yet which records are committed: try again later"
+        )))
+    }
+
+    /// Returns the offset at which this run stops, if it does.
+    async fn find_end(&mut self) -> Result<Option<Offset>, Failure> {
+        Ok(if self.follows { None } else { Some(self.consumer.offsets().await?.high_watermark) })
+    }
+
+    /// Prepares the next attempt after a failure, or returns the failure.
+    async fn go_on(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
+        let number = self.number;
+        match self.consumer.skip_to_valid() {
+            None => return self.wait(failure).await,
+            Some(Discontinuity::Deleted { .. }) if matches!(self.from, Some(StartAt::Offset(_))) => {
+                return Err(failure.into());
+            }
+            Some(deleted @ Discontinuity::Deleted { .. }) => eprintln!("partition {number}: {deleted}"),
+            Some(other) if self.on_difference == OnDifference::Stop => {
+                return Err(Failure(format!(
+                    "partition {number}: {other}; use `--on-difference continue` to resume"
+                )));
+            }
+            Some(other) => eprintln!("partition {number}: {other}; continuing with the first new record"),
+        }
+        Ok(())
+    }
+
+    /// With `--follow`, waits before the next attempt. Otherwise returns the failure.
+    async fn wait(&mut self, failure: ConsumeFailure) -> Result<(), Failure> {
+        let ConsumeFailure::TooLate(reason) = &failure else {
+            let at = self.consumer.position().map(|position| format!(" at offset {}", position.offset()));
+            return Err(Failure(format!("partition {}{}: {failure}", self.number, at.unwrap_or_default())));
+        };
+        if !self.follows {
+            return Err(failure.into());
+        }
+        if !core::mem::replace(&mut self.is_away, true) {
+            eprintln!("cannot read partition {}, retrying: {reason}", self.number);
+        }
+        sleep(PAUSE).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,267 @@
+//! The client's side of the [exchanges](crate::partition::replicas::exchange) with one node, in one direction.
+//!
+//! A channel queues the questions of all partitions, and sends them as its [window](crate::flow) allows. For producers, the
+//! window counts the bytes of the exchanges that the node has not replied to. For consumers, it counts the bytes that those
+//! exchanges grant.
+//!
+//! A question is sent once. It ends with its answer, or when the session is lost, but never because time has passed.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, VecDeque};
+
+use super::call::Failure;
+use crate::base::flow::{PIECES, Window};
+use crate::base::id::ClusterId;
+use crate::base::rng::Stream;
+use crate::base::time::Instant;
+use crate::node::extension::exchange::Direction;
+use crate::node::{Rejection, Reply, Request};
+use crate::partition::replicas::exchange::{
+    Addressed, Exchange, Exchanged, MailboxId, bytes_of, questions_max,
+};
+
+/// Time for which a node holds an exchange while it has no answers.
+const IDLE_WAIT: Duration = Duration::from_secs(5);
+/// The same for an exchange with batches. Its reply opens the window, even if a partition cannot commit.
+const WRITE_WAIT: Duration = Duration::from_millis(100);
+/// Delay of the next poll after a failure.
+const PAUSE: Duration = Duration::from_millis(30);
+/// Maximum number of exchanges of a producer in flight.
+const WRITES_MAX: usize = 64;
+/// Maximum window of a consumer: these bytes, and those of this many bytes per millisecond during a round trip. A larger one would
+/// only take the node's memory.
+const READ_BYTES: (usize, usize) = (2 * 1024 * 1024, 64 * 1024);
+
+/// The outcome of a question: the reply that it would have got alone, and the cluster that has answered.
+pub(crate) type Outcome = (Option<ClusterId>, Result<Reply, Failure>);
+
+/// The questions for one node.
+#[derive(Debug)]
+pub(crate) struct Channel {
+    direction: Direction,
+    session: u64,
+    sessions: Stream,
+    /// The node's mailbox for this session, once it has replied.
+    mailbox: Option<MailboxId>,
+    /// Last tag of a question, or number of an exchange.
+    last: u64,
+    /// Questions that are not sent yet, by their tags.
+    queued: BTreeMap<u64, Addressed>,
+    /// Questions that were sent and have no answer.
+    open: BTreeMap<u64, Open>,
+    /// Number of the urgent ones among them.
+    urgent: usize,
+    /// Bytes of records that the queued and open questions ask for without waiting.
+    backlog: usize,
+    calls: BTreeMap<u64, Call>,
+    window: Window,
+    /// Bytes of records in the longest recent reply. After a short one, surplus polls would keep questions out of the window.
+    replied_bytes: usize,
+    /// Whether the last reply has used up its grant. The node then has more records, even if no question is urgent.
+    is_behind: bool,
+    /// Shortest time that an exchange has taken.
+    round_trip: Option<Duration>,
+    polls_at: Instant,
+    outcomes: VecDeque<(u64, Outcome)>,
+}
+
+#[derive(Debug)]
+struct Open {
+    call: u64,
+    is_urgent: bool,
+    backlog: usize,
+}
+
+/// An exchange in flight.
+#[derive(Debug)]
+struct Call {
+    session: u64,
+    bytes: usize,
+    grant: usize,
+    has_questions: bool,
+    began: Instant,
+}
+
+impl Channel {
+    pub(crate) fn new(direction: Direction, mut sessions: Stream) -> Channel {
+        Channel {
+            direction,
+            session: sessions.draw(),
+            sessions,
+            mailbox: None,
+            last: 0,
+            queued: BTreeMap::new(),
+            open: BTreeMap::new(),
+            urgent: 0,
+            backlog: 0,
+            calls: BTreeMap::new(),
+            window: Window::default(),
+            replied_bytes: 0,
+            is_behind: false,
+            round_trip: None,
+            polls_at: Instant::ORIGIN,
+            outcomes: VecDeque::new(),
+        }
+    }
+
+    /// Queues a question, and returns its tag.
+    pub(crate) fn submit(&mut self, addressed: Addressed) -> u64 {
+        self.last += 1;
+        self.backlog += addressed.question.backlog();
+        self.queued.insert(self.last, addressed);
+        self.last
+    }
+
+    /// Drops a question, so that it gets no outcome. Returns whether it certainly was not sent.
+    pub(crate) fn withdraw(&mut self, tag: u64) -> bool {
+        self.close(tag);
+        self.queued.remove(&tag).map(|unsent| self.backlog -= unsent.question.backlog()).is_some()
+    }
+
+    /// Removes an open question, and returns whether there was one.
+    fn close(&mut self, tag: u64) -> bool {
+        let Some(open) = self.open.remove(&tag) else { return false };
+        self.urgent -= usize::from(open.is_urgent);
+        self.backlog -= open.backlog;
+        true
+    }
+
+    /// Returns the size of the window in bytes.
+    pub(crate) fn limit(&self) -> usize {
+        let millis = usize::try_from(self.round_trip.unwrap_or_default().as_millis()).unwrap_or(usize::MAX);
+        match self.direction {
+            Direction::Write => self.window.limit(),
+            Direction::Read => {
+                self.window.limit().min(READ_BYTES.1.saturating_mul(millis).saturating_add(READ_BYTES.0))
+            }
+        }
+    }
+
+    /// Returns whether the consumers have asked for too few records to keep the link busy.
+    pub(crate) fn has_room(&self) -> bool {
+        self.backlog < 2 * self.limit()
+    }
+
+    /// Returns the next exchange that is to be sent, with its number.
+    pub(crate) fn next_exchange(&mut self, now: Instant) -> Option<(u64, Request)> {
+        let (limit, piece) = (self.limit(), self.limit().div_ceil(PIECES));
+        let current = self.calls.values().filter(|call| call.session == self.session);
+        let (calls, bytes) = current.fold((0, 0), |(calls, bytes), call| (calls + 1, bytes + call.bytes));
+        let (has_room, wanted) = match self.direction {
+            Direction::Write => (calls < WRITES_MAX && bytes < limit, 1),
+            Direction::Read => (
+                calls < (limit / piece.max(self.replied_bytes)).max(2),
+                if self.is_behind { self.open.len() } else { self.urgent.max(1) },
+            ),
+        };
+        let polls = !self.open.is_empty() && calls < wanted && self.polls_at <= now;
+        if !has_room || (self.queued.is_empty() && !polls) {
+            return None;
+        }
+        self.last += 1;
+        let (call, mut questions, mut bytes) = (self.last, Vec::new(), 0);
+        while questions.len() < questions_max()
+            && let Some(first) = self.queued.first_entry()
+        {
+            let question = &first.get().question;
+            let length = question.produce().map_or(0, |produce| produce.records.len());
+            if bytes > 0 && bytes + length > piece {
+                break;
+            }
+            bytes += length;
+            self.urgent += usize::from(question.is_urgent());
+            self.open.insert(
+                *first.key(),
+                Open { call, is_urgent: question.is_urgent(), backlog: question.backlog() },
+            );
+            questions.push(first.remove_entry());
+        }
+        let (session, has_questions) = (self.session, !questions.is_empty());
+        self.calls.insert(call, Call { session, bytes, grant: piece, has_questions, began: now });
+        let wait = if bytes > 0 { WRITE_WAIT } else { IDLE_WAIT };
+        let exchange = Exchange { session, bytes: u32::try_from(piece).unwrap_or(u32::MAX), wait, questions };
+        Some((call, Request::of_exchange(self.direction, &exchange)))
+    }
+
+    /// Handles the outcome of an exchange.
+    pub(crate) fn answered(&mut self, now: Instant, number: u64, outcome: Result<Reply, Failure>) {
+        let Some(call) = self.calls.remove(&number).filter(|call| call.session == self.session) else {
+            return;
+        };
+        let failure = match outcome.map(|reply| reply.exchanged().ok_or(reply)) {
+            Ok(Ok(exchanged)) => return self.take_answers(now, &call, exchanged),
+            Ok(Err(rejected @ Reply::Rejected(_))) => Ok(rejected),
+            Ok(Err(Reply::Unknown)) => {
+                Err(Failure::Lost("the node had no memory for the response".to_owned()))
+            }
+            // The cluster was restored to a lower feature level, and the client's metadata does not show that yet.
+            Ok(Err(_)) => Err(Failure::NotSent("the node runs an earlier release".to_owned())),
+            Err(failure) => Err(failure),
+        };
+        self.polls_at = now + PAUSE;
+        let is_busy = failure == Ok(Reply::Rejected(Rejection::Busy));
+        let keeps_session = is_busy || (call.has_questions && !matches!(failure, Err(Failure::Lost(_))));
+        let own = self.open.iter().filter(|(_, open)| open.call == number).map(|(tag, _)| *tag);
+        for tag in own.collect::<Vec<u64>>() {
+            self.close(tag);
+            self.outcomes.push_back((tag, (None, failure.clone())));
+        }
+        if !keeps_session {
+            self.reset(match failure {
+                Err(Failure::Lost(why) | Failure::NotSent(why) | Failure::Refused(why)) => why,
+                Ok(Reply::Rejected(rejection)) => rejection.to_string(),
+                Ok(_) | Err(Failure::TooLarge(_)) => "the exchange has failed".to_owned(),
+            });
+        }
+    }
+
+    fn take_answers(
+        &mut self,
+        now: Instant,
+        call: &Call,
+        Exchanged { cluster, mailbox, answers }: Exchanged,
+    ) {
+        let took = now.saturating_since(call.began);
+        self.round_trip = Some(self.round_trip.map_or(took, |shortest| shortest.min(took)));
+        let bytes: usize = answers.iter().map(|(_, answer)| bytes_of(answer)).sum();
+        self.window.acknowledge(now, call.bytes + bytes);
+        if bytes > 0 {
+            self.replied_bytes = bytes.max(self.replied_bytes - self.replied_bytes / 16);
+        }
+        self.is_behind = bytes >= call.grant;
+        for (tag, answer) in answers {
+            if self.close(tag) {
+                self.outcomes.push_back((tag, (Some(cluster), Ok(Reply::Told(answer)))));
+            }
+        }
+        if *self.mailbox.get_or_insert(mailbox) != mailbox {
+            self.reset("the node has restarted, or has dropped an idle session".to_owned());
+        }
+        // An idle node drops the mailbox, which loses nothing then.
+        if self.open.is_empty() && self.calls.is_empty() {
+            self.mailbox = None;
+        }
+    }
+
+    /// Fails all open questions, whose answers may be lost, and begins a new session.
+    fn reset(&mut self, why: String) {
+        while let Some(tag) = self.open.keys().next().copied() {
+            self.close(tag);
+            self.outcomes.push_back((tag, (None, Err(Failure::Lost(why.clone())))));
+        }
+        (self.session, self.mailbox) = (self.sessions.draw(), None);
+    }
+
+    /// Takes the next outcome of a question, with its tag.
+    pub(crate) fn poll(&mut self) -> Option<(u64, Outcome)> {
+        self.outcomes.pop_front()
+    }
+
+    /// Returns the time at which [`next_exchange`](Self::next_exchange) may have a poll that it has delayed.
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
+        Some(self.polls_at).filter(|at| now < *at && !self.open.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests;

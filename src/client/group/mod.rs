@@ -1,0 +1,620 @@
+//! One member of a consumer group, for the duration of one session, as a sans-IO machine.
+//!
+//! # The problem
+//!
+//! The members of a group share the partitions of a topic. Each partition needs one owner at a time, and the next owner
+//! must continue where the previous one stopped, even though that one may only be paused.
+//!
+//! # The idea
+//!
+//! All state is in the [key-value store](keys), so nodes know nothing about groups. Each member has an ephemeral key
+//! that lists its partitions. All members watch these keys, and each computes its own [share]. There is no coordinator,
+//! and rebalancing is incremental, as in KIP-429.
+//!
+//! ```text
+//!   acquire   read the positions ─► read the members: no owner? ─► if the positions are unchanged:
+//!                                                                  write them and the member's key
+//!   commit    if the member's key exists: write the positions and the application's changes
+//!   revoke    stop reading ─► the application finishes its records ─► commit and update the member's key
+//! ```
+//!
+//! Each owner writes the position when it acquires a partition. If that happened before the first read, the second read
+//! shows the owner. If it happened later, the condition fails. A partition therefore has at most one owner, and a
+//! member that has lost its key cannot change anything.
+//!
+//! A member has at most one transaction in flight. If its outcome is unknown, the driver drops the machine and the
+//! session, and rejoins. The stored positions then show whether it was applied.
+
+mod deliveries;
+mod keys;
+mod share;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+
+use self::deliveries::Deliveries;
+use self::share::{Share, share};
+use super::outcome::ClientError;
+use super::position::RecordPosition;
+use crate::application::kv::{
+    Changes, Entry, OPERATIONS_MAX, Operation, Outcome, Page, Range, Scan, Test, Transacted, Transaction,
+};
+use crate::base::id::{LogIndex, Offset};
+use crate::base::knobs::Knob;
+use crate::base::machine::Machine;
+use crate::base::time::Instant;
+
+pub use self::deliveries::GroupRecords;
+pub use self::keys::{GroupKeys, GroupMember};
+
+/// Returns the maximum number of positions in one transaction, beside the key of the member.
+fn positions_max() -> usize {
+    Knob::GroupPositions.or(OPERATIONS_MAX - 1)
+}
+
+/// The configuration of a member of a consumer group.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[doc(alias = "GroupConfig")]
+pub struct GroupSettings {
+    /// The name under which operators see the member. It does not have to be unique.
+    pub member: String,
+    /// Whether a new group starts at the end of each partition instead of its start. Defaults to `false`.
+    ///
+    /// Partitions that are added later are always read from their start.
+    pub begins_at_end: bool,
+    /// Whether a diverged log or a recreated topic is an error. Defaults to `false`.
+    ///
+    /// By default, the member reports an event and continues at the first record that differs.
+    pub stops_at_difference: bool,
+    /// The lifetime of the member's lease, after which the others take over from a crashed member. Defaults to 10 s.
+    #[doc(alias = "session_timeout")]
+    pub lifetime: Duration,
+    /// The interval at which processed records are committed. Defaults to 2.5 s.
+    pub commit_interval: Duration,
+    /// The time that the application has to finish the records of a revoked partition. Defaults to 60 s.
+    ///
+    /// After that, the next owner receives those records, too.
+    #[doc(alias = "rebalance_timeout")]
+    pub hand_over_within: Duration,
+}
+
+impl Default for GroupSettings {
+    fn default() -> GroupSettings {
+        GroupSettings {
+            member: String::new(),
+            begins_at_end: false,
+            stops_at_difference: false,
+            lifetime: Duration::from_secs(10),
+            commit_interval: Duration::from_millis(2500),
+            hand_over_within: Duration::from_secs(60),
+        }
+    }
+}
+
+/// Input of a [`Group`].
+#[derive(Clone, Debug)]
+pub enum GroupInput {
+    /// The topic has this number of partitions.
+    Partitions(u32),
+    /// Result of [`GroupOutput::Scan`].
+    Scanned(Page),
+    /// Result of [`GroupOutput::Watch`], or `None` if the changes have been compacted.
+    Watched(Option<Changes>),
+    /// Result of [`GroupOutput::Transact`].
+    Transacted(Transacted),
+    /// Records that were read from a partition.
+    ///
+    /// An empty batch means that the reader is at the end of the log and keeps polling. After any other batch, the
+    /// reader must wait for [`GroupOutput::Continue`].
+    Read(GroupRecords),
+    /// The application has processed the records that it has [taken](Group::take).
+    Finished,
+    /// Commit all records that the application has taken, atomically with this transaction. Its `otherwise` is ignored.
+    Commit(Transaction),
+    /// Commit the processed records, and leave the group.
+    Leave,
+}
+
+/// Output of a [`Group`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum GroupOutput {
+    /// Run this scan as a linearizable query.
+    Scan(Scan),
+    /// Wait for the changes of these keys after this index.
+    Watch(Range, LogIndex),
+    /// Apply this transaction in the member's session.
+    Transact(Transaction),
+    /// Start reading a partition.
+    Start {
+        /// Number of the partition.
+        number: u32,
+        /// Fencing token to put into its [`GroupRecords`].
+        token: LogIndex,
+        /// Committed position of the group, or `None` for the start of the log.
+        position: Option<RecordPosition>,
+    },
+    /// Read the next records of a partition.
+    Continue(u32),
+    /// Stop reading a partition.
+    Stop(u32),
+    /// Result of [`GroupInput::Commit`]. If its conditions were not met, the position was not committed either.
+    Committed(Transacted),
+    /// The member has left, was removed ([`ClientError::LeaseLost`]), or cannot decode a value. This is the last
+    /// output.
+    Ended(Result<(), ClientError>),
+}
+
+/// A sans-IO member of a consumer group, for the duration of one session.
+///
+/// It decides which partitions the member reads and what it commits. The group has no coordinator: members watch each
+/// other's ephemeral keys in the key-value store, and acquire and revoke partitions with transactions.
+///
+/// Drive it as a [`Machine`], and get records with [`take`](Self::take). If the outcome of a transaction is unknown,
+/// drop the machine and its session, and join again.
+#[derive(Clone, Debug)]
+pub struct Group {
+    keys: GroupKeys,
+    own: Bytes,
+    settings: GroupSettings,
+    now: Instant,
+    partitions: u32,
+    /// All members with the index at which they joined, as of the index `seen`.
+    members: BTreeMap<Bytes, (LogIndex, GroupMember)>,
+    seen: LogIndex,
+    watch: Watch,
+    share: Option<Share>,
+    owned: BTreeMap<u32, Owned>,
+    /// Revoked partitions, each with the deadline for the application to finish its records.
+    revoked: BTreeMap<u32, Instant>,
+    deliveries: Deliveries,
+    /// Positions after processed records that are not committed yet. They are committed at `commit_at`.
+    finished: BTreeMap<u32, RecordPosition>,
+    commit_at: Instant,
+    /// Whether the transaction in flight has such positions.
+    is_storing: bool,
+    /// Partition at which a commit continues that needs several transactions.
+    commit_from: u32,
+    /// Commit that the application waits for, with the position after its records.
+    ordered: Option<(Transaction, Option<RecordPosition>)>,
+    is_leaving: bool,
+    step: Step,
+    outputs: VecDeque<GroupOutput>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Owned {
+    token: LogIndex,
+    is_at_end: bool,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Watch {
+    /// The members must be read before their changes can be watched.
+    NeedsScan,
+    Idle,
+    Waiting,
+}
+
+/// Request in progress, beside the watch.
+#[derive(Clone, Debug)]
+enum Step {
+    Idle,
+    ReadingPositions(Vec<u32>),
+    /// With the keys of the positions that were read before, and the earlier pages of members.
+    ReadingMembers(Vec<(u32, Option<Entry>)>, Option<Page>),
+    Taking(Vec<(u32, Option<RecordPosition>)>),
+    /// Any transaction of which only the success matters.
+    Writing,
+    /// With the number of the application's operations, and the positions that are written with them.
+    Committing(usize, Vec<RecordPosition>),
+    Leaving,
+    Ended,
+}
+
+impl Group {
+    /// Joins a group with a new session, for a topic with this number of partitions.
+    #[must_use]
+    pub fn join(
+        keys: GroupKeys,
+        session: LogIndex,
+        settings: GroupSettings,
+        partitions: u32,
+        now: Instant,
+    ) -> Group {
+        let mut group = Group {
+            own: keys.member(session),
+            keys,
+            settings,
+            now,
+            partitions,
+            members: BTreeMap::new(),
+            seen: LogIndex::default(),
+            watch: Watch::NeedsScan,
+            share: None,
+            owned: BTreeMap::new(),
+            revoked: BTreeMap::new(),
+            deliveries: Deliveries::default(),
+            finished: BTreeMap::new(),
+            commit_at: now,
+            is_storing: false,
+            commit_from: 0,
+            ordered: None,
+            is_leaving: false,
+            step: Step::Writing,
+            outputs: VecDeque::new(),
+        };
+        group.outputs.push_back(GroupOutput::Transact(Transaction::new().then(group.announce([]))));
+        group
+    }
+
+    /// Returns the next batch, if one is ready and the application has finished the previous one.
+    ///
+    /// Poll the machine afterwards.
+    pub fn take(&mut self) -> Option<GroupRecords> {
+        self.take_at_most(usize::MAX)
+    }
+
+    /// Works as [`take`](Self::take) for a limited number of records.
+    pub fn take_at_most(&mut self, records: usize) -> Option<GroupRecords> {
+        if self.is_committing() {
+            return None;
+        }
+        let (next, continues) = self.deliveries.take(records)?;
+        self.outputs.extend(continues.then_some(GroupOutput::Continue(next.position.partition().number)));
+        Some(next)
+    }
+
+    /// Marks the taken records before `offset` as processed. Poll the machine afterwards.
+    pub fn finish_before(&mut self, now: Instant, offset: Offset) {
+        self.now = now;
+        if let Some(position) = self.deliveries.split_at(offset).filter(|it| self.deliveries.drop_before(it))
+        {
+            self.finish(position);
+        }
+        self.handle_timeout(now);
+    }
+
+    /// Works as [`GroupInput::Commit`] for the taken records before `offset`. Poll the machine afterwards.
+    pub fn commit_before(&mut self, now: Instant, offset: Offset, changes: Transaction) {
+        self.ordered = Some((changes, self.deliveries.split_at(offset)));
+        self.handle_timeout(now);
+    }
+
+    /// Ends the work on records that were finished or committed in part, so that the rest is taken again. It does nothing after
+    /// any other use of the taken records.
+    pub fn put_back(&mut self) {
+        self.deliveries.put_back(|number| !self.is_leaving && !self.revoked.contains_key(&number));
+    }
+
+    /// Returns whether the member still reads the partition under which it has received this token.
+    #[must_use]
+    pub fn reads(&self, number: u32, token: LogIndex) -> bool {
+        let is_owned = self.owned.get(&number).is_some_and(|owned| owned.token == token);
+        is_owned
+            && !self.revoked.contains_key(&number)
+            && !self.is_leaving
+            && !matches!(self.step, Step::Ended)
+    }
+
+    /// Returns whether records were processed whose commit is not confirmed.
+    #[must_use]
+    pub fn has_uncommitted(&self) -> bool {
+        self.is_storing || !self.finished.is_empty()
+    }
+
+    /// Returns whether the application has taken unfinished records of a partition that the member still owns.
+    #[must_use]
+    pub fn has_work(&self) -> bool {
+        self.deliveries.in_work().is_some()
+    }
+
+    /// Returns whether a [`GroupInput::Commit`] is in progress. Do not pass another one while it is.
+    #[must_use]
+    pub fn is_committing(&self) -> bool {
+        self.ordered.is_some() || matches!(self.step, Step::Committing(..))
+    }
+
+    /// Returns whether the member owns its full share of partitions, and has reached the end of each.
+    #[must_use]
+    pub fn is_at_end(&self) -> bool {
+        self.share.as_ref().is_some_and(|share| share.count == self.owned.len())
+            && !self.is_leaving
+            && !self.deliveries.has_ready()
+            && self.owned.values().all(|owned| owned.is_at_end)
+    }
+
+    /// Returns the numbers of the partitions that the member owns.
+    pub fn partitions(&self) -> impl Iterator<Item = u32> {
+        self.owned.keys().copied()
+    }
+
+    fn on_input(&mut self, input: GroupInput) -> Result<(), ClientError> {
+        match input {
+            GroupInput::Partitions(count) => (self.partitions, self.share) = (count, None),
+            GroupInput::Scanned(page) => self.on_page(page)?,
+            GroupInput::Watched(None) => self.watch = Watch::NeedsScan,
+            GroupInput::Watched(Some(Changes { changes, until })) => {
+                let seen = self.seen;
+                for change in changes.into_iter().filter(|change| seen < change.at) {
+                    self.note_member(change.key, change.after)?;
+                }
+                (self.seen, self.watch) = (seen.max(until), Watch::Idle);
+            }
+            GroupInput::Transacted(done) => self.on_transacted(done)?,
+            GroupInput::Read(read) => {
+                let number = read.position.partition().number;
+                let owned = self.owned.get_mut(&number).filter(|owned| owned.token == read.token);
+                if let Some(owned) = owned.filter(|_| !self.revoked.contains_key(&number)) {
+                    owned.is_at_end = read.records.is_empty();
+                    if !owned.is_at_end && !self.is_leaving {
+                        self.deliveries.push(read);
+                    }
+                }
+            }
+            GroupInput::Finished => {
+                self.deliveries.finish().into_iter().for_each(|position| self.finish(position))
+            }
+            GroupInput::Commit(changes) => self.ordered = Some((changes, self.deliveries.in_work().cloned())),
+            GroupInput::Leave => {
+                self.is_leaving = true;
+                self.deliveries.retain(|_| false);
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self, position: RecordPosition) {
+        if self.finished.is_empty() {
+            self.commit_at = self.now + self.settings.commit_interval;
+        }
+        self.finished.insert(position.partition().number, position);
+    }
+
+    fn note_member(&mut self, key: Bytes, entry: Option<Entry>) -> Result<(), ClientError> {
+        self.share = None;
+        match entry {
+            Some(entry) => self.members.insert(key, (entry.created, self.keys.decode_member(&entry.value)?)),
+            None => self.members.remove(&key),
+        };
+        Ok(())
+    }
+
+    fn on_page(&mut self, mut page: Page) -> Result<(), ClientError> {
+        if let Step::ReadingPositions(numbers) = &self.step {
+            let mut entries: BTreeMap<Bytes, Entry> = page.entries.into_iter().collect();
+            let keys = numbers.iter().map(|number| (*number, self.keys.position(*number)));
+            let read = keys.filter(|(_, key)| page.next.as_ref().is_none_or(|next| key < next));
+            let read = read.map(|(number, key)| (number, entries.remove(&key))).collect();
+            self.scan(self.keys.members(), Step::ReadingMembers(read, None));
+        } else if let Step::ReadingMembers(read, earlier) = core::mem::replace(&mut self.step, Step::Idle) {
+            if let Some(earlier) = earlier {
+                // The watch continues after the first page, so it also reports what has changed between the pages.
+                page.at = earlier.at;
+                page.entries.extend(earlier.entries);
+            }
+            if let Some(next) = page.next.take() {
+                self.scan(self.keys.members().starting_at(next), Step::ReadingMembers(read, Some(page)));
+                return Ok(());
+            }
+            if self.seen <= page.at {
+                (self.members, self.seen, self.share) = (BTreeMap::new(), page.at, None);
+                page.entries.into_iter().try_for_each(|(key, entry)| self.note_member(key, Some(entry)))?;
+            }
+            if self.watch == Watch::NeedsScan {
+                self.watch = Watch::Idle;
+            }
+            self.take_free(read)?;
+        }
+        Ok(())
+    }
+
+    /// Takes those partitions that still have no owner, now that the members were read after their positions.
+    fn take_free(&mut self, mut read: Vec<(u32, Option<Entry>)>) -> Result<(), ClientError> {
+        let free = &self.plan()?.free;
+        read.retain(|(number, _)| free.binary_search(number).is_ok());
+        if read.is_empty() {
+            return Ok(());
+        }
+        let mut transaction = Transaction::new().then(self.announce(read.iter().map(|(number, _)| *number)));
+        let mut taken = Vec::new();
+        for (number, entry) in read {
+            let key = self.keys.position(number);
+            let is_unchanged = entry.as_ref().map_or(Test::Absent, |entry| Test::ModifiedAt(entry.modified));
+            let value = entry.map(|entry| entry.value).unwrap_or_default();
+            taken.push((number, self.keys.decode_position(&value)?));
+            transaction = transaction.when(key.clone(), is_unchanged).then(Operation::put(key, value));
+        }
+        self.transact(transaction, Step::Taking(taken));
+        Ok(())
+    }
+
+    fn on_transacted(&mut self, mut done: Transacted) -> Result<(), ClientError> {
+        if !done.is_met && !matches!(&done.outcomes[..], [Outcome::Scanned(own)] if !own.entries.is_empty()) {
+            return Err(ClientError::LeaseLost);
+        }
+        self.is_storing = false;
+        match core::mem::replace(&mut self.step, Step::Idle) {
+            Step::Taking(taken) if done.is_met => {
+                self.share = None;
+                for (number, position) in taken {
+                    self.owned.insert(number, Owned { token: done.at, is_at_end: false });
+                    self.outputs.push_back(GroupOutput::Start { number, token: done.at, position });
+                }
+            }
+            Step::Committing(operations, positions) => {
+                for position in positions.iter().filter(|_| done.is_met) {
+                    self.finished.remove(&position.partition().number);
+                    self.deliveries.drop_before(position);
+                }
+                done.outcomes.truncate(if done.is_met { operations } else { 0 });
+                self.outputs.push_back(GroupOutput::Committed(done));
+            }
+            Step::Leaving => self.end(Ok(())),
+            Step::Idle
+            | Step::ReadingPositions(_)
+            | Step::ReadingMembers(..)
+            | Step::Taking(_)
+            | Step::Writing
+            | Step::Ended => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the share of this member, and stops reading what is beyond it.
+    fn plan(&mut self) -> Result<&Share, ClientError> {
+        if self.share.is_none() {
+            let (joined, own) = self.members.get_mut(&self.own).ok_or(ClientError::LeaseLost)?;
+            // The watch may lag behind the transactions of this member.
+            own.partitions = self.owned.keys().copied().collect();
+            let joined = *joined;
+            let by_age: BTreeMap<_, _> =
+                self.members.values().map(|(at, member)| (*at, &member.partitions)).collect();
+            let owned: Vec<&BTreeSet<u32>> = by_age.values().copied().collect();
+            let share = share(self.partitions, &owned, by_age.range(..joined).count());
+            for number in &share.surplus {
+                self.revoked.entry(*number).or_insert_with(|| {
+                    self.outputs.push_back(GroupOutput::Stop(*number));
+                    self.now + self.settings.hand_over_within
+                });
+            }
+            self.deliveries.retain(|number| !self.revoked.contains_key(&number));
+            self.share = Some(share);
+        }
+        Ok(self.share.get_or_insert_default())
+    }
+
+    /// Begins the most urgent request, unless one is in progress.
+    fn proceed(&mut self) -> Result<(), ClientError> {
+        if !matches!(self.step, Step::Idle) {
+            return Ok(());
+        }
+        match self.watch {
+            Watch::NeedsScan => {
+                self.scan(self.keys.members(), Step::ReadingMembers(Vec::new(), None));
+                return Ok(());
+            }
+            Watch::Idle => self.outputs.push_back(GroupOutput::Watch(self.keys.members(), self.seen)),
+            Watch::Waiting => {}
+        }
+        self.watch = Watch::Waiting;
+        let free: Vec<u32> = self.plan()?.free.iter().take(positions_max()).copied().collect();
+        let busy = self.deliveries.busy();
+        let done =
+            self.revoked.iter().filter(|(number, until)| Some(**number) != busy || **until <= self.now);
+        let done: Vec<u32> = done.take(positions_max()).map(|(number, _)| *number).collect();
+        if let Some((changes, position)) = self.ordered.take() {
+            self.commit_with(changes, position);
+        } else if !done.is_empty() {
+            self.give_up(&done);
+        } else if !self.finished.is_empty() && (self.commit_at <= self.now || self.is_leaving) {
+            self.commit_finished(None);
+        } else if self.is_leaving {
+            self.transact(Transaction::new().then(Operation::delete(self.own.clone())), Step::Leaving);
+        } else if let (Some(first), Some(last)) = (free.first(), free.last()) {
+            let range = Range::between(self.keys.position(*first), self.keys.position(last + 1));
+            self.scan(range, Step::ReadingPositions(free));
+        }
+        Ok(())
+    }
+
+    /// Commits the application's changes and the position after its records in one transaction.
+    fn commit_with(&mut self, mut changes: Transaction, position: Option<RecordPosition>) {
+        let own = position.as_ref().map(|position| position.partition().number);
+        let others = self.finished.iter().filter(|(number, _)| Some(**number) != own);
+        let mut positions: Vec<RecordPosition> =
+            others.take(OPERATIONS_MAX).map(|(_, other)| other.clone()).collect();
+        let operations = changes.then.len();
+        if !positions.is_empty() && operations + positions.len() > positions_max() {
+            self.ordered = Some((changes, position));
+            return self.commit_finished(own);
+        }
+        positions.extend(position);
+        changes.then.extend(positions.iter().map(|position| self.keys.store(position)));
+        self.transact(changes, Step::Committing(operations, positions));
+    }
+
+    fn commit_finished(&mut self, except: Option<u32>) {
+        let is_due = |number: &u32, _: &mut RecordPosition| Some(*number) != except;
+        let due: Vec<_> =
+            self.finished.extract_if(self.commit_from.., is_due).take(positions_max()).collect();
+        match due.get(positions_max() - 1) {
+            Some((last, _)) => self.commit_from = last + 1,
+            None => (self.commit_from, self.commit_at) = (0, self.now + self.settings.commit_interval),
+        }
+        self.is_storing = !due.is_empty();
+        let then = due.iter().map(|(_, position)| self.keys.store(position)).collect();
+        self.transact(Transaction { then, ..Transaction::new() }, Step::Writing);
+    }
+
+    fn give_up(&mut self, numbers: &[u32]) {
+        let mut transaction = Transaction::new();
+        for number in numbers {
+            self.owned.remove(number);
+            self.revoked.remove(number);
+            self.deliveries.give_up(*number);
+            transaction.then.extend(self.finished.remove(number).map(|position| self.keys.store(&position)));
+        }
+        (self.share, self.is_storing) = (None, !transaction.then.is_empty());
+        self.transact(transaction.then(self.announce([])), Step::Writing);
+    }
+
+    /// Returns the operation that writes the key of this member, with its partitions and `more`.
+    fn announce(&self, more: impl IntoIterator<Item = u32>) -> Operation {
+        let member = GroupMember {
+            name: self.settings.member.clone(),
+            partitions: self.partitions().chain(more).collect(),
+        };
+        Operation::hold(self.own.clone(), keys::encode(&member))
+    }
+
+    fn scan(&mut self, range: Range, step: Step) {
+        self.step = step;
+        self.outputs.push_back(GroupOutput::Scan(Scan::of(range)));
+    }
+
+    /// Executes a transaction, unless this member was removed.
+    fn transact(&mut self, transaction: Transaction, step: Step) {
+        let fenced = transaction.when(self.own.clone(), Test::Present);
+        let otherwise = vec![Operation::get(self.own.clone())];
+        self.step = step;
+        self.outputs.push_back(GroupOutput::Transact(Transaction { otherwise, ..fenced }));
+    }
+
+    fn end(&mut self, result: Result<(), ClientError>) {
+        (self.step, self.deliveries, self.share) = (Step::Ended, Deliveries::default(), None);
+        self.outputs.push_back(GroupOutput::Ended(result));
+    }
+}
+
+impl Machine for Group {
+    type Input = GroupInput;
+    type Output = GroupOutput;
+
+    fn handle(&mut self, now: Instant, input: GroupInput) {
+        self.now = now;
+        if matches!(self.step, Step::Ended) {
+            return;
+        }
+        if let Err(error) = self.on_input(input).and_then(|()| self.proceed()) {
+            self.end(Err(error));
+        }
+    }
+
+    fn handle_timeout(&mut self, now: Instant) {
+        self.now = now;
+        if let Err(error) = self.proceed() {
+            self.end(Err(error));
+        }
+    }
+
+    fn poll(&mut self) -> Option<GroupOutput> {
+        self.outputs.pop_front()
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        let commit = (!self.finished.is_empty()).then_some(self.commit_at);
+        matches!(self.step, Step::Idle).then(|| self.revoked.values().copied().chain(commit).min())?
+    }
+}

@@ -1,0 +1,449 @@
+//! Queues in the key-value store: the algorithm behind locks, elections, semaphores, barriers and registrations.
+//!
+//! Each participant adds an ephemeral key, and the log index at which the key was created orders the queue. The
+//! participant reads the queue, and watches for the changes that can let it proceed:
+//!
+//! ```text
+//!   enter ─► read the queue ─► check the rule ─┬─► proceed
+//!                 ▲                            └─► watch ─┐
+//!                 └───────────────────────────────────────┘
+//! ```
+//!
+//! A holder may change the value of its key, so neither the order nor the mode of a lock depends on the value. The
+//! order is that of creation, and the mode is a suffix of the key.
+//!
+//! # Barriers
+//!
+//! A barrier may be open only for a moment: when the last participant arrives, the others can proceed and leave
+//! immediately. A paused participant would then find an almost empty queue. So before it proceeds, each participant
+//! records in a separate key that the barrier was open:
+//!
+//! ```text
+//!   enough participants ─► record: the barrier was open for all entries up to the last ─► proceed
+//!   too few ─► was it open for this entry? ─┬─► proceed
+//!                                           └─► watch
+//! ```
+//!
+//! The last participant to leave deletes that key.
+
+use bytes::Bytes;
+
+use super::outcome::{ClientError, decode};
+use super::session::Numbers;
+use super::watch::WatchPosition;
+use crate::application::kv::{
+    self, Entry, Operation, Outcome, Page, Query, Refusal, SYSTEM_PREFIX, Scan, Test, Transacted, Transaction,
+};
+use crate::base::id::LogIndex;
+
+/// The prefix of the keys of locks and the other recipes. Applications should not write keys under it.
+pub const RECIPE_PREFIX: &str = SYSTEM_PREFIX;
+/// Suffix of the key of an exclusive lock entry, and its initial value. Clients of 0.1.2 and earlier read only the
+/// value.
+const ALONE: &str = "alone";
+/// The same for a participant that shares a lock.
+const SHARED: &str = "shared";
+
+/// The kind of a queue. Each kind has its own namespace.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Queue {
+    /// The holders and waiters of an exclusive or shared lock.
+    Lock,
+    /// The candidates of a leader election.
+    Election,
+    /// The holders and waiters of a semaphore.
+    Semaphore,
+    /// The participants that have arrived at a barrier.
+    Barrier,
+    /// The instances of a service.
+    Service,
+}
+
+impl Queue {
+    /// Returns the key prefix of the queue with this name.
+    ///
+    /// The prefix contains the length of the name, so the queues `a` and `a/b` do not overlap.
+    #[must_use]
+    pub fn prefix(self, name: &str) -> String {
+        let kind = match self {
+            Queue::Lock => "lock",
+            Queue::Election => "election",
+            Queue::Semaphore => "semaphore",
+            Queue::Barrier => "barrier",
+            Queue::Service => "service",
+        };
+        kv::system::queue(kind, name)
+    }
+}
+
+/// The condition under which a participant of a queue may proceed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum Rule {
+    /// Its entry is the first, as for an exclusive lock or an election.
+    First,
+    /// No earlier entry is exclusive, as for a shared lock.
+    Shared,
+    /// There are fewer earlier entries than this, as for a semaphore.
+    Permits(usize),
+    /// This many participants have been present at the same time, as for a barrier.
+    Participants(usize),
+    /// It proceeds immediately, as for a service registration.
+    Always,
+}
+
+/// What a participant has to wait for.
+enum Turn {
+    Now,
+    /// Until this key is deleted.
+    After(Bytes),
+    /// Until any key of the queue changes.
+    News,
+}
+
+impl Rule {
+    fn mode(self) -> &'static str {
+        if self == Rule::Shared { SHARED } else { ALONE }
+    }
+
+    /// Judges the queue, in its order. `own` is the index of the participant.
+    fn judge(self, entries: &[(Bytes, Entry)], own: usize) -> Turn {
+        let waits_unless = |goes_on: bool| if goes_on { Turn::Now } else { Turn::News };
+        match self {
+            // Each waits for the one before, so that a release wakes only one.
+            Rule::First => {
+                own.checked_sub(1).map_or(Turn::Now, |before| Turn::After(entries[before].0.clone()))
+            }
+            Rule::Shared => {
+                let alone = entries[..own].iter().rfind(|(key, entry)| !shares(key, entry));
+                alone.map_or(Turn::Now, |(key, _)| Turn::After(key.clone()))
+            }
+            Rule::Permits(count) => waits_unless(own < count),
+            Rule::Participants(count) => waits_unless(entries.len() >= count),
+            Rule::Always => Turn::Now,
+        }
+    }
+}
+
+/// One participant's entry in the queue of a lock, an election, a semaphore, a barrier or a service.
+///
+/// 1. Apply the transaction from [`entry`](Place::entry) in a session, and pass its log index to
+///    [`entered`](Place::entered).
+/// 2. Run each [`query`](Place::query) and each [`change`](Place::change), and pass the results to
+///    [`answered`](Place::answered) and [`changed`](Place::changed). When both return `None`, the participant may
+///    proceed.
+/// 3. To release the entry, call [`leave`](Place::leave), apply the [`removal`](Place::removal), and pass its result to
+///    [`removed`](Place::removed).
+#[derive(Clone, Debug)]
+#[doc(alias = "QueueEntry")]
+pub struct Place {
+    prefix: String,
+    key: Bytes,
+    rule: Rule,
+    /// Key that says up to which place a barrier was open.
+    opened: Bytes,
+    /// Index of the entry, once it was answered.
+    token: Option<LogIndex>,
+    /// Last place for which the barrier was open, once it was.
+    last: Option<LogIndex>,
+    /// The queue in its order, as far as it is known.
+    entries: Vec<(Bytes, Entry)>,
+    state: State,
+}
+
+#[derive(Clone, Debug)]
+enum State {
+    /// The queue is read, as it was at an index or as it is.
+    Reads(Scan),
+    /// Some change lets the participant proceed, or makes it read the queue again.
+    Waits {
+        watch: WatchPosition,
+        reads_again: bool,
+    },
+    /// Reads for which places the barrier was open. The queue is known up to an index.
+    ReadsOpened(LogIndex),
+    /// Notes that the barrier was open at this index.
+    Opens(LogIndex),
+    GoesOn,
+    /// The place is removed once all commands below this number have ended.
+    Leaves {
+        after: u64,
+    },
+    /// The place is removed. Reads the queue, and perhaps waits until all have left who were at the barrier with it.
+    Departs {
+        watch: Option<WatchPosition>,
+        waits: bool,
+    },
+    /// Removes the note that the barrier was open.
+    Clears,
+    Gone,
+}
+
+impl Place {
+    /// Creates an entry for the queue `name`. `number` must be unique among the entries of the session.
+    #[must_use]
+    pub fn new(queue: Queue, name: &str, rule: Rule, session: LogIndex, number: u64) -> Place {
+        let prefix = queue.prefix(name);
+        let mode = if queue == Queue::Lock { format!("-{}", rule.mode()) } else { String::new() };
+        let key = Bytes::from(format!("{prefix}{:016x}-{number:x}{mode}", session.value()));
+        let state = State::Reads(Scan::of(kv::Range::prefix(prefix.clone())));
+        let opened = Bytes::from(kv::system::queue("opened", name));
+        Place { prefix, key, rule, opened, token: None, last: None, entries: Vec::new(), state }
+    }
+
+    /// Returns the key of the entry.
+    #[must_use]
+    pub fn key(&self) -> &Bytes {
+        &self.key
+    }
+
+    /// Returns the transaction that adds the entry to the queue.
+    ///
+    /// Other clients can read `value`. It defaults to the mode of the entry, `alone` or `shared`.
+    #[must_use]
+    pub fn entry(&self, value: Option<Bytes>) -> Transaction {
+        let value = value.unwrap_or(Bytes::from(self.rule.mode()));
+        Transaction::new().then(Operation::hold(self.key.clone(), value))
+    }
+
+    /// Records the log index at which the entry was added, which is its fencing token.
+    ///
+    /// The first query reads the queue as of that index. The participant therefore sees all later changes, such as the
+    /// last arrival at a barrier that others have already left.
+    pub fn entered(&mut self, token: LogIndex) {
+        self.token = Some(token);
+        self.read(Some(token));
+    }
+
+    /// Starts to leave the queue.
+    ///
+    /// A cancelled transaction that adds the entry may still be in flight. If it were applied after the removal, the
+    /// entry would remain until the session ends. In that case, the removal waits for the session's commands in flight.
+    pub fn leave(&mut self, numbers: &Numbers) {
+        self.state = State::Leaves { after: if self.token.is_some() { 0 } else { numbers.next() } };
+    }
+
+    /// Returns the transaction that removes the entry.
+    ///
+    /// Returns `None` before [`leave`](Place::leave), and while the removal has to wait for an earlier command.
+    #[must_use]
+    pub fn removal(&self, numbers: &Numbers) -> Option<Transaction> {
+        let State::Leaves { after } = &self.state else { return None };
+        let removal = || {
+            Transaction::new()
+                .then(Operation::get(self.key.clone()))
+                .then(Operation::delete(self.key.clone()))
+        };
+        (numbers.oldest() >= *after).then(removal)
+    }
+
+    /// Handles the result of the removal.
+    ///
+    /// For a barrier, continue to run the queries and changes until there are none. With `waits`, that lasts until all
+    /// participants of the round have left.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::LeaseLost`] if the entry was already gone.
+    pub fn removed(&mut self, done: &Transacted, waits: bool) -> Result<(), ClientError> {
+        self.state = if self.last.is_some() { State::Departs { watch: None, waits } } else { State::Gone };
+        let was_there = matches!(
+            done.outcomes.first(),
+            Some(Outcome::Scanned(page)) if page.entries.iter().any(|(_, entry)| is_place(entry))
+        );
+        was_there.then_some(()).ok_or(ClientError::LeaseLost)
+    }
+
+    /// Returns the next transaction to apply in the entry's session, if there is one.
+    ///
+    /// Pass its result to [`changed`](Place::changed).
+    #[must_use]
+    pub fn change(&self) -> Option<Transaction> {
+        let last = |last: LogIndex| Bytes::from(last.to_string());
+        match &self.state {
+            State::Opens(seen) => {
+                let note = Operation::put(self.opened.clone(), last(self.last?));
+                Some(Transaction::new().when(self.opened.clone(), Test::UnchangedAfter(*seen)).then(note))
+            }
+            State::Clears => {
+                let clear = Operation::delete(self.opened.clone());
+                Some(Transaction::new().when(self.opened.clone(), Test::Value(last(self.last?))).then(clear))
+            }
+            State::Reads(_)
+            | State::Waits { .. }
+            | State::ReadsOpened(_)
+            | State::GoesOn
+            | State::Leaves { .. }
+            | State::Departs { .. }
+            | State::Gone => None,
+        }
+    }
+
+    /// Handles the result of the last [`change`](Place::change).
+    pub fn changed(&mut self, done: &Transacted) {
+        if let State::Clears = self.state {
+            self.state = State::Gone;
+        } else if done.is_met {
+            self.state = State::GoesOn;
+        } else {
+            // Another participant was faster.
+            self.read(None);
+        }
+    }
+
+    fn read(&mut self, at: Option<LogIndex>) {
+        self.entries.clear();
+        self.state = State::Reads(Scan { at, ..Scan::of(kv::Range::prefix(self.prefix.clone())) });
+    }
+
+    /// Returns the next query to run, if there is one.
+    ///
+    /// A node may delay its answer to a [`Query::Watch`] for a few seconds.
+    #[must_use]
+    pub fn query(&self) -> Option<Query> {
+        match &self.state {
+            State::Reads(scan) => Some(Query::Scan(scan.clone())),
+            State::Waits { watch, .. } | State::Departs { watch: Some(watch), .. } => Some(watch.query()),
+            State::ReadsOpened(_) => Some(Query::Scan(Scan::of(kv::Range::key(self.opened.clone())))),
+            State::Departs { watch: None, .. } => {
+                Some(Query::Scan(Scan::of(kv::Range::prefix(self.prefix.clone()))))
+            }
+            State::Opens(_) | State::GoesOn | State::Leaves { .. } | State::Clears | State::Gone => None,
+        }
+    }
+
+    /// Handles the answer of a node that had applied the log up to `applied`, and returns whether it contained anything
+    /// new.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::LeaseLost`] if the entry's key is gone, and [`ClientError::Answer`] if the answer cannot
+    /// be decoded.
+    pub fn answered(&mut self, applied: LogIndex, answer: &[u8]) -> Result<bool, ClientError> {
+        match &mut self.state {
+            State::Reads(scan) => match decode::<Page>(answer) {
+                Ok(page) => {
+                    self.entries.extend(page.entries.into_iter().filter(|(_, entry)| is_place(entry)));
+                    if let Some(next) = page.next {
+                        // All pages show the same moment.
+                        (scan.at, scan.range) = (Some(page.at), scan.range.clone().starting_at(next));
+                        return Ok(true);
+                    }
+                    self.entries.sort_by_key(|(_, entry)| entry.created);
+                    self.wait(page.at)?;
+                }
+                Err(ClientError::Refused(Refusal::Compacted(_))) => self.read(None),
+                Err(error) => return Err(error),
+            },
+            State::Waits { watch, reads_again } => {
+                let changes = match watch.answered(applied, answer) {
+                    Ok(changes) if changes.changes.is_empty() => return Ok(false),
+                    Ok(changes) if !*reads_again => changes,
+                    Ok(_) | Err(ClientError::Refused(Refusal::Compacted(_))) => {
+                        self.read(None);
+                        return Ok(true);
+                    }
+                    Err(error) => return Err(error),
+                };
+                self.follow(changes)?;
+            }
+            State::ReadsOpened(seen) => {
+                let (seen, page) = (*seen, decode::<Page>(answer)?);
+                let last = page.entries.first().and_then(|(_, entry)| index_in(&entry.value));
+                if last.is_some() && last >= self.token {
+                    (self.last, self.state) = (last, State::GoesOn);
+                } else {
+                    let watch = WatchPosition::new(kv::Range::prefix(self.prefix.clone()), seen);
+                    self.state = State::Waits { watch, reads_again: false };
+                }
+            }
+            State::Departs { watch: watch @ Some(_), .. } => {
+                let position = watch.as_mut().map(|watch| watch.answered(applied, answer));
+                if matches!(position, Some(Ok(changes)) if changes.changes.is_empty()) {
+                    return Ok(false);
+                }
+                *watch = None;
+            }
+            State::Departs { watch, waits } => {
+                let page = decode::<Page>(answer)?;
+                let stays = |(_, entry): &(Bytes, Entry)| is_place(entry) && Some(entry.created) <= self.last;
+                if !page.entries.iter().any(stays) && page.next.is_none() {
+                    self.state = State::Clears;
+                } else if *waits {
+                    *watch = Some(WatchPosition::new(kv::Range::prefix(self.prefix.clone()), page.at));
+                } else {
+                    self.state = State::Gone;
+                }
+            }
+            State::Opens(_) | State::GoesOn | State::Leaves { .. } | State::Clears | State::Gone => {}
+        }
+        Ok(true)
+    }
+
+    /// Applies changes to the known queue, until the participant may proceed.
+    fn follow(&mut self, changes: kv::Changes) -> Result<(), ClientError> {
+        let mut all = changes.changes.into_iter().peekable();
+        while let Some(change) = all.next() {
+            self.entries.retain(|(key, _)| *key != change.key);
+            let after = change.after.filter(is_place);
+            if let Some(entry) = after {
+                let position = self.entries.partition_point(|(_, other)| other.created <= entry.created);
+                self.entries.insert(position, (change.key, entry));
+            }
+            // The changes of one log entry are atomic. The next one may delete this participant.
+            if all.peek().is_some_and(|next| next.at == change.at) {
+                continue;
+            }
+            self.wait(changes.until)?;
+            if !matches!(self.state, State::Waits { .. } | State::ReadsOpened(_)) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Judges the queue as it was at an index, and waits for later changes if necessary.
+    fn wait(&mut self, seen: LogIndex) -> Result<(), ClientError> {
+        let own = self.entries.iter().position(|(key, _)| *key == self.key).ok_or(ClientError::LeaseLost)?;
+        let is_barrier = matches!(self.rule, Rule::Participants(_));
+        let (range, reads_again) = match self.rule.judge(&self.entries, own) {
+            Turn::Now if is_barrier => {
+                self.last = self.entries.iter().map(|(_, entry)| entry.created).max();
+                self.state = State::Opens(seen);
+                return Ok(());
+            }
+            Turn::Now => {
+                self.state = State::GoesOn;
+                return Ok(());
+            }
+            Turn::News if is_barrier => {
+                self.state = State::ReadsOpened(seen);
+                return Ok(());
+            }
+            Turn::After(before) => (kv::Range::key(before), true),
+            Turn::News => (kv::Range::prefix(self.prefix.clone()), false),
+        };
+        self.state = State::Waits { watch: WatchPosition::new(range, seen), reads_again };
+        Ok(())
+    }
+}
+
+/// Checks that a participant shares the lock that it has or waits for. Keys of earlier versions do not end with their
+/// mode.
+pub(crate) fn shares(key: &[u8], entry: &Entry) -> bool {
+    key.ends_with(SHARED.as_bytes()) || (!key.ends_with(ALONE.as_bytes()) && entry.value == SHARED)
+}
+
+/// Checks that an entry of a queue is the place of a participant. A key without a session, such as a copy, would stay
+/// for ever.
+pub(crate) fn is_place(entry: &Entry) -> bool {
+    entry.session.is_some()
+}
+
+fn index_in(value: &[u8]) -> Option<LogIndex> {
+    core::str::from_utf8(value).ok()?.parse().ok().map(LogIndex::new)
+}
+
+#[cfg(test)]
+mod tests;

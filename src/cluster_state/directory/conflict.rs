@@ -1,0 +1,120 @@
+//! Detects conflicting member addresses. Each node's configuration looks valid alone, so only the cluster can detect
+//! them.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Directory;
+use crate::base::id::{NodeId, PeerName};
+
+/// Maximum number of conflicts in a status.
+const SHOWN_MAX: usize = 8;
+
+/// A conflict between the addresses of two members, which can make one of them unreachable.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum AddressConflict {
+    /// Both members advertise the same address.
+    #[error(
+        "nodes {first} and {second} both have the address {address}: correct the `advertise_address` of one of them"
+    )]
+    Shared {
+        /// ID of one member.
+        first: NodeId,
+        /// ID of the other one.
+        second: NodeId,
+        /// Address of both.
+        address: PeerName,
+    },
+    /// One member advertises a loopback address, but the other may be on a different host.
+    #[error(
+        "node {node} has the address {address}, which is a loopback address, but node {other} is at {other_address}: if they are on different hosts, correct the `advertise_address` of node {node}"
+    )]
+    Local {
+        /// ID of the member with the loopback address.
+        node: NodeId,
+        /// Its address.
+        address: PeerName,
+        /// ID of the other member.
+        other: NodeId,
+        /// Address of the other member.
+        other_address: PeerName,
+    },
+}
+
+fn conflict(first: (NodeId, &PeerName), second: (NodeId, &PeerName)) -> Option<AddressConflict> {
+    if first.0 == second.0 {
+        return None;
+    }
+    if first.1 == second.1 {
+        return Some(AddressConflict::Shared { first: first.0, second: second.0, address: first.1.clone() });
+    }
+    let ((node, address), (other, other_address)) = match (first.1.is_local(), second.1.is_local()) {
+        (true, false) => (first, second),
+        (false, true) => (second, first),
+        (true, true) | (false, false) => return None,
+    };
+    let (address, other_address) = (address.clone(), other_address.clone());
+    Some(AddressConflict::Local { node, address, other, other_address })
+}
+
+impl Directory {
+    /// Returns the first conflict between the address of `node` and that of another member.
+    #[must_use]
+    pub fn conflict_of(&self, node: NodeId) -> Option<AddressConflict> {
+        let address = &self.find(node)?.address;
+        self.iter().find_map(|(other, listing)| conflict((other, &listing.address), (node, address)))
+    }
+
+    /// Returns up to eight address conflicts, at most one for each member.
+    #[must_use]
+    pub fn conflicts(&self) -> Vec<AddressConflict> {
+        let members = || self.iter().map(|(node, listing)| (node, &listing.address));
+        let remote = members().find(|(_, address)| !address.is_local());
+        let mut earlier = BTreeMap::new();
+        let conflicts = members().filter_map(|member| {
+            let shared = earlier.insert(member.1, member).and_then(|first| conflict(first, member));
+            let is_local = member.1.is_local();
+            shared.or_else(|| conflict(member, remote.filter(|_| is_local)?))
+        });
+        conflicts.take(SHOWN_MAX).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::Token;
+    use crate::cluster_state::directory::Listing;
+
+    /// Lists members 1, 2 and so on at these addresses.
+    fn directory(addresses: &[&str]) -> Directory {
+        let mut directory = Directory::default();
+        for (node, address) in (1..).zip(addresses) {
+            let listing = Listing { address: address.parse().unwrap(), token: Token::default(), votes: true };
+            directory.list(NodeId::new(node).unwrap(), listing);
+        }
+        directory
+    }
+
+    #[test]
+    fn duplicate_addresses_and_mixed_loopback_addresses_are_reported() {
+        for (addresses, wrong) in [
+            (&["node1:9093", "node2:9093"][..], &[][..]),
+            (&["localhost:9093", "127.0.0.1:9094", "[::1]:9093"], &[]),
+            (&["node1:9093", "node2:9093", "node1:9093"], &["nodes 1 and 3 both"]),
+            (&["node1:9093", "localhost:9093"], &["`advertise_address` of node 2"]),
+            (&["127.0.0.1:9093", "[::1]:9093", "node3:9093"], &["of node 1", "of node 2"]),
+        ] {
+            let conflicts: Vec<String> =
+                directory(addresses).conflicts().iter().map(ToString::to_string).collect();
+            assert_eq!(conflicts.len(), wrong.len(), "{conflicts:?}");
+            for (conflict, part) in conflicts.iter().zip(wrong) {
+                assert!(conflict.contains(part), "{conflict}");
+            }
+            let last = NodeId::new(u64::try_from(addresses.len()).unwrap()).unwrap();
+            assert_eq!(directory(addresses).conflict_of(last).is_some(), !wrong.is_empty());
+        }
+    }
+}

@@ -1,0 +1,386 @@
+//! The replicated state of join tokens, and of the joining nodes that they have admitted.
+//!
+//! The secret of a token is the seed of a key pair. Only the public key is replicated, so no log, snapshot or backup
+//! contains the secret.
+//!
+//! ```text
+//!   Create ─► Admit: uses the token once, assigns a node ID ─► Certify: by a holder of the CA key ─► Close
+//! ```
+//!
+//! Every change is idempotent. A joining node is identified by its own public key, so it consumes one use of the token
+//! and gets one ID, however often it retries. Expiry uses cluster time, so wall clocks do not matter.
+
+use core::fmt;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::{NodeId, PeerName};
+
+/// Maximum number of valid tokens, and of open admissions. Further ones are rejected.
+const OPEN_MAX: usize = 64;
+/// How long an admission stays open, and how long an expired token is remembered in order to report why it is invalid.
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Number of bytes of its public key that identify a token.
+const ID_BYTES: usize = 4;
+
+/// An Ed25519 public key.
+pub(crate) type PublicKey = [u8; 32];
+/// The truncated SHA-256 hash of a CA's public key.
+pub(crate) type AuthorityHash = [u8; 20];
+
+/// All tokens and open admissions.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Enrollment {
+    tokens: BTreeMap<PublicKey, Token>,
+    pub(crate) admissions: BTreeMap<NodeId, Admission>,
+    /// Highest node ID that has ever been assigned.
+    pub(crate) last: Option<NodeId>,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+struct Token {
+    authority: AuthorityHash,
+    expires: Duration,
+    uses_left: u32,
+    admitted: Vec<NodeId>,
+    is_revoked: bool,
+}
+
+/// A joining node that has proved possession of a token and of its own private key.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Newcomer {
+    pub(crate) token: PublicKey,
+    pub(crate) key: PublicKey,
+    pub(crate) address: PeerName,
+    /// The member that it replaces after a disk loss.
+    pub(crate) replaces: Option<NodeId>,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Admission {
+    pub(crate) newcomer: Newcomer,
+    pub(crate) authority: AuthorityHash,
+    pub(crate) certificate: Option<Vec<u8>>,
+    expires: Duration,
+}
+
+/// A change, as an entry of the log.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Change {
+    Create {
+        key: PublicKey,
+        authority: AuthorityHash,
+        uses: u32,
+        lifetime: Duration,
+    },
+    /// Revokes the token with this ID.
+    Revoke(String),
+    Admit(NodeId, Newcomer),
+    Certify(NodeId, Vec<u8>),
+    Close(NodeId),
+    /// Records the time, so that no restart prolongs a token.
+    Tick,
+    /// Corrects an admission, and keeps it open for another day. Needs feature level 5.
+    Amend(NodeId, Newcomer),
+}
+
+/// A request to the leader. The caller repeats it while the answer is [`Answer::Pending`].
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Order {
+    Change(Change),
+    Admit(Newcomer),
+    Tokens,
+    /// Asks any node for the admissions without a certificate.
+    Uncertified,
+    /// Asks the node of the same process whether the token is valid, and which member the joining node would replace.
+    Preview(Newcomer),
+    /// Like `Admit`, with the token's signature of [`Newcomer::statement`]. Follows [`Answer::NeedsProof`].
+    AdmitProved(Newcomer, Vec<u8>),
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Answer {
+    Pending,
+    Done,
+    Refused(JoinRefusal),
+    /// The ID and the certificate of a newcomer, with the addresses of the members.
+    Admitted(NodeId, Option<Vec<u8>>, Vec<PeerName>),
+    Tokens(Vec<TokenStatus>),
+    Uncertified(Vec<(NodeId, Admission)>),
+    Preview(Option<Former>),
+    /// The leader does not take a member's word that the newcomer has the token. Needs feature level 5.
+    NeedsProof,
+}
+
+/// A member that a joining node would replace, with the properties that it inherits.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Former {
+    pub(crate) node: NodeId,
+    pub(crate) votes: bool,
+    pub(crate) rack: Option<String>,
+}
+
+/// A node that a token has admitted, and whose join or replacement is not complete.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct PendingJoin {
+    /// The ID that the cluster has assigned to the node.
+    pub node: NodeId,
+    /// The address with which it has applied.
+    pub address: PeerName,
+    /// The former members that it replaces.
+    pub replaces: Vec<NodeId>,
+    /// What the join is waiting for.
+    pub stage: JoinStage,
+}
+
+/// What a [`PendingJoin`] is waiting for.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub enum JoinStage {
+    /// No holder of the CA key has signed the node's certificate yet.
+    Certificate,
+    /// The node has its certificate, and has not reached the leader yet.
+    Start,
+    /// The node is a member, and so is a node that it replaces.
+    Retirement,
+    /// The replicas of the former members are moving.
+    Replicas,
+}
+
+impl fmt::Display for PendingJoin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node {} at {}", self.node, self.address)?;
+        self.replaces.iter().try_for_each(|former| write!(f, ", replacing node {former},"))?;
+        f.write_str(match self.stage {
+            JoinStage::Certificate => " waits for its certificate",
+            JoinStage::Start => " has not started yet, or does not reach the leader",
+            JoinStage::Retirement => " waits until the former member can be removed",
+            JoinStage::Replicas => " is taking over the replicas",
+        })
+    }
+}
+
+/// The status of a join token.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct TokenStatus {
+    /// ID of the token. It is not secret.
+    pub id: String,
+    /// Seconds until the token expires, or 0 if it has expired or was revoked.
+    pub seconds_left: u64,
+    /// Number of unused admissions.
+    pub uses_left: u32,
+    /// Nodes that the token has admitted.
+    pub admitted: Vec<NodeId>,
+}
+
+/// The reason why the cluster rejected a joining node or a change to its join tokens. The cluster is unchanged.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum JoinRefusal {
+    /// The cluster has no token with this ID.
+    #[error("token {0} is unknown to the cluster: create one with `token create`")]
+    Unknown(String),
+    /// The token with this ID has expired.
+    #[error("token {0} has expired: create another one with `token create`")]
+    Expired(String),
+    /// The token with this ID was revoked.
+    #[error("token {0} was revoked: create another one with `token create`")]
+    Revoked(String),
+    /// The token with this ID has no uses left.
+    #[error("token {0} is used up: create another one with `token create`")]
+    UsedUp(String),
+    /// The signatures of the joining node do not match this TLS connection.
+    #[error("the token's signature does not match this connection: check for a proxy between the two hosts")]
+    Forged,
+    /// The member that the joining node would replace is still running.
+    #[error("cannot replace node {0}, which is still running: stop it, or use another address")]
+    StillAnswers(NodeId),
+    /// The cluster has reached its limit of members, valid tokens or pending joins.
+    #[error(
+        "the cluster has reached its limit of 64 members, valid tokens or pending joins: remove a member, or revoke a token"
+    )]
+    Full,
+    /// The cluster is below feature level 4, which join tokens need.
+    #[error("tokens need feature level 4: upgrade all nodes, and run `node features --raise`")]
+    FeatureLevel,
+    /// The joining node's key belongs to this node, which has started already or whose join was cancelled.
+    #[error(
+        "the join of node {0} was cancelled, or that node has started already: run `join` again to get another ID"
+    )]
+    KeyUsed(NodeId),
+    /// The node was admitted under this ID with other options, and the cluster is below feature level 5.
+    #[error(
+        "node {0} was admitted with another address or predecessor, and correcting that needs feature level 5: run \
+         `node features --raise` or `member cancel {0}`, and then `join` again"
+    )]
+    NotCorrectable(NodeId),
+    /// The cluster has never had the node that is to be replaced.
+    #[error("the cluster has no node {0} to replace: see `member list`")]
+    NoSuchNode(NodeId),
+}
+
+/// Returns the ID of the token with this key.
+pub(crate) fn token_id(key: &PublicKey) -> String {
+    key[..ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Returns an ID for messages. A longer text may be a whole token, with its secret.
+pub(crate) fn shown_id(id: &str) -> String {
+    if id.len() <= 2 * ID_BYTES { id.escape_debug().to_string() } else { "(not an ID)".to_owned() }
+}
+
+impl Token {
+    fn is_valid(&self, now: Duration) -> bool {
+        !self.is_revoked && self.uses_left > 0 && now < self.expires
+    }
+}
+
+impl Newcomer {
+    /// Returns what the joining node signs with the token. The signature admits no other key, address or predecessor.
+    #[cfg(feature = "quic-core")]
+    pub(crate) fn statement(&self) -> Vec<u8> {
+        crate::base::codec::encode(&("rivven-cluster admission", self))
+    }
+
+    /// Checks that a holder of the token has signed the statement. Only the QUIC transport can join by token.
+    pub(crate) fn is_proved_by(&self, signature: &[u8]) -> bool {
+        cfg_select! {
+            feature = "quic-core" => {
+                let key = ring::signature::UnparsedPublicKey::new(&ring::signature::ED25519, self.token);
+                key.verify(&self.statement(), signature).is_ok()
+            }
+            _ => {
+                let _ = signature;
+                false
+            }
+        }
+    }
+}
+
+impl Admission {
+    pub(crate) fn expires_soon(&self, now: Duration) -> bool {
+        self.expires < now.saturating_add(DAY / 2)
+    }
+}
+
+impl Enrollment {
+    /// Returns whether a change would have an effect.
+    pub(crate) fn is_needed(&self, now: Duration, change: &Change) -> Result<bool, JoinRefusal> {
+        match change {
+            Change::Create { key, .. } if self.tokens.contains_key(key) => Ok(false),
+            Change::Create { .. } if self.expiries(now).count() >= OPEN_MAX => Err(JoinRefusal::Full),
+            Change::Create { .. } | Change::Tick => Ok(true),
+            Change::Revoke(id) => {
+                let named = self.tokens.iter().filter(|(key, _)| token_id(key) == *id);
+                named
+                    .map(|(_, token)| !token.is_revoked)
+                    .max()
+                    .ok_or_else(|| JoinRefusal::Unknown(shown_id(id)))
+            }
+            Change::Admit(node, newcomer)
+                if Some(*node) <= self.last || self.admission_of(newcomer).is_some() =>
+            {
+                Ok(false)
+            }
+            Change::Admit(_, newcomer) => self.check_token(now, &newcomer.token).map(|()| true),
+            Change::Certify(node, _) => {
+                Ok(self.admissions.get(node).is_some_and(|open| open.certificate.is_none()))
+            }
+            Change::Close(node) => Ok(self.admissions.contains_key(node)),
+            Change::Amend(node, newcomer) => Ok(self
+                .admissions
+                .get(node)
+                .is_some_and(|open| open.newcomer != *newcomer || open.expires_soon(now))),
+        }
+    }
+
+    /// Checks that a token can admit another node.
+    pub(crate) fn check_token(&self, now: Duration, key: &PublicKey) -> Result<(), JoinRefusal> {
+        match self.tokens.get(key) {
+            None => Err(JoinRefusal::Unknown(token_id(key))),
+            Some(token) if token.is_revoked => Err(JoinRefusal::Revoked(token_id(key))),
+            Some(token) if token.expires <= now => Err(JoinRefusal::Expired(token_id(key))),
+            Some(token) if token.uses_left == 0 => Err(JoinRefusal::UsedUp(token_id(key))),
+            Some(_) if self.admissions.len() >= OPEN_MAX => Err(JoinRefusal::Full),
+            Some(_) => Ok(()),
+        }
+    }
+
+    pub(crate) fn apply(&mut self, now: Duration, change: &Change) {
+        self.tokens.retain(|_, token| now < token.expires.saturating_add(DAY));
+        self.admissions.retain(|_, open| now < open.expires);
+        if self.is_needed(now, change) != Ok(true) {
+            return;
+        }
+        match change.clone() {
+            Change::Create { key, authority, uses, lifetime } => {
+                let (expires, admitted) = (now.saturating_add(lifetime), Vec::new());
+                self.tokens
+                    .insert(key, Token { authority, expires, uses_left: uses, admitted, is_revoked: false });
+            }
+            Change::Revoke(id) => {
+                for (key, token) in self.tokens.iter_mut().filter(|(key, _)| token_id(key) == id) {
+                    (token.is_revoked, token.expires) = (true, now);
+                    self.admissions
+                        .retain(|_, open| open.newcomer.token != *key || open.certificate.is_some());
+                }
+            }
+            Change::Admit(node, newcomer) => {
+                let Some(token) = self.tokens.get_mut(&newcomer.token) else { return };
+                token.uses_left -= 1;
+                token.admitted.push(node);
+                let (authority, expires) = (token.authority, now.saturating_add(DAY));
+                self.admissions.insert(node, Admission { newcomer, authority, certificate: None, expires });
+                self.last = Some(node);
+            }
+            Change::Certify(node, certificate) => {
+                self.admissions.entry(node).and_modify(|open| open.certificate = Some(certificate));
+            }
+            Change::Close(node) => drop(self.admissions.remove(&node)),
+            Change::Tick => {}
+            Change::Amend(node, newcomer) => {
+                let amend = |open: &mut Admission| {
+                    (open.newcomer, open.expires) = (newcomer, now.saturating_add(DAY))
+                };
+                self.admissions.entry(node).and_modify(amend);
+            }
+        }
+    }
+
+    /// Discards all tokens and admissions after a forced recovery, which may have lost a revocation.
+    pub(crate) fn clear(&mut self) {
+        *self = Enrollment { last: self.last, ..Enrollment::default() };
+    }
+
+    pub(crate) fn admission_of(&self, newcomer: &Newcomer) -> Option<(&NodeId, &Admission)> {
+        self.admissions.iter().find(|(_, open)| open.newcomer.key == newcomer.key)
+    }
+
+    /// Iterates over the nodes that an open admission replaces. If a joining node is lost before it has replaced its
+    /// predecessor, the next one replaces both.
+    pub(crate) fn predecessors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+        let replaced =
+            |node: &NodeId| self.admissions.get(node)?.newcomer.replaces.filter(|former| former < node);
+        core::iter::successors(replaced(&node), replaced)
+    }
+
+    /// Returns the times at which the tokens expire that are valid at `now`.
+    pub(crate) fn expiries(&self, now: Duration) -> impl Iterator<Item = Duration> {
+        self.tokens.values().filter(move |token| token.is_valid(now)).map(|token| token.expires)
+    }
+
+    pub(crate) fn status(&self, now: Duration) -> Vec<TokenStatus> {
+        let status = |(key, token): (_, &Token)| TokenStatus {
+            id: token_id(key),
+            seconds_left: token.expires.saturating_sub(now).as_secs(),
+            uses_left: token.uses_left,
+            admitted: token.admitted.clone(),
+        };
+        self.tokens.iter().map(status).collect()
+    }
+}

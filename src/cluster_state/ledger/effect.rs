@@ -1,0 +1,55 @@
+//! What a log entry does to the state machine.
+
+use bytes::Bytes;
+
+use crate::application::state_machine::{ApplyError, Context, RulesInForce, StateMachine};
+use crate::base::id::LogIndex;
+use crate::cluster_state::session::{Call, Note};
+
+/// A call that changes the state machine.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Effect<'a> {
+    /// A command is applied.
+    Command(&'a [u8]),
+    /// A session has ended.
+    SessionEnd(LogIndex),
+    /// Another version has become active.
+    Raise(&'a RulesInForce),
+    /// The deadline of the leader's state machine has passed.
+    Timer,
+}
+
+impl<'a> Effect<'a> {
+    /// Returns the effect of a call, if it has one. `before` is the version that was active before its entry.
+    pub(crate) fn of(context: &Context, call: Call<'a>, before: u16) -> Option<Effect<'a>> {
+        match call {
+            Call::Execute(.., command) => Some(Effect::Command(command)),
+            Call::Ended(session) => Some(Effect::SessionEnd(session)),
+            Call::Note(Note::InForce(rules)) => (context.version != before).then_some(Effect::Raise(rules)),
+            Call::Note(Note::Timer) => Some(Effect::Timer),
+            Call::Note(_) => None,
+        }
+    }
+
+    /// Makes the call. Only a command has an answer.
+    pub(crate) fn perform(
+        self,
+        context: &Context,
+        machine: &mut impl StateMachine,
+    ) -> Result<Bytes, ApplyError> {
+        match self {
+            Effect::Command(command) => return machine.try_apply(context, command),
+            Effect::SessionEnd(session) => machine.session_ended(context, session),
+            // A node halts at a version that its binary does not support.
+            Effect::Raise(rules) if machine.rules().check(rules).is_err() => {}
+            Effect::Raise(_) => machine.raised(context),
+            Effect::Timer => {
+                // A command may have moved the deadline since the leader appended the entry.
+                if machine.next_deadline().is_some_and(|deadline| deadline <= context.time) {
+                    machine.deadline_reached(context);
+                }
+            }
+        }
+        Ok(Bytes::new())
+    }
+}

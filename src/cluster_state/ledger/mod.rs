@@ -1,0 +1,481 @@
+//! The cluster's own replicated state: cluster time, sessions, member addresses and partition metadata.
+//!
+//! Every node has one [`ClusterState`] and applies committed entries to it in log order, as it does with the user's
+//! state machine. A snapshot contains the cluster state, followed by the state of the state machine:
+//!
+//! ```text
+//!   length (8 bytes) │ [active version] │ sessions, directory, metadata │ [join tokens] │ [ID, access] │ state machine
+//! ```
+//!
+//! The active [name and version](crate::state_machine::RulesInForce) of the state machine are present once the log has
+//! recorded them, which the highest bit of the length indicates. Join tokens are present once the cluster has used any, or if the next
+//! part follows. That has the ID of the cluster, the access policy and the owners of sessions, from feature level 5 on.
+
+mod effect;
+mod rehearsal;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::effect::Effect;
+pub(crate) use self::rehearsal::Rehearsal;
+use crate::application::access::Policy;
+use crate::application::state_machine::{Context, Frozen, RestoreError, RulesInForce, StateMachine};
+use crate::base::codec;
+use crate::base::id::{ClusterId, LogIndex, NodeId, PeerName};
+use crate::cluster_state::directory::Directory;
+use crate::cluster_state::enrollment::Enrollment;
+use crate::cluster_state::session::{
+    Applied, Call, ClusterTime, LEASES, Note, Sessions, commands_only, time_of_cluster_entry,
+};
+use crate::partition::metadata::{Command, Copies, Metadata, Refusal, Shared};
+use crate::raft::{Change, Entry, Position};
+
+/// Size of the length field at the start of a snapshot, in bytes.
+const LENGTH_BYTES: usize = 8;
+/// Bit of the length field that is set if the snapshot contains the active version.
+const HAS_RULES: u64 = 1 << 63;
+/// Version of the state machine that is active until the log records one.
+const FIRST_VERSION: u16 = 1;
+
+/// Renamed to [`ClusterState`].
+#[deprecated(note = "renamed to `ClusterState`")]
+pub type Ledger = ClusterState;
+
+/// The replicated state that a node maintains in addition to the user's state machine.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ClusterState {
+    sessions: Sessions,
+    directory: Directory,
+    metadata: Metadata,
+    /// Active name and version of the state machine, once the log has recorded them.
+    rules: Option<RulesInForce>,
+    enrollment: Enrollment,
+    id: Option<ClusterId>,
+    policy: Policy,
+}
+
+impl ClusterState {
+    /// Returns the latest cluster time in the log.
+    #[must_use]
+    pub fn time(&self) -> ClusterTime {
+        self.sessions.time()
+    }
+
+    /// Returns the number of open sessions.
+    #[must_use]
+    pub fn sessions(&self) -> usize {
+        self.sessions.count()
+    }
+
+    /// Returns the directory with the addresses of the members.
+    #[must_use]
+    pub fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    /// Returns the metadata: topics, partitions, and the nodes that store them.
+    #[must_use]
+    pub fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+
+    /// Returns the active name and version of the state machine, or `None` if the log has not recorded them yet.
+    #[must_use]
+    pub fn rules(&self) -> Option<&RulesInForce> {
+        self.rules.as_ref()
+    }
+
+    /// Returns the ID of the cluster, or `None` without partitioning or below feature level 5.
+    #[must_use]
+    pub fn id(&self) -> Option<ClusterId> {
+        self.id
+    }
+
+    /// Returns the restrictions and revocations.
+    #[must_use]
+    pub fn policy(&self) -> &Policy {
+        &self.policy
+    }
+
+    pub(crate) fn session_table(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    pub(crate) fn enrollment(&self) -> &Enrollment {
+        &self.enrollment
+    }
+
+    /// Returns the active version of the state machine.
+    pub(crate) fn version(&self) -> u16 {
+        version_of(self.rules.as_ref())
+    }
+
+    /// Encodes the metadata.
+    #[must_use]
+    pub fn metadata_snapshot(&self) -> Bytes {
+        Bytes::from(codec::encode(&self.metadata))
+    }
+
+    /// Applies the log entry at `at`, and calls `execute` if it has a new command for the state machine.
+    pub fn apply(&mut self, at: Position, entry: &[u8], execute: impl FnOnce(&[u8]) -> Bytes) -> Applied {
+        self.apply_by(at, entry, commands_only(execute))
+    }
+
+    /// Applies the log entry at `at` to both the cluster state and the state machine.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the state machine panics, or returns an [`ApplyError`](crate::state_machine::ApplyError).
+    pub fn apply_to(&mut self, at: Position, entry: &[u8], machine: &mut impl StateMachine) -> Applied {
+        let before = self.version();
+        self.apply_by(at, entry, |context, call| {
+            let Some(effect) = Effect::of(&context, call, before) else { return Bytes::new() };
+            effect.perform(&context, machine).unwrap_or_else(|error| panic!("{error}"))
+        })
+    }
+
+    /// Returns whether an entry certainly means nothing to the state machine.
+    pub(crate) fn is_only_own(&self, entry: &Entry) -> bool {
+        let Some(content) = entry.command().filter(|content| !content.is_empty()) else { return true };
+        let ends_none = |time: ClusterTime| self.next_end().is_none_or(|ends| ends > time.max(self.time()));
+        time_of_cluster_entry(content).is_some_and(ends_none)
+    }
+
+    /// Applies the entry at `at`, and passes to `call` what it means for the state machine.
+    pub(crate) fn apply_by(
+        &mut self,
+        at: Position,
+        entry: &[u8],
+        mut call: impl FnMut(Context, Call<'_>) -> Bytes,
+    ) -> Applied {
+        let (metadata, directory, rules) = (&mut self.metadata, &self.directory, &mut self.rules);
+        let level = metadata.feature_level();
+        let order = |command: &_| match reject_unsupported_level(command, metadata, directory) {
+            Some(refusal) => (Err(refusal), Vec::new()),
+            None => metadata.replay(at.index, command),
+        };
+        let in_context = |time: ClusterTime, wanted: Call<'_>| {
+            if !activate(rules, wanted) {
+                return Bytes::new();
+            }
+            if let Call::Note(Note::Enroll(change)) = wanted {
+                self.enrollment.apply(time.elapsed(), change);
+            } else if let Call::Note(Note::Identify(id)) = wanted {
+                self.id.get_or_insert(*id);
+            } else if let Call::Note(Note::Access(change)) = wanted {
+                self.policy.apply(change);
+            }
+            call(context_of(wanted, at.index, (level, version_of(rules.as_ref())), time), wanted)
+        };
+        let applied = self.sessions.apply_by(level, (at, entry), in_context, order);
+        if let Applied::Listed(node, listing) = &applied {
+            self.directory.list(*node, listing.clone());
+        }
+        applied
+    }
+
+    /// Returns the time at which the next session ends, if the leader must append an entry for that.
+    pub(crate) fn next_end(&self) -> Option<ClusterTime> {
+        self.sessions.next_end().filter(|_| self.metadata.feature_level() >= LEASES)
+    }
+
+    /// Applies a membership change by deleting the removed members from the directory.
+    pub fn apply_change(&mut self, change: &Change) {
+        for node in change.leavers() {
+            self.directory.forget(node);
+        }
+    }
+
+    /// Removes all members except `survivor`, whose address is `address`, after a forced recovery. The log continues at
+    /// `at`.
+    ///
+    /// Acknowledged commands may have been lost, so all sessions end. Otherwise a client could rely on a lock that is
+    /// missing from the log.
+    pub(crate) fn keep_only(
+        &mut self,
+        at: LogIndex,
+        survivor: NodeId,
+        address: &PeerName,
+        machine: &mut impl StateMachine,
+    ) {
+        self.enrollment.clear();
+        self.directory.keep_only(survivor);
+        self.metadata.keep_only(at, survivor, address);
+        let (level, version) = (self.metadata.feature_level(), self.version());
+        let end = &mut |time: ClusterTime, call: Call<'_>| {
+            if let Call::Ended(session) = call {
+                machine.session_ended(&context_at(at, level, version, time), session);
+            }
+            Bytes::new()
+        };
+        self.sessions.end_all(level, end);
+        machine.recovered(&context_at(at, level, version, self.time()));
+    }
+
+    /// Assigns all partitions to the node that has copies of them. [`keep_only`](Self::keep_only) must follow.
+    pub(crate) fn adopt(&mut self, copies: &Copies) {
+        self.metadata.adopt(copies);
+    }
+
+    /// Encodes the cluster state, followed by the state of the state machine.
+    #[must_use]
+    pub fn snapshot(&self, state: &[u8]) -> Bytes {
+        let rules = self.rules.as_ref();
+        write(
+            rules,
+            &self.sessions,
+            &self.directory,
+            &self.metadata,
+            (&self.enrollment, self.id, &self.policy),
+            |bytes| bytes.extend_from_slice(state),
+        )
+    }
+
+    /// Works as [`ClusterState::snapshot`] for the current state, but encodes it when the returned function is called.
+    /// The copy shares large parts with the original.
+    pub(crate) fn snapshot_later(&self) -> impl FnOnce(Frozen) -> Bytes + Send + 'static + use<> {
+        let (sessions, directory, rules) =
+            (self.sessions.clone(), self.directory.clone(), self.rules.clone());
+        let (metadata, enrollment, id) = (self.metadata.share(), self.enrollment.clone(), self.id);
+        let policy = self.policy.clone();
+        move |state| {
+            let metadata = metadata.into_writable();
+            write(rules.as_ref(), &sessions, &directory, &metadata, (&enrollment, id, &policy), |bytes| {
+                state.append_to(bytes)
+            })
+        }
+    }
+
+    /// Decodes a [`snapshot`](ClusterState::snapshot) into the cluster state and the bytes of the state machine.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`RestoreError`] if the snapshot is truncated or cannot be decoded.
+    pub fn restore(snapshot: &[u8]) -> Result<(ClusterState, &[u8]), RestoreError> {
+        let (rules, ledger, state) = parts_of(snapshot)?;
+        let wrong = |error: codec::CodecError| RestoreError(error.to_string());
+        let ((table, directory, metadata), used) = codec::decode_borrowed_prefix(ledger).map_err(wrong)?;
+        let rest = Some(&ledger[used..]).filter(|rest| !rest.is_empty());
+        let (enrollment, length) =
+            rest.map(codec::decode_prefix).transpose().map_err(wrong)?.unwrap_or_default();
+        let rest = Some(&ledger[used + length..]).filter(|rest| !rest.is_empty());
+        let (id, policy, owners) =
+            rest.map(codec::decode_state).transpose().map_err(wrong)?.unwrap_or_default();
+        let mut sessions = Sessions::of_table(table);
+        sessions.owners = owners;
+        Ok((ClusterState { sessions, directory, metadata, rules, enrollment, id, policy }, state))
+    }
+
+    /// Returns the state of the state machine in a snapshot, without decoding the rest.
+    pub(crate) fn state_in(snapshot: &[u8]) -> Result<&[u8], RestoreError> {
+        parts_of(snapshot).map(|(_, _, state)| state)
+    }
+
+    /// Returns the version that was active when a snapshot was taken, without decoding the rest.
+    pub(crate) fn rules_in(snapshot: &[u8]) -> Result<Option<RulesInForce>, RestoreError> {
+        parts_of(snapshot).map(|(rules, _, _)| rules)
+    }
+}
+
+/// The active version, the encoded cluster state, and the bytes of the state machine.
+type Parts<'a> = (Option<RulesInForce>, &'a [u8], &'a [u8]);
+
+/// Splits a snapshot into its parts.
+fn parts_of(snapshot: &[u8]) -> Result<Parts<'_>, RestoreError> {
+    let torn = || RestoreError("it is truncated within the cluster state".to_owned());
+    let (length, rest) = snapshot.split_first_chunk::<LENGTH_BYTES>().ok_or_else(torn)?;
+    let length = u64::from_le_bytes(*length);
+    let has_rules = length & HAS_RULES != 0;
+    let length = usize::try_from(length & !HAS_RULES).unwrap_or(usize::MAX);
+    let (ledger, state) = rest.split_at_checked(length).ok_or_else(torn)?;
+    if !has_rules {
+        return Ok((None, ledger, state));
+    }
+    let (rules, used) = codec::decode_prefix(ledger).map_err(|error| RestoreError(error.to_string()))?;
+    Ok((Some(rules), &ledger[used..], state))
+}
+
+fn version_of(rules: Option<&RulesInForce>) -> u16 {
+    rules.map_or(FIRST_VERSION, |rules| rules.version)
+}
+
+/// Returns whether `next` supersedes the active version: it is the first one, has a new name, or is later.
+fn is_next(in_force: Option<&RulesInForce>, next: &RulesInForce) -> bool {
+    in_force.is_none_or(|in_force| in_force.name != next.name || in_force.version < next.version)
+}
+
+/// Activates the version in a call. Returns `false` if it is a duplicate: two leaders may have appended the same step.
+fn activate(rules: &mut Option<RulesInForce>, call: Call<'_>) -> bool {
+    let Call::Note(Note::InForce(next)) = call else { return true };
+    let is_next = is_next(rules.as_ref(), next);
+    if is_next {
+        *rules = Some(next.clone());
+    }
+    is_next
+}
+
+fn context_of(call: Call<'_>, index: LogIndex, (level, version): (u16, u16), time: ClusterTime) -> Context {
+    let mut context = context_at(index, level, version, time);
+    if let Call::Execute(session, caller, _) = call {
+        (context.session, context.caller) = (session, caller.copied());
+    }
+    context
+}
+
+/// Returns the context of an entry, without a session.
+fn context_at(index: LogIndex, level: u16, version: u16, time: ClusterTime) -> Context {
+    let mut context = Context::new(index, level);
+    (context.time, context.version) = (time.elapsed(), version);
+    context
+}
+
+/// Encodes a copy of the metadata, as [`ClusterState::metadata_snapshot`] does.
+pub(crate) fn write_metadata(metadata: Shared) -> Bytes {
+    Bytes::from(codec::encode(&metadata.into_writable()))
+}
+
+fn write(
+    rules: Option<&RulesInForce>,
+    sessions: &Sessions,
+    directory: &Directory,
+    metadata: &impl Serialize,
+    (enrollment, id, policy): (&Enrollment, Option<ClusterId>, &Policy),
+    append_state: impl FnOnce(&mut Vec<u8>),
+) -> Bytes {
+    let mut bytes = vec![0; LENGTH_BYTES];
+    if let Some(rules) = rules {
+        codec::encode_into(rules, &mut bytes);
+    }
+    codec::encode_into(&(sessions.table(), directory, metadata), &mut bytes);
+    if id.is_some() || !policy.is_empty() || !sessions.owners.is_empty() {
+        codec::encode_into(&(enrollment, id, policy, &sessions.owners), &mut bytes);
+    } else if *enrollment != Enrollment::default() {
+        codec::encode_into(enrollment, &mut bytes);
+    }
+    let length = u64::try_from(bytes.len() - LENGTH_BYTES).unwrap_or(u64::MAX);
+    let length = if rules.is_some() { length | HAS_RULES } else { length };
+    bytes[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+    append_state(&mut bytes);
+    bytes.into()
+}
+
+/// Refuses to raise the feature level while a node in the directory has not registered: it may not support the new
+/// level. This includes a node that is about to become a member. A node that is listed later must support the level
+/// before it becomes a member.
+fn reject_unsupported_level(
+    command: &Command,
+    metadata: &Metadata,
+    directory: &Directory,
+) -> Option<Refusal> {
+    let Command::SetFeatureLevel { to, .. } = command else { return None };
+    let (node, _) = directory.iter().find(|(node, _)| metadata.node(*node).is_none())?;
+    Some(Refusal::NodeLacksFeatures { node, features: 0, level: *to })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::{Term, Token};
+    use crate::cluster_state::directory::Listing;
+    use crate::cluster_state::session::seal_listing;
+    use crate::raft::Step;
+
+    #[test]
+    fn listing_survives_a_snapshot_and_is_removed_with_its_member() {
+        let node = NodeId::new(4).unwrap();
+        let listing = Listing { address: "node4:1".parse().unwrap(), token: Token::new(7), votes: true };
+        let mut ledger = ClusterState::default();
+        let at = Position { index: LogIndex::new(2), term: Term::new(2) };
+        let entry = seal_listing(ClusterTime::default(), node, listing.clone());
+        let applied = ledger.apply(at, &entry, |_| unreachable!("it is no command"));
+        assert_eq!(applied, Applied::Listed(node, listing.clone()));
+        let snapshot = ledger.snapshot(b"state");
+        let state = Bytes::from_static(b"state");
+        let appended = state.clone();
+        for frozen in
+            [Frozen::new(|| state), Frozen::appending(move |bytes| bytes.extend_from_slice(&appended))]
+        {
+            assert_eq!(ledger.snapshot_later()(frozen), snapshot);
+        }
+        let (mut restored, state) = ClusterState::restore(&snapshot).unwrap();
+        assert_eq!((&restored, state), (&ledger, &b"state"[..]));
+        assert_eq!(restored.directory().find(node), Some(&listing));
+        restored.apply_change(&Change::one(Step::Remove(node)));
+        assert_eq!(restored.directory().find(node), None);
+        assert!(ClusterState::restore(&snapshot[1..]).is_err());
+    }
+
+    /// State machine that writes down the version of each command, and its own changes.
+    #[derive(Default)]
+    struct Versions(Vec<u16>);
+
+    impl StateMachine for Versions {
+        fn rules(&self) -> crate::application::state_machine::Rules {
+            crate::application::state_machine::Rules::new("store", 1..=2)
+        }
+
+        fn apply(&mut self, _index: LogIndex, _command: &[u8]) -> Bytes {
+            unreachable!("nodes call apply_in")
+        }
+
+        fn apply_in(&mut self, context: &Context, _command: &[u8]) -> Bytes {
+            self.0.push(context.version);
+            Bytes::new()
+        }
+
+        fn raised(&mut self, context: &Context) {
+            self.0.push(100 * context.version);
+        }
+
+        fn query(&self, _query: &[u8]) -> Bytes {
+            Bytes::new()
+        }
+
+        fn snapshot(&self) -> Bytes {
+            Bytes::new()
+        }
+
+        fn restore(&mut self, _snapshot: &[u8]) -> Result<(), RestoreError> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn command_is_applied_with_the_active_version_even_after_a_snapshot() {
+        let (mut state, mut machine) = (ClusterState::default(), Versions::default());
+        let mut at = Position { index: LogIndex::new(1), term: Term::new(2) };
+        let command =
+            crate::cluster_state::session::Proposal::Command("x".into()).seal(ClusterTime::default());
+        let raise = |version| Note::InForce(RulesInForce::new("store", version)).seal(ClusterTime::default());
+        for entry in [&command, &raise(1), &command, &raise(2), &raise(2), &command, &raise(1)] {
+            at.index = at.index.next();
+            state.apply_to(at, entry, &mut machine);
+            let snapshot = state.snapshot(b"state");
+            let (restored, rest) = ClusterState::restore(&snapshot).unwrap();
+            assert_eq!((&restored, rest), (&state, &b"state"[..]));
+            state = restored;
+        }
+        assert_eq!(machine.0, [1, 1, 200, 2]);
+        let rules = ClusterState::rules_in(&state.snapshot(b"state"));
+        assert_eq!(rules, Ok(Some(RulesInForce::new("store", 2))));
+    }
+
+    #[test]
+    fn the_feature_level_is_not_raised_while_a_listed_node_has_not_registered() {
+        let node = NodeId::new(4).unwrap();
+        let listing = Listing { address: "node4:1".parse().unwrap(), token: Token::new(7), votes: true };
+        let mut ledger = ClusterState::default();
+        let mut at = Position { index: LogIndex::new(2), term: Term::new(2) };
+        let entry = seal_listing(ClusterTime::default(), node, listing);
+        ledger.apply(at, &entry, |_| unreachable!("it is no command"));
+        at.index = at.index.next();
+        let raise = Command::SetFeatureLevel { from: 1, to: 2 };
+        let entry =
+            crate::cluster_state::session::Proposal::Metadata(Box::new(raise)).seal(ClusterTime::default());
+        let applied = ledger.apply(at, &entry, |_| unreachable!("it is for the metadata"));
+        let refusal = Refusal::NodeLacksFeatures { node, features: 0, level: 2 };
+        assert!(matches!(applied, Applied::Metadata(ordered) if ordered.answer == Err(refusal)));
+        assert_eq!(ledger.metadata().feature_level(), 1);
+    }
+}

@@ -1,0 +1,51 @@
+//! Finds out what entries do to the state machine, without changing the cluster state.
+
+use bytes::Bytes;
+
+use super::{ClusterState, Effect, activate, context_of, version_of};
+use crate::application::state_machine::{Context, RulesInForce};
+use crate::cluster_state::session::{Applied, Call, Note, Sessions};
+use crate::partition::metadata::Outcome;
+use crate::raft::Entry;
+
+/// A copy of the parts of the cluster state that decide which calls the state machine gets.
+pub(crate) struct Rehearsal {
+    sessions: Sessions,
+    rules: Option<RulesInForce>,
+    level: u16,
+}
+
+impl ClusterState {
+    /// Returns a copy that shares its memory with this state.
+    pub(crate) fn rehearsal(&self) -> Rehearsal {
+        let (sessions, rules) = (self.sessions.clone(), self.rules.clone());
+        Rehearsal { sessions, rules, level: self.metadata.feature_level() }
+    }
+}
+
+impl Rehearsal {
+    /// Applies an entry as [`ClusterState::apply_by`] does, and passes its effects to `perform`.
+    ///
+    /// Returns whether another entry may follow. None may after one that can change the feature level or halt the node,
+    /// or at which the node looks at the state.
+    pub(crate) fn apply(
+        &mut self,
+        entry: &Entry,
+        mut perform: impl FnMut(&Context, Effect<'_>) -> Bytes,
+    ) -> bool {
+        let Some(content) = entry.command().filter(|content| !content.is_empty()) else { return true };
+        let (rules, level, mut is_last) = (&mut self.rules, self.level, false);
+        let before = version_of(rules.as_ref());
+        let call = |time, call: Call<'_>| {
+            is_last |= matches!(call, Call::Note(Note::InForce(_) | Note::Mark { .. } | Note::Audit));
+            if !activate(rules, call) {
+                return Bytes::new();
+            }
+            let context = context_of(call, entry.at.index, (level, version_of(rules.as_ref())), time);
+            Effect::of(&context, call, before).map(|effect| perform(&context, effect)).unwrap_or_default()
+        };
+        let order = |_: &_| (Ok(Outcome::Same), Vec::new());
+        let applied = self.sessions.apply_by(level, (entry.at, content), call, order);
+        !is_last && !matches!(applied, Applied::Metadata(_))
+    }
+}

@@ -1,0 +1,53 @@
+//! Finds out that a committed renewal will succeed, before the entries ahead of it are applied.
+//!
+//! Whether a session is open depends only on the times and tickets in the log, not on the state machine. So a lease need
+//! not be lost while its renewal waits behind slow commands or a long query.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterTime, LEASES_MAX, Record, Sessions, Ticket};
+use crate::base::id::LogIndex;
+
+/// What some committed entries will do to the session table. It is valid from feature level
+/// [`SESSIONS_END`](super::SESSIONS_END) on, where no session is evicted.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(crate) struct Lookahead {
+    /// Index of the last entry that was read.
+    last: LogIndex,
+    /// Latest time in these entries.
+    time: ClusterTime,
+    /// Time until which each of their sessions is certainly open; `None` if one of them ends it.
+    ends: BTreeMap<LogIndex, Option<ClusterTime>>,
+}
+
+impl Lookahead {
+    /// Returns the index after which to continue reading, given the last one that is applied.
+    pub(crate) fn resume(&mut self, applied: LogIndex) -> LogIndex {
+        if self.last <= applied || self.ends.len() > LEASES_MAX {
+            *self = Lookahead { last: applied, ..Lookahead::default() };
+        }
+        self.last
+    }
+
+    /// Reads the next entry. Returns whether it only renews a session, and certainly will.
+    pub(crate) fn read(&mut self, sessions: &Sessions, index: LogIndex, entry: &[u8]) -> bool {
+        self.last = index;
+        self.time = self.time.max(sessions.time).max(super::time_in(entry).unwrap_or_default());
+        let Some((stamp, Record::Once(_, ticket, command))) = Record::read(entry) else { return false };
+        if stamp.is_some_and(|stamp| !sessions.allows(&stamp, &ticket)) {
+            return false;
+        }
+        let known = self.ends.entry(ticket.session).or_insert(Some(ClusterTime::default()));
+        if command.is_empty() && ticket.number == Ticket::END {
+            *known = None;
+        }
+        let (Some(ends), Some(session)) = (known, sessions.open.get(&ticket.session)) else { return false };
+        if session.ends.max(*ends) <= self.time {
+            return false;
+        }
+        *ends = self.time.after(core::time::Duration::from_millis(session.lifetime));
+        command.is_empty()
+    }
+}

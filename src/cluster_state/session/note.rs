@@ -1,0 +1,97 @@
+//! Control entries in the log: version activation, divergence checks, timers, join tokens and the access policy.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{ClusterTime, Record};
+use crate::application::access;
+use crate::application::state_machine::{Hashes, Rules, RulesInForce};
+use crate::base::codec;
+use crate::base::id::{ClusterId, LogIndex, NodeId};
+use crate::cluster_state::enrollment;
+
+/// A control entry, as opposed to a command for the state machine.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) enum Note {
+    /// Activates this name and version of the state machine.
+    InForce(RulesInForce),
+    /// All nodes compute hashes here.
+    Mark {
+        /// Whether the leader has found the state small at the last mark. Nodes up to feature level 4 hash it only
+        /// then; later ones decide for themselves.
+        with_state: bool,
+    },
+    /// A leader's hashes at an earlier mark.
+    Compare {
+        /// The leader.
+        node: NodeId,
+        /// Oldest and latest version that its binary supports.
+        versions: (u16, u16),
+        /// Index of the mark.
+        mark: LogIndex,
+        /// The hashes that it computed.
+        hashes: Hashes,
+    },
+    /// Tells another node which state machine this node runs. Never stored in the log.
+    Introduction {
+        /// The name and versions that the binary supports.
+        rules: Rules,
+        /// Whether the other node is asked to introduce itself, too.
+        asks: bool,
+    },
+    /// A change of the join tokens or their admissions.
+    Enroll(Box<enrollment::Change>),
+    /// The deadline of the leader's state machine has passed. Needs feature level [`TIMERS`](super::TIMERS).
+    Timer,
+    /// All nodes hash their states here, however large they are. Needs feature level [`TIMERS`](super::TIMERS).
+    Audit,
+    /// Tells the leader that this node's state machine is behind. Never stored in the log.
+    Behind,
+    /// Follows the introduction of a founder, with the hash of its initial state. Never stored in the log.
+    InitialState(u64),
+    /// Gives the cluster this ID, unless it has one. Needs feature level 5.
+    Identify(ClusterId),
+    /// A change of the access policy. Needs feature level [`ACCESS_CONTROL`](access::ACCESS_CONTROL).
+    Access(Box<access::Change>),
+}
+
+impl Note {
+    /// Encodes the entry that a leader appends at `time`.
+    pub(crate) fn seal(self, time: ClusterTime) -> Bytes {
+        codec::encode(&Record::Note(time, self)).into()
+    }
+
+    /// Returns the note in an entry, if there is one.
+    pub(crate) fn read(entry: &[u8]) -> Option<Note> {
+        // The first byte is the kind of the entry. Most have a command, which is not to be decoded for this.
+        if entry.first() != Some(&KIND) {
+            return None;
+        }
+        match codec::decode_borrowed(entry).ok()? {
+            Record::Note(_, note) => Some(note),
+            Record::Command(..)
+            | Record::Once(..)
+            | Record::Open(..)
+            | Record::List(..)
+            | Record::Metadata(..)
+            | Record::Time(_) => None,
+        }
+    }
+}
+
+/// First byte of an entry with a note.
+const KIND: u8 = 6;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_is_found_by_its_first_byte() {
+        let note = Note::Mark { with_state: true };
+        let sealed = note.clone().seal(ClusterTime::default());
+        assert_eq!(sealed[0], KIND);
+        assert_eq!(Note::read(&sealed), Some(note));
+        assert_eq!(Note::read(&super::super::seal_time(ClusterTime::default())), None);
+    }
+}

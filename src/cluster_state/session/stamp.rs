@@ -1,0 +1,44 @@
+//! The caller of a command, as the leader records it in front of the entry.
+
+use bytes::{BufMut as _, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use crate::application::access::Principal;
+use crate::base::codec;
+
+/// First byte of an entry with a stamp. Needs feature level [`ACCESS_CONTROL`](crate::access::ACCESS_CONTROL).
+const KIND: u8 = 7;
+
+/// Who has proposed an entry.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Stamp {
+    pub(crate) caller: Principal,
+    /// Whether the policy restricts the caller at this position of the log.
+    pub(crate) is_restricted: bool,
+}
+
+impl Stamp {
+    /// Returns whether an entry begins with a stamp.
+    pub(crate) fn is_in(entry: &[u8]) -> bool {
+        entry.first() == Some(&KIND)
+    }
+
+    /// Splits an entry into its stamp and its record. One with a damaged stamp stays whole, and is then no record.
+    pub(crate) fn split(entry: &[u8]) -> (Option<Stamp>, &[u8]) {
+        let stamp = entry.strip_prefix(&[KIND]).and_then(|rest| codec::decode_borrowed_prefix(rest).ok());
+        stamp.map_or((None, entry), |(stamp, length)| (Some(stamp), &entry[1 + length..]))
+    }
+
+    pub(super) fn append_to(&self, buffer: &mut BytesMut) {
+        buffer.put_u8(KIND);
+        codec::write(self, buffer);
+    }
+
+    /// Returns whether the caller may use a session. One that was opened before access control has no owner.
+    ///
+    /// Unrestricted callers without a name share their sessions, as all callers did before there were names.
+    pub(super) fn may_use(&self, owner: Option<&Principal>) -> bool {
+        let is_shared = |owner: &Principal| !owner.is_named() && !self.caller.is_named();
+        owner == Some(&self.caller) || (!self.is_restricted && owner.is_none_or(is_shared))
+    }
+}

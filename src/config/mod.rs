@@ -1,0 +1,536 @@
+//! Reads the YAML file of a node, and sets up a node's directory.
+//!
+//! The guide [lists every key](crate::guide::configuration) with its default.
+//!
+//! | To | Use |
+//! |---|---|
+//! | start a node from its file | [`RaftNode::from_file`](crate::quic::RaftNode::from_file) |
+//! | change settings or attach an observer before the node starts | [`NodeFile`] |
+//! | set up a node, as `rivven-cluster init` and `join` do | [`NodeFolder`] |
+//! | parse and validate YAML text | [`Settings::parse`] |
+//!
+//! Only the `cluster` section is read, so an application can keep its own top-level sections in the same file. A
+//! [`ConfigError`] names the key, its line and the problem.
+
+mod client_file;
+mod data;
+mod edit;
+mod effective;
+mod file;
+mod folder;
+mod http;
+mod joining;
+mod limits;
+mod members;
+mod offline;
+mod partitioning;
+mod paths;
+mod prepare;
+mod recorder;
+mod restore;
+mod template;
+mod top_level;
+
+use core::fmt;
+use core::time::Duration;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use serde::de::value::MapDeserializer;
+use serde::{Deserialize, Deserializer};
+use serde_saphyr::{Location, Spanned};
+
+use crate::base::id::{ClusterName, NodeId, PeerName};
+use crate::node::Limits;
+use crate::quic::ConnectionLimits;
+use crate::raft::Timing;
+use crate::swim;
+
+pub use self::client_file::ClientFile;
+pub use self::data::DataState;
+pub use self::file::{NodeFile, NodeFileError, RENEWAL_INTERVAL};
+pub use self::folder::{FolderError, FolderState, NodeFolder};
+pub use self::joining::Joined;
+pub use self::offline::OfflineError;
+pub use self::partitioning::PartitioningSettings;
+pub use self::prepare::prepare;
+pub use self::recorder::RecorderSettings;
+pub use self::restore::RestoreOptions;
+pub use self::template::{NodeOptions, check_address};
+
+/// The validated settings of a configuration file.
+///
+/// Some settings that a node needs to start are optional here. [`Settings::runnable`] checks that they are present.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Settings {
+    /// ID of this node.
+    pub node_id: NodeId,
+    /// Name of the cluster, if the file specifies one.
+    pub name: Option<ClusterName>,
+    /// Address on which this node listens.
+    pub bind_address: SocketAddr,
+    /// Address that other nodes and clients connect to. `None` if it is not specified and `bind_address` is a wildcard.
+    pub advertise_address: Option<PeerName>,
+    /// Data directory of the node.
+    pub data_dir: Option<PathBuf>,
+    /// Failure domain of the node.
+    pub rack: Option<String>,
+    /// Certificate files of the node.
+    pub tls: Option<TlsPaths>,
+    /// Addresses of the other founding nodes or, for a joining node, of running members.
+    pub peers: BTreeSet<PeerName>,
+    /// Timing of elections and heartbeats.
+    pub timing: Timing,
+    /// Limits on commands, reads and the log.
+    pub limits: Limits,
+    /// Limits on incoming connections and their requests.
+    pub connections: ConnectionLimits,
+    /// Address that serves metrics, `/health` and `/ready`, if any.
+    pub metrics_address: Option<SocketAddr>,
+    /// Whether the node becomes a voter when it joins a cluster.
+    pub votes: bool,
+    /// Gossip settings, if gossip is enabled.
+    pub gossip: Option<GossipSettings>,
+    /// Partitioning settings, if the node hosts partitions.
+    pub partitioning: Option<PartitioningSettings>,
+    /// Settings of the flight recorder, if it is enabled.
+    pub recorder: Option<RecorderSettings>,
+}
+
+/// The `gossip` section of a configuration file.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GossipSettings {
+    /// UDP port for gossip.
+    pub bind_port: u16,
+    /// Seeds: the members to contact first.
+    pub known_peers: BTreeSet<PeerName>,
+    /// Probe and suspicion timing.
+    pub timing: swim::Timing,
+    /// Gossip zone, which is a hash of the rack name, or 0 without a rack.
+    pub zone: u16,
+}
+
+/// The settings that a node needs to start and that have no default.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Runnable {
+    /// Address that other nodes and clients connect to.
+    pub advertise_address: PeerName,
+    /// Data directory of the node.
+    pub data_dir: PathBuf,
+    /// Certificate files of the node.
+    pub tls: TlsPaths,
+}
+
+/// Paths of the PEM files of a node.
+#[derive(Clone, Debug, Deserialize, PartialEq)]
+#[serde(deny_unknown_fields)]
+pub struct TlsPaths {
+    /// Certificates of the trusted certificate authorities (CAs).
+    pub ca: PathBuf,
+    /// Certificate of the node.
+    pub cert: PathBuf,
+    /// Private key of the node.
+    pub key: PathBuf,
+}
+
+/// An error in a configuration file.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+pub struct ConfigError {
+    /// Path of the key, such as `cluster.raft.peers`.
+    pub key: String,
+    /// Line of the key, counted from 1, if the key is in the file.
+    pub line: Option<u64>,
+    /// Description of the problem, usually with a hint about valid values.
+    pub problem: String,
+}
+
+impl fmt::Display for ConfigError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.line {
+            Some(line) => write!(f, "line {line}, {}: {}", self.key, self.problem),
+            None => write!(f, "{}: {}", self.key, self.problem),
+        }
+    }
+}
+
+/// Deserializes a section. If all its keys are omitted, it has its defaults.
+fn section<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    match Option::deserialize(deserializer)? {
+        Some(section) => Ok(section),
+        None => T::deserialize(MapDeserializer::new(core::iter::empty::<(&str, &str)>())),
+    }
+}
+
+fn optional_section<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<Option<T>, D::Error> {
+    section(deserializer).map(Some)
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Cluster {
+    node_id: Spanned<u64>,
+    name: Option<Spanned<String>>,
+    bind_address: Spanned<String>,
+    advertise_address: Option<Spanned<String>>,
+    data_dir: Option<Spanned<PathBuf>>,
+    rack: Option<String>,
+    tls: Option<paths::Tls>,
+    metrics_address: Option<Spanned<String>>,
+    memory_bytes: Option<Spanned<u64>>,
+    #[serde(default, deserialize_with = "section")]
+    raft: Raft,
+    #[serde(default, deserialize_with = "section")]
+    limits: limits::Given,
+    #[serde(default, deserialize_with = "optional_section")]
+    gossip: Option<Gossip>,
+    #[serde(default, deserialize_with = "optional_section")]
+    partitioning: Option<partitioning::Given>,
+    #[serde(default, deserialize_with = "section")]
+    recorder: recorder::Given,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Raft {
+    #[serde(default)]
+    peers: Vec<Spanned<String>>,
+    election_timeout_min_ms: Option<Spanned<u64>>,
+    election_timeout_max_ms: Option<Spanned<u64>>,
+    heartbeat_interval_ms: Option<Spanned<u64>>,
+    snapshot_entries: Option<Spanned<u64>>,
+    snapshot_bytes: Option<Spanned<u64>>,
+    retained_bytes: Option<Spanned<u64>>,
+    #[serde(default)]
+    learner: bool,
+    replace_after_s: Option<Spanned<u64>>,
+    #[serde(default)]
+    lease_reads: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Gossip {
+    bind_port: Option<Spanned<u16>>,
+    #[serde(default)]
+    known_peers: Vec<Spanned<String>>,
+    protocol_period_ms: Option<Spanned<u64>>,
+    suspect_timeout_ms: Option<Spanned<u64>>,
+}
+
+impl Settings {
+    /// Parses and validates the text of a configuration file. Relative paths are resolved against `folder`.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError`] for the first problem.
+    pub fn parse(text: &str, folder: &Path) -> Result<Settings, ConfigError> {
+        let cluster = read(text)?.cluster;
+        let timing = timing(&cluster.raft)?;
+        let memory = limits::of_memory(cluster.memory_bytes.as_ref())?;
+        let limits = limits::of_requests(
+            &cluster.limits,
+            raft_limits(&cluster.raft, memory.limits(Limits::default()))?,
+        )?;
+        let connections = limits::of_connections(&cluster.limits, memory)?;
+        let metrics_address = cluster.metrics_address.as_ref();
+        let metrics_address =
+            metrics_address.map(|given| listening("cluster.metrics_address", given)).transpose()?;
+        let partitioning = cluster.partitioning.as_ref();
+        let partitioning = partitioning
+            .map(|given| partitioning::read(given, cluster.rack.as_deref(), memory))
+            .transpose()?;
+        let recorder = recorder::read(&cluster.recorder, memory)?;
+        let node_id = NodeId::new(cluster.node_id.value)
+            .ok_or_else(|| wrong("cluster.node_id", &cluster.node_id, "0 is not a node id: use 1 or more"))?;
+        let name = cluster.name.as_ref().map(|name| parsed("cluster.name", name)).transpose()?;
+        let bind_address = listening("cluster.bind_address", &cluster.bind_address)?;
+        let advertise_address = advertise_address(&cluster, bind_address)?;
+        let peers = peers(&cluster.raft, advertise_address.as_ref())?;
+        let gossip = gossip(&cluster, bind_address)?;
+        let tls = cluster.tls.as_ref().map(|tls| tls.read(folder)).transpose()?;
+        let data_dir = cluster.data_dir.as_ref();
+        let data_dir = data_dir.map(|given| paths::read("cluster.data_dir", given, folder)).transpose()?;
+        let rack = cluster.rack;
+        Ok(Settings {
+            node_id,
+            name,
+            bind_address,
+            advertise_address,
+            data_dir,
+            rack,
+            tls,
+            peers,
+            timing,
+            limits,
+            connections,
+            metrics_address,
+            votes: !cluster.raft.learner,
+            gossip,
+            partitioning,
+            recorder,
+        })
+    }
+
+    /// Returns the settings that a node needs to start and that have no default.
+    ///
+    /// # Errors
+    ///
+    /// [`ConfigError`] for the first missing setting.
+    pub fn runnable(&self) -> Result<Runnable, ConfigError> {
+        let missing = |key: &str, problem: &str| ConfigError {
+            key: key.to_owned(),
+            line: None,
+            problem: format!("missing, and there is no safe default: {problem}"),
+        };
+        let advertise_address = self.advertise_address.clone().ok_or_else(|| {
+            let problem = "bind_address is a wildcard, so specify the host:port that peers connect to";
+            missing("cluster.advertise_address", problem)
+        })?;
+        // A node without peers reaches itself even at a wildcard address.
+        if let (Err(problem), false) = (check_address(&advertise_address), self.peers.is_empty()) {
+            return Err(ConfigError { key: "cluster.advertise_address".to_owned(), line: None, problem });
+        }
+        let data_dir = self.data_dir.clone();
+        let data_dir =
+            data_dir.ok_or_else(|| missing("cluster.data_dir", "specify this node's data directory"))?;
+        let tls = self.tls.clone();
+        let problem = "specify the PEM files ca, cert and key; `rivven-cluster certs` creates them";
+        let tls = tls.ok_or_else(|| missing("cluster.tls", problem))?;
+        Ok(Runnable { advertise_address, data_dir, tls })
+    }
+}
+
+/// Decodes a file from UTF-8 or UTF-16, with or without a byte order mark (YAML 1.2, §5.2).
+///
+/// # Errors
+///
+/// [`ConfigError`] if the bytes are invalid in the detected encoding. For UTF-8, the error includes the line.
+pub fn decode(bytes: &[u8]) -> Result<String, ConfigError> {
+    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units = bytes.chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or(0)]));
+        char::decode_utf16(units).collect::<Result<String, _>>().map_err(|error| ConfigError {
+            key: "the file".to_owned(),
+            line: None,
+            problem: format!("the text is invalid UTF-16: {error}; save the file as UTF-8"),
+        })
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [first, 0, ..] if *first != 0 => wide(bytes, u16::from_le_bytes),
+        [0, first, ..] if *first != 0 => wide(bytes, u16::from_be_bytes),
+        _ => {
+            let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
+            core::str::from_utf8(text).map(str::to_owned).map_err(|error| {
+                let before = &text[..error.valid_up_to()];
+                let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
+                let problem =
+                    format!("the byte 0x{:02x} is not UTF-8: save the file as UTF-8", text[before.len()]);
+                ConfigError { key: "the file".to_owned(), line: u64::try_from(line).ok(), problem }
+            })
+        }
+    }
+}
+
+/// Parses the YAML. Converts an error of the parser into one that names the key and the line.
+fn read(text: &str) -> Result<top_level::File<Cluster>, ConfigError> {
+    let mut path = None;
+    let file = serde_saphyr::with_deserializer_from_str(text, |deserializer| {
+        serde_path_to_error::deserialize(deserializer).map_err(|error| {
+            path = Some(error.path().to_string());
+            error.into_inner()
+        })
+    });
+    file.map_err(|error| {
+        let error = error.without_snippet();
+        let path = path.filter(|path| path != ".");
+        let key = path.map_or("the file".to_owned(), |path| path.trim_end_matches(".value").to_owned());
+        let line = error.location().map(|location| location.line());
+        ConfigError { key, line, problem: explain(&error.to_string(), text, line) }
+    })
+}
+
+/// A character that some editors insert instead of a space.
+const NO_BREAK_SPACE: char = '\u{a0}';
+
+/// Describes an error of the parser in terms of the file.
+fn explain(error: &str, text: &str, line: Option<u64>) -> String {
+    let what = error.lines().next().unwrap_or_default();
+    let what = what.rsplit_once(" at line ").map_or(what, |(what, _)| what);
+    // The parser's advice is meant for programmers, not for the author of the file.
+    let what = what.split_once(", set DuplicateKeyPolicy").map_or(what, |(what, _)| what);
+    let what = match what {
+        "invalid u64" | "invalid u16" => "expected a whole number, 0 or more",
+        other => other,
+    };
+    let number = line.and_then(|line| usize::try_from(line).ok()).unwrap_or(0);
+    match number.checked_sub(1).and_then(|number| text.lines().nth(number)) {
+        Some(source) if source.contains(NO_BREAK_SPACE) => {
+            format!(
+                "{what}; the line has a no-break space, which YAML does not accept as a space: replace it"
+            )
+        }
+        Some(source) => format!("{what}; the line reads {:?}", source.trim()),
+        None => what.to_owned(),
+    }
+}
+
+fn timing(raft: &Raft) -> Result<Timing, ConfigError> {
+    let default = Timing::default();
+    let millis = |given: &Option<Spanned<u64>>, default: Duration| {
+        given.as_ref().map_or(default, |given| Duration::from_millis(given.value))
+    };
+    let shortest = millis(&raft.election_timeout_min_ms, default.election_timeout.start);
+    let longest = millis(&raft.election_timeout_max_ms, default.election_timeout.end);
+    let heartbeat_interval = millis(&raft.heartbeat_interval_ms, default.heartbeat_interval);
+    let timing = Timing { election_timeout: shortest..longest, heartbeat_interval };
+    timing.validate().map_err(|error| {
+        let given = [
+            ("cluster.raft.election_timeout_min_ms", &raft.election_timeout_min_ms),
+            ("cluster.raft.election_timeout_max_ms", &raft.election_timeout_max_ms),
+            ("cluster.raft.heartbeat_interval_ms", &raft.heartbeat_interval_ms),
+        ];
+        let culprit = match error {
+            crate::raft::TimingError::HeartbeatTooShort(_) => 2,
+            crate::raft::TimingError::TooLong(_) => 1,
+            crate::raft::TimingError::EmptyRange(_) | crate::raft::TimingError::TooFewHeartbeats { .. } => 0,
+        };
+        // The wrong key may be missing from the file and have its default. The error then has the line of a related key.
+        let line = given[culprit].1.as_ref().or(given.iter().find_map(|(_, value)| value.as_ref()));
+        let line = line.and_then(|value| line_of(value.referenced));
+        ConfigError { key: given[culprit].0.to_owned(), line, problem: error.to_string() }
+    })?;
+    Ok(timing)
+}
+
+fn raft_limits(raft: &Raft, default: Limits) -> Result<Limits, ConfigError> {
+    positive("cluster.raft.snapshot_entries", raft.snapshot_entries.as_ref())?;
+    positive("cluster.raft.snapshot_bytes", raft.snapshot_bytes.as_ref())?;
+    let given = |value: &Option<Spanned<u64>>, default| value.as_ref().map_or(default, |value| value.value);
+    Ok(Limits {
+        snapshot_entries: given(&raft.snapshot_entries, default.snapshot_entries),
+        snapshot_bytes: given(&raft.snapshot_bytes, default.snapshot_bytes),
+        retained_bytes: given(&raft.retained_bytes, default.retained_bytes),
+        replace_after: Duration::from_secs(given(&raft.replace_after_s, default.replace_after.as_secs())),
+        lease_reads: raft.lease_reads,
+        ..default
+    })
+}
+
+/// Default port for gossip.
+const GOSSIP_PORT: u16 = 7946;
+
+fn gossip(cluster: &Cluster, bind: SocketAddr) -> Result<Option<GossipSettings>, ConfigError> {
+    let Some(given) = &cluster.gossip else { return Ok(None) };
+    let bind_port = given.bind_port.as_ref().map_or(GOSSIP_PORT, |port| port.value);
+    if let Some(port) = given.bind_port.as_ref().filter(|port| port.value == 0) {
+        return Err(wrong("cluster.gossip.bind_port", port, "0 is not a valid port: use 1 to 65535"));
+    }
+    if bind_port == bind.port() {
+        let key = "cluster.gossip.bind_port";
+        let problem = "this is the port of bind_address: gossip needs another one".to_owned();
+        let line = given.bind_port.as_ref().and_then(|port| line_of(port.referenced));
+        return Err(ConfigError { key: key.to_owned(), line, problem });
+    }
+    let zone = cluster.rack.as_deref().map_or(0, zone_of);
+    let (known_peers, timing) = (known_peers(cluster, given, bind_port)?, gossip_timing(given)?);
+    Ok(Some(GossipSettings { bind_port, known_peers, timing, zone }))
+}
+
+fn known_peers(cluster: &Cluster, gossip: &Gossip, port: u16) -> Result<BTreeSet<PeerName>, ConfigError> {
+    let key = |number: usize| format!("cluster.gossip.known_peers[{number}]");
+    let given = gossip.known_peers.iter().enumerate();
+    let mut peers: BTreeSet<PeerName> =
+        given.map(|(number, peer)| parsed(&key(number), peer)).collect::<Result<_, _>>()?;
+    if peers.is_empty() {
+        let hosts = cluster.raft.peers.iter().filter_map(|peer| Some(peer.value.rsplit_once(':')?.0));
+        peers.extend(hosts.filter_map(|host| format!("{host}:{port}").parse().ok()));
+    }
+    Ok(peers)
+}
+
+fn gossip_timing(gossip: &Gossip) -> Result<swim::Timing, ConfigError> {
+    let default = swim::Timing::LAN;
+    let given = gossip.protocol_period_ms.as_ref();
+    let period = given.map_or(default.period, |given| Duration::from_millis(given.value));
+    let suspicion = gossip.suspect_timeout_ms.as_ref().map(|given| Duration::from_millis(given.value));
+    let timing = swim::Timing {
+        period,
+        probe_timeout: default.probe_timeout.min(period / 2),
+        suspicion_min: suspicion.filter(|suspicion| !suspicion.is_zero()),
+        ..default
+    };
+    timing.validate().map_err(|error| ConfigError {
+        key: "cluster.gossip.protocol_period_ms".to_owned(),
+        line: given.and_then(|given| line_of(given.referenced)),
+        problem: error.to_string(),
+    })?;
+    Ok(timing)
+}
+
+/// Returns the gossip zone of a rack. If two racks hash to the same zone, indirect probes merely treat them as one.
+fn zone_of(rack: &str) -> u16 {
+    let hash = xxhash_rust::xxh3::xxh3_64(rack.as_bytes());
+    u16::try_from(hash % 65_535 + 1).expect("at most 65535")
+}
+
+fn positive(key: &str, value: Option<&Spanned<u64>>) -> Result<(), ConfigError> {
+    match value {
+        Some(value) if value.value == 0 => Err(wrong(key, value, "0 is not allowed: use 1 or more")),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn listening(key: &str, given: &Spanned<String>) -> Result<SocketAddr, ConfigError> {
+    let problem =
+        format!("{:?} is not an address to listen on: use IP:port, such as 0.0.0.0:9093", given.value);
+    let address: SocketAddr = given.value.parse().map_err(|_| wrong(key, given, &problem))?;
+    if address.port() == 0 {
+        return Err(wrong(key, given, "peers cannot connect to port 0: use 1 to 65535"));
+    }
+    Ok(address)
+}
+
+fn advertise_address(cluster: &Cluster, bind: SocketAddr) -> Result<Option<PeerName>, ConfigError> {
+    match &cluster.advertise_address {
+        Some(given) => parsed("cluster.advertise_address", given).map(Some),
+        None if bind.ip().is_unspecified() => Ok(None),
+        None => Ok(bind.to_string().parse().ok()),
+    }
+}
+
+fn peers(raft: &Raft, own: Option<&PeerName>) -> Result<BTreeSet<PeerName>, ConfigError> {
+    let mut peers = BTreeSet::new();
+    for (number, given) in raft.peers.iter().enumerate() {
+        let key = format!("cluster.raft.peers[{number}]");
+        let peer: PeerName = parsed(&key, given)?;
+        if own == Some(&peer) {
+            return Err(wrong(&key, given, "this is the node itself: list only the other nodes"));
+        }
+        if !peers.insert(peer) {
+            return Err(wrong(&key, given, "this peer is listed twice: list each once"));
+        }
+    }
+    Ok(peers)
+}
+
+fn parsed<T: core::str::FromStr<Err = crate::base::id::NameError>>(
+    key: &str,
+    given: &Spanned<String>,
+) -> Result<T, ConfigError> {
+    given.value.parse().map_err(|error: crate::base::id::NameError| wrong(key, given, &error.to_string()))
+}
+
+fn wrong<T>(key: &str, given: &Spanned<T>, problem: &str) -> ConfigError {
+    ConfigError { key: key.to_owned(), line: line_of(given.referenced), problem: problem.to_owned() }
+}
+
+fn line_of(location: Location) -> Option<u64> {
+    Some(location.line()).filter(|line| *line > 0)
+}
+
+#[cfg(test)]
+mod tests;

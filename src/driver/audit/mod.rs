@@ -1,0 +1,336 @@
+//! The audit log: one event for each privileged request and each refusal, under the `tracing` target [`AUDIT_TARGET`].
+//!
+//! Each caller has its own rate limits, one for refusals and one for other requests. So a flood of refusals hides
+//! neither what other callers attempt, nor what the same caller achieves.
+
+use core::fmt::{self, Write as _};
+use core::net::SocketAddr;
+use core::time::Duration;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::time::Instant;
+
+use crate::application::access::{Principal, Sender};
+use crate::base::id::NodeId;
+use crate::cluster_state::enrollment::{Answer, Change, Order, shown_id, token_id};
+use crate::cluster_state::session::Proposal;
+use crate::node::exported::ExportRequest;
+use crate::node::extension::exchange::Direction;
+use crate::node::extension::{self, NodeRequest};
+use crate::node::{Caller, Rank, Rejection, Reply, Request};
+use crate::partition::metadata::Command;
+
+/// The `tracing` target of the [audit log](crate::guide::access#audit-log).
+pub const AUDIT_TARGET: &str = "rivven_cluster::audit";
+/// Period of the rate limits.
+const PERIOD: Duration = Duration::from_secs(10);
+/// Maximum number of rate limits. Further callers share one.
+const WINDOWS_MAX: usize = 4096;
+/// Maximum length of a request or a result in the log, in bytes. The grants of one client fit.
+const TEXT_BYTES_MAX: usize = 16 * 1024;
+/// Maximum length of a metadata command, which may list thousands of partitions.
+const COMMAND_BYTES_MAX: usize = 256;
+
+/// The kinds of events, each with its own rate limit.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Kind {
+    Privileged,
+    Refusal,
+    /// A node repeats its messages many times per second.
+    Message,
+}
+
+impl Kind {
+    /// Returns the number of events that one caller may cause in a period.
+    fn limit(self) -> u32 {
+        match self {
+            Kind::Privileged => 1000,
+            Kind::Refusal => 100,
+            Kind::Message => 1,
+        }
+    }
+}
+
+/// The events of one caller in the current period.
+#[derive(Debug)]
+struct Window {
+    ends: Instant,
+    written: u32,
+    /// Events that were left out since the last one that was written.
+    suppressed: u64,
+}
+
+/// The rate limits of one node.
+#[derive(Debug, Default)]
+pub(crate) struct Audit(Mutex<BTreeMap<(Option<Principal>, Kind), Window>>);
+
+impl Audit {
+    /// Returns the number of events that were suppressed before this one, or `None` if this one is.
+    fn admit(&self, caller: Option<Principal>, kind: Kind) -> Option<u64> {
+        let (now, mut windows) = (Instant::now(), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        if windows.len() >= WINDOWS_MAX && !windows.contains_key(&(caller, kind)) {
+            windows.retain(|_, window| now < window.ends);
+        }
+        let has_room = windows.len() < WINDOWS_MAX || windows.contains_key(&(caller, kind));
+        let window = windows.entry((caller.filter(|_| has_room), kind));
+        let window = window.or_insert(Window { ends: now, written: 0, suppressed: 0 });
+        if window.ends <= now {
+            (window.ends, window.written) = (now + PERIOD, 0);
+        }
+        if window.written >= kind.limit() {
+            window.suppressed += 1;
+            return None;
+        }
+        window.written += 1;
+        Some(core::mem::take(&mut window.suppressed))
+    }
+
+    /// Logs the request of a peer without a certificate.
+    #[cfg(feature = "quic-core")]
+    pub(crate) fn stranger(&self, address: SocketAddr, request: &str, result: Result<&str, &str>) {
+        if let Some(suppressed) =
+            self.admit(None, if result.is_ok() { Kind::Privileged } else { Kind::Refusal })
+        {
+            write((None, Some(address)), request, result, suppressed);
+        }
+    }
+
+    /// Logs that the node has dropped a message.
+    pub(super) fn message_denied(&self, from: NodeId) {
+        let sender = Sender::from(Caller::Node(from));
+        if let Some(suppressed) = self.admit(Some(sender.principal), Kind::Message) {
+            let result = "it is removed, revoked, or not known to be a member";
+            write((Some(&sender), None), "send a message", Err(result), suppressed);
+        }
+    }
+}
+
+/// Writes an event. An error is a refusal. The sender is `None` for a peer that has not proved a name.
+pub(crate) fn write(
+    (sender, address): (Option<&Sender>, Option<SocketAddr>),
+    request: &str,
+    result: Result<&str, &str>,
+    suppressed: u64,
+) {
+    let caller = sender.map_or_else(|| "unknown".to_owned(), |sender| sender.principal.to_string());
+    let certificate = sender.and_then(|sender| sender.certificate).map(tracing::field::display);
+    let (address, suppressed) =
+        (address.map(tracing::field::display), Some(suppressed).filter(|count| *count > 0));
+    let request = text(TEXT_BYTES_MAX, request);
+    match result.map(|it| text(TEXT_BYTES_MAX, it)).map_err(|it| text(TEXT_BYTES_MAX, it)) {
+        Ok(result) => {
+            tracing::info!(target: AUDIT_TARGET, caller, certificate, address, request, result, suppressed, "allowed");
+        }
+        Err(result) => {
+            tracing::warn!(target: AUDIT_TARGET, caller, certificate, address, request, result, suppressed, "refused");
+        }
+    }
+}
+
+/// Formats a value up to a length, and escapes control characters, so that every subscriber writes one line.
+fn text(bytes_max: usize, value: impl fmt::Display) -> String {
+    struct Limited(String, usize);
+    impl fmt::Write for Limited {
+        fn write_str(&mut self, text: &str) -> fmt::Result {
+            text.chars().try_for_each(|letter| match letter {
+                _ if self.0.len() >= self.1 => Err(fmt::Error),
+                letter if letter.is_control() => write!(self.0, "{}", letter.escape_debug()),
+                letter => self.0.write_char(letter),
+            })
+        }
+    }
+    let mut limited = Limited(String::new(), bytes_max);
+    if write!(limited, "{value}").is_err() {
+        limited.0.push('…');
+    }
+    limited.0
+}
+
+/// Where requests come from.
+#[derive(Debug)]
+pub(crate) struct Source {
+    pub(super) audit: Arc<Audit>,
+    pub(super) sender: Sender,
+    /// `None` for the process of the node.
+    pub(super) address: Option<SocketAddr>,
+}
+
+impl Source {
+    /// Notes what a request is, before the node takes it.
+    pub(crate) fn begin(self: &Arc<Source>, request: &Request) -> Audited {
+        let (request, kind) = describe(request);
+        Audited { source: Arc::clone(self), request, kind }
+    }
+
+    /// Logs that a connection was closed because its certificate is not trusted.
+    #[cfg(feature = "quic-core")]
+    pub(crate) fn disconnected(self: Arc<Source>, reason: &str) {
+        Audited { source: self, request: "connect".into(), kind: Logged::Nothing }
+            .write(Kind::Refusal, Err(reason));
+    }
+}
+
+/// A request in progress. A privileged one that is dropped without a reply is logged with an unknown result.
+pub(crate) struct Audited {
+    source: Arc<Source>,
+    request: Cow<'static, str>,
+    kind: Logged,
+}
+
+/// Which results of a request are logged beside refusals, and how its answer is read.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Logged {
+    Nothing,
+    Plain,
+    Enrollment,
+    PolicyChange,
+}
+
+impl Audited {
+    pub(crate) fn end(mut self, reply: &Reply) {
+        let kind = core::mem::replace(&mut self.kind, Logged::Nothing);
+        if let Some(reason) = refusal_in(reply) {
+            metrics::counter!("rivven_requests_denied_total").increment(1);
+            self.write(Kind::Refusal, Err(&reason));
+        } else if let Some(result) = (kind != Logged::Nothing).then(|| result_in(kind, reply)).flatten() {
+            self.write(Kind::Privileged, Ok(&result));
+        }
+    }
+
+    fn write(&self, kind: Kind, result: Result<&str, &str>) {
+        let Source { audit, sender, address } = &*self.source;
+        if let Some(suppressed) = audit.admit(Some(sender.principal), kind) {
+            write((Some(sender), *address), &self.request, result, suppressed);
+        }
+    }
+}
+
+impl Drop for Audited {
+    fn drop(&mut self) {
+        if self.kind != Logged::Nothing {
+            self.write(Kind::Privileged, Ok("unknown"));
+        }
+    }
+}
+
+fn refusal_in(reply: &Reply) -> Option<String> {
+    if let Reply::Rejected(Rejection::Denied(reason)) = reply {
+        return Some(reason.clone());
+    }
+    let is_forbidden = matches!(reply, Reply::Rejected(Rejection::Forbidden));
+    is_forbidden.then(|| "its role does not allow the request".to_owned()).or_else(|| reply.denied_question())
+}
+
+/// Describes the result of a privileged request, or returns `None` if the reply only asks for a retry.
+#[expect(clippy::wildcard_enum_match_arm, reason = "every other reply carries what was asked for")]
+fn result_in(kind: Logged, reply: &Reply) -> Option<String> {
+    let failed = |reason: &dyn fmt::Display| format!("failed: {reason}");
+    Some(match reply {
+        Reply::Rejected(Rejection::NotLeader { .. } | Rejection::Busy | Rejection::HandingOver) => {
+            return None;
+        }
+        Reply::Rejected(rejection) => failed(rejection),
+        Reply::Unknown => "unknown".to_owned(),
+        Reply::Ordered { answer, .. } if let Err(refusal) = &**answer => failed(refusal),
+        Reply::Done { at, .. } | Reply::Ordered { at, .. } => format!("done at index {}", at.index),
+        Reply::Answer { answer, .. } if kind == Logged::PolicyChange => {
+            failed(&extension::decode::<crate::application::access::PolicyError>(answer)?)
+        }
+        Reply::Answer { answer, .. } if kind == Logged::Enrollment => match extension::decode(answer)? {
+            Answer::NeedsProof => return None,
+            Answer::Pending => "pending".to_owned(),
+            Answer::Refused(refusal) => failed(&refusal),
+            Answer::Admitted(node, ..) => format!("admitted as node {node}"),
+            _ => "done".to_owned(),
+        },
+        _ => "done".to_owned(),
+    })
+}
+
+/// Describes a request without its data.
+#[expect(clippy::wildcard_enum_match_arm, reason = "every other metadata command is privileged")]
+fn describe(request: &Request) -> (Cow<'static, str>, Logged) {
+    let ordinary = |text: &'static str| (Cow::Borrowed(text), Logged::Nothing);
+    let privileged = |text: String| (Cow::Owned(text), Logged::Plain);
+    match request {
+        Request::Propose(Proposal::Command(_) | Proposal::Once { .. }) => ordinary("command"),
+        Request::Propose(Proposal::Open { .. }) => ordinary("open a session"),
+        Request::Propose(proposal @ Proposal::Metadata(command)) => match &**command {
+            Command::CreateTopic { spec, .. } => privileged(format!("create topic {:?}", spec.name)),
+            // Every client that uses locks or watches asks for this once.
+            Command::SetFeatureLevel { .. } if Rank::to_propose(proposal) == Rank::Client => {
+                ordinary("raise the feature level")
+            }
+            other => privileged(text(COMMAND_BYTES_MAX, format_args!("{other:?}"))),
+        },
+        Request::QueryStale { .. } if request.is_of_records() => {
+            let exchange =
+                (request.direction() == Some(Direction::Read)).then(|| request.exchange()).flatten();
+            let deletions = exchange.iter().flat_map(|exchange| exchange.deletions());
+            let deletions: Vec<_> =
+                deletions.map(|(id, offset)| format!("partition {id} before {offset}")).collect();
+            if deletions.is_empty() {
+                ordinary("records")
+            } else {
+                privileged(format!("trim {}", deletions.join(", ")))
+            }
+        }
+        Request::QueryStale { .. } => {
+            NodeRequest::of(request).flatten().map_or(ordinary("query"), describe_extension)
+        }
+        Request::Query { .. } => ordinary("query"),
+        Request::Ask { .. } => ordinary("records"),
+        Request::Status | Request::Members | Request::Explain { .. } => ordinary("status"),
+        Request::Metadata | Request::FollowMetadata { .. } => ordinary("read the metadata"),
+        Request::Entries { from, .. } => privileged(format!("read the log from index {from}")),
+        Request::AddMember { node, address, .. } => privileged(format!("add node {node} at {address}")),
+        Request::ChangeMembers(steps) => {
+            privileged(text(COMMAND_BYTES_MAX, format_args!("change the members: {steps:?}")))
+        }
+        Request::HandOver { to: Some(node) } => privileged(format!("transfer the leadership to node {node}")),
+        Request::HandOver { to: None } => privileged("transfer the leadership".to_owned()),
+        Request::Record => privileged("write a flight recording".to_owned()),
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "no caller may send the others")]
+fn describe_extension(request: NodeRequest) -> (Cow<'static, str>, Logged) {
+    match request {
+        NodeRequest::Machine | NodeRequest::Applied(_) => ("status".into(), Logged::Nothing),
+        NodeRequest::Snapshot => ("take a snapshot".into(), Logged::Plain),
+        NodeRequest::ScrubRate(rate) => {
+            (format!("limit the scrub to {rate} bytes per second").into(), Logged::Plain)
+        }
+        NodeRequest::Export(_, ExportRequest::Begin { .. }) => ("export the state".into(), Logged::Plain),
+        NodeRequest::Export(..) => ("continue an export".into(), Logged::Nothing),
+        NodeRequest::Policy => ("read the access policy".into(), Logged::Plain),
+        NodeRequest::ChangePolicy(change) => (text(TEXT_BYTES_MAX, change).into(), Logged::PolicyChange),
+        // A signer polls for these, and a join is logged with the address of the joining node.
+        NodeRequest::Enroll(Order::Uncertified | Order::Preview(_)) => {
+            ("read the joins".into(), Logged::Nothing)
+        }
+        NodeRequest::Enroll(order) => (describe_enrollment(order).into(), Logged::Enrollment),
+        _ => ("internal request".into(), Logged::Nothing),
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "no caller may send the others")]
+fn describe_enrollment(order: Order) -> String {
+    match order {
+        Order::Change(Change::Create { key, uses, lifetime, .. }) => {
+            format!("create token {} for {uses} nodes and {} s", token_id(&key), lifetime.as_secs())
+        }
+        Order::Change(Change::Revoke(id)) => format!("revoke token {}", shown_id(&id)),
+        Order::Change(Change::Certify(node, _)) => format!("store the certificate of node {node}"),
+        Order::Admit(newcomer) | Order::AdmitProved(newcomer, _) => {
+            format!("admit {} with token {}", newcomer.address, token_id(&newcomer.token))
+        }
+        Order::Tokens => "list the tokens".to_owned(),
+        _ => "internal request".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,357 @@
+//! The ring buffer that records a running node, in two halves.
+//!
+//! An image shares its large buffers with the node, so it costs only a few small copies. Steps are encoded immediately
+//! into reusable blocks, which costs one copy of each payload and makes dropping them free. When the newer half is
+//! full, the ring drops the older one, takes a new image, and reuses the blocks.
+//!
+//! A snapshot costs no extra memory while the node also holds it. Once the node releases it, it counts toward the newer
+//! half. One such snapshot may overfill a half, which is then dropped as soon as both halves together exceed the ring's
+//! size. If the state is larger than the ring, a recording therefore starts after the last snapshot.
+//!
+//! With hashed payloads, a recording starts after the last snapshot that arrived from a leader, because its chunks
+//! cannot be hashed in a way that lets the replay reassemble them.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::file::Chunks;
+use super::replay::Digester;
+use super::{Digest, Key, Payloads, Reason, Step};
+use crate::application::state_machine::StateMachine;
+use crate::base::codec;
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+use crate::node::extension::StateMessage;
+use crate::node::{Image, Input, Message, Node, Output, Said, SnapshotMessage};
+
+/// A [`Step`] in the form in which the ring stores it.
+#[derive(Deserialize, Serialize)]
+enum Kept<'a> {
+    Input(Instant, Cow<'a, Input>),
+    Timeout(Instant),
+    Output(Digest),
+    Settled,
+    Said(Said),
+    /// A snapshot was built. Its state is stored outside of the steps.
+    Built(Instant),
+}
+
+/// Length from which on a block takes no more steps, in bytes.
+const BLOCK_BYTES: usize = 256 * 1024;
+
+/// Encoded steps, each of them in one block.
+///
+/// A single buffer would have to grow while the node runs, and copying megabytes would stall the node.
+#[derive(Debug, Default)]
+struct Blocks {
+    full: Vec<Vec<u8>>,
+    current: Vec<u8>,
+    /// Empty blocks, which will be used again.
+    free: Vec<Vec<u8>>,
+    /// Total length of the steps in bytes.
+    length: usize,
+}
+
+impl Blocks {
+    fn push(&mut self, step: &Kept<'_>) {
+        if self.current.len() >= BLOCK_BYTES {
+            let next = self.free.pop().unwrap_or_else(|| Vec::with_capacity(BLOCK_BYTES * 5 / 4));
+            self.full.push(core::mem::replace(&mut self.current, next));
+        }
+        let before = self.current.len();
+        codec::encode_into(step, &mut self.current);
+        self.length += self.current.len() - before;
+    }
+
+    /// Removes the steps, and keeps the memory except that of very long steps.
+    fn cleared(self) -> Blocks {
+        let Blocks { mut full, current, mut free, .. } = self;
+        full.push(current);
+        full.retain(|block| block.capacity() <= BLOCK_BYTES * 2);
+        full.iter_mut().for_each(Vec::clear);
+        free.append(&mut full);
+        let current = free.pop().unwrap_or_default();
+        Blocks { full, current, free, length: 0 }
+    }
+
+    fn into_full(mut self) -> std::vec::IntoIter<Vec<u8>> {
+        self.full.push(self.current);
+        self.full.into_iter()
+    }
+}
+
+/// An image of the node, and the steps that followed.
+#[derive(Debug)]
+struct Half {
+    /// An image has kilobytes, and an optional half is moved after every step.
+    image: Box<Image>,
+    steps: Blocks,
+    /// States of the snapshots that the node built, in order.
+    built: Vec<Bytes>,
+    /// Bytes of snapshots that the node released while this half was the newer one. The half still holds them.
+    released: usize,
+}
+
+impl Half {
+    /// Returns the number of bytes that count towards the size of the ring.
+    fn bytes(&self) -> usize {
+        self.steps.length.saturating_add(self.released)
+    }
+}
+
+/// A bounded ring buffer that records a node. The driver must report every input, timeout and output, in order.
+pub struct Ring {
+    /// Number of bytes for the steps and the released snapshots of both halves. Steps between two calls of
+    /// [`Ring::settled`] and the rest of the images come on top.
+    bytes: usize,
+    payloads: Payloads,
+    key: Key,
+    digests: Digester,
+    older: Option<Half>,
+    /// `None` until an image was taken, which is only possible when the node has no further output.
+    newer: Option<Half>,
+    /// Whether the last step was `Settled`, or there is no step yet.
+    is_settled: bool,
+    /// States of the snapshots that the node held when it last settled, or has built since.
+    shared: Vec<Bytes>,
+    /// Bytes of an incomplete snapshot that the node held when it last settled.
+    shared_parts: u64,
+    /// Whether a snapshot has arrived while payloads are hashed. Nothing before its arrival can be replayed then.
+    begins_anew: bool,
+    /// Whether a part of a snapshot has arrived since the last snapshot was saved.
+    has_received: bool,
+    /// Halves that were dropped last.
+    discarded: Vec<Half>,
+}
+
+/// The contents of a [`Ring`], taken to be written as a flight recording.
+#[derive(Debug)]
+pub struct Tape {
+    reason: Reason,
+    payloads: Payloads,
+    key: Key,
+    image: Box<Image>,
+    /// Steps of the older half, and of the newer one if there are two.
+    steps: (Blocks, Option<Blocks>),
+    built: Vec<Bytes>,
+}
+
+impl Ring {
+    /// Creates an empty ring that holds about `bytes` bytes of steps and released snapshots.
+    ///
+    /// Payloads are hashed with `key`, which must be unpredictable.
+    #[must_use]
+    pub fn new(bytes: usize, payloads: Payloads, key: Key) -> Ring {
+        Ring {
+            bytes,
+            payloads,
+            key,
+            digests: Digester::new(Some(key)),
+            older: None,
+            newer: None,
+            is_settled: true,
+            shared: Vec::new(),
+            shared_parts: 0,
+            begins_anew: false,
+            has_received: false,
+            discarded: Vec::new(),
+        }
+    }
+
+    /// Records an input. Call this before the node handles it.
+    pub fn input(&mut self, now: Instant, input: &Input) {
+        self.has_received |= matches!(input, Input::Message { message: Message::Transfer(part @ SnapshotMessage::Part { .. }), .. } if StateMessage::of(part).is_none());
+        let Input::SnapshotBuilt(state) = input else {
+            return self.push(&Kept::Input(now, Cow::Borrowed(input)));
+        };
+        self.shared.push(state.clone());
+        self.push(&Kept::Built(now));
+        if let Some(newer) = &mut self.newer {
+            newer.built.push(state.clone());
+        }
+    }
+
+    /// Records a timeout. Call this before the node handles it.
+    pub fn timeout(&mut self, now: Instant) {
+        self.push(&Kept::Timeout(now));
+    }
+
+    /// Records an output of the node.
+    pub fn output(&mut self, output: &Output) {
+        if let Output::SaveSnapshot(snapshot) = output {
+            // A snapshot that the node built itself shares its memory with the recorded state.
+            let is_own = self.shared.iter().any(|state| is_same(state, &snapshot.state));
+            // So does a large one that it has joined. Earlier images would keep all its parts.
+            let has_received = core::mem::take(&mut self.has_received);
+            self.begins_anew |= (!is_own || has_received) && self.payloads == Payloads::Hashed;
+        }
+        if self.newer.is_some() {
+            let digest = self.digests.of(output);
+            self.push(&Kept::Output(digest));
+        }
+    }
+
+    /// Records the end of a drain, and starts a new half if the current one is full.
+    pub fn settled<S: StateMachine>(&mut self, node: &Node<S>) {
+        self.said(node);
+        let released = self.take_released(node);
+        let Some(newer) = &mut self.newer else {
+            (self.newer, self.is_settled, self.begins_anew) = (begin(node), true, false);
+            return;
+        };
+        if !core::mem::replace(&mut self.is_settled, true) {
+            newer.steps.push(&Kept::Settled);
+        }
+        newer.released = newer.released.saturating_add(released);
+        let length = newer.steps.length;
+        if self.begins_anew || newer.bytes() >= self.bytes / 2 {
+            let has_turned = self.turn(node);
+            if !has_turned && length > self.bytes && node.halted().is_none() {
+                // No image could be taken for a long time, so drop the recording instead of letting it grow.
+                (self.older, self.newer) = (None, None);
+            }
+        }
+        let room = self.bytes.saturating_sub(self.newer.as_ref().map_or(0, Half::bytes));
+        self.discarded.extend(self.older.take_if(|older| older.released > 0 && older.bytes() > room));
+    }
+
+    /// Records the state machine's return values. Unlike [`Ring::settled`], this may be called during a drain.
+    pub fn said<S>(&mut self, node: &Node<S>) {
+        for said in node.take_said() {
+            self.push(&Kept::Said(said));
+        }
+    }
+
+    /// Takes the recording out of the ring, or returns `None` if there is none that can be replayed.
+    ///
+    /// The next recording starts with the next call of [`Ring::settled`].
+    pub fn take(&mut self, reason: Reason) -> Option<Tape> {
+        let (older, newer) = (self.older.take(), self.newer.take());
+        if core::mem::take(&mut self.begins_anew) {
+            return None;
+        }
+        let (Half { image, steps, mut built, .. }, more) = match (older, newer) {
+            (Some(older), newer) => (older, newer),
+            (None, newer) => (newer?, None),
+        };
+        let more = more.map(|half| {
+            built.extend(half.built);
+            half.steps
+        });
+        Some(Tape { reason, payloads: self.payloads, key: self.key, image, steps: (steps, more), built })
+    }
+
+    /// Takes the data that the ring has discarded. It may hold a whole snapshot, so drop it on another thread.
+    pub fn take_discarded(&mut self) -> Option<impl Send + use<>> {
+        Some(core::mem::take(&mut self.discarded)).filter(|discarded| !discarded.is_empty())
+    }
+
+    /// Returns the number of bytes of snapshots that the node has released since it last settled.
+    fn take_released<S: StateMachine>(&mut self, node: &Node<S>) -> usize {
+        let is_released = |state: &mut Bytes| !node.snapshot_states().any(|held| is_same(held, state));
+        let states: usize = self.shared.extract_if(.., is_released).map(|state| state.len()).sum();
+        for held in node.snapshot_states() {
+            if !self.shared.iter().any(|state| is_same(state, held)) {
+                self.shared.push(held.clone());
+            }
+        }
+        let before = core::mem::replace(&mut self.shared_parts, node.snapshot_bytes_received());
+        let parts = if self.shared_parts < before { before } else { 0 };
+        states.saturating_add(usize::try_from(parts).unwrap_or(usize::MAX))
+    }
+
+    /// Starts a new half, in the memory of the older one. Returns `false` if no image of the node can be taken now.
+    fn turn<S>(&mut self, node: &Node<S>) -> bool {
+        let Some(mut next) = begin(node) else { return false };
+        self.discarded.clear();
+        if let Some(mut older) = self.older.take() {
+            next.steps = core::mem::take(&mut older.steps).cleared();
+            self.discarded.push(older);
+        }
+        self.older = self.newer.replace(next);
+        self.discarded.extend(self.older.take_if(|_| self.begins_anew));
+        self.begins_anew = false;
+        true
+    }
+
+    fn push(&mut self, step: &Kept<'_>) {
+        if let Some(newer) = &mut self.newer {
+            newer.steps.push(step);
+            self.is_settled = false;
+        }
+    }
+}
+
+/// Takes an image of the node for a new half; returns `None` if that is not possible now.
+fn begin<S>(node: &Node<S>) -> Option<Half> {
+    let image = Box::new(node.image()?);
+    node.overhear();
+    Some(Half { image, steps: Blocks::default(), built: Vec::new(), released: 0 })
+}
+
+/// Returns whether two states share their memory.
+fn is_same(one: &Bytes, other: &Bytes) -> bool {
+    one.as_ptr() == other.as_ptr()
+}
+
+impl Tape {
+    /// Returns the ID of the recorded node.
+    #[must_use]
+    pub fn node(&self) -> NodeId {
+        self.image.node()
+    }
+
+    /// Returns the reason why the recording was taken.
+    #[must_use]
+    pub fn reason(&self) -> &Reason {
+        &self.reason
+    }
+
+    /// Converts the recording into the chunks of a file.
+    #[must_use]
+    pub fn into_chunks(self) -> Chunks<Steps> {
+        let Tape { reason, payloads, key, image, steps, built } = self;
+        let (first, more) = steps;
+        let blocks = first.into_full().chain(more.unwrap_or_default().into_full());
+        let steps = Steps { blocks, block: Vec::new(), read: 0, built: built.into_iter() };
+        Chunks::new(&reason, payloads, Some(key), &image, steps)
+    }
+}
+
+/// Iterator over the steps of a [`Tape`].
+pub struct Steps {
+    /// Blocks that follow.
+    blocks: core::iter::Chain<std::vec::IntoIter<Vec<u8>>, std::vec::IntoIter<Vec<u8>>>,
+    block: Vec<u8>,
+    /// Number of bytes of the block that were decoded so far.
+    read: usize,
+    built: std::vec::IntoIter<Bytes>,
+}
+
+impl Iterator for Steps {
+    type Item = Step;
+
+    fn next(&mut self) -> Option<Step> {
+        while self.read == self.block.len() {
+            (self.block, self.read) = (self.blocks.next()?, 0);
+        }
+        let rest = &self.block[self.read..];
+        let read = codec::decode_prefix::<Kept<'_>>(rest);
+        debug_assert!(read.is_ok(), "what was written can be read");
+        let (kept, length) = read.ok()?;
+        self.read += length;
+        Some(match kept {
+            Kept::Input(now, input) => Step::Input(now, input.into_owned()),
+            Kept::Timeout(now) => Step::Timeout(now),
+            Kept::Output(digest) => Step::Output(digest),
+            Kept::Settled => Step::Settled,
+            Kept::Said(said) => Step::Said(said),
+            Kept::Built(now) => Step::Input(now, Input::SnapshotBuilt(self.built.next().unwrap_or_default())),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,297 @@
+//! The durability gate: no message leaves the node until the writes that it depends on are durable.
+//!
+//! [The guide](crate::guide::gate) explains why. A message that depends on a batch waits in a queue, which the gate
+//! releases strictly in order.
+//!
+//! ```text
+//!  Persist(n) ──► open batch ──flush──► in flight ──Written──► durable
+//!  Send{after n} ─► held, behind the batch that n is in ────────► released
+//! ```
+//!
+//! A `Ready` that need not be synced (only the commit index moved) is written with the next batch that must be
+//! written. It promises nothing, so it counts as durable as soon as all before it are.
+//!
+//! The very first batch holds the boot number. Until it is durable, no message leaves at all.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Message, Peer, WriteBatch};
+use crate::base::id::{BootId, WriteId};
+use crate::base::time::Instant;
+use crate::formation;
+use crate::partition::log::Change;
+use crate::partition::replicas::Marks;
+use crate::raft::{Body, Persist, ReadyNumber, Snapshot};
+
+/// Message that is about to be sent.
+#[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+pub(super) struct OutboundMessage {
+    pub(super) to: Peer,
+    pub(super) message: Message,
+}
+
+/// Everything that waited for a batch that is durable.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Released {
+    /// Number of the last `Ready` that is durable.
+    pub(super) ready: Option<ReadyNumber>,
+    /// Whether a formation state was in the batch.
+    pub(super) standing: bool,
+    /// Whether a record that names a snapshot was in the batch.
+    pub(super) snapshot: bool,
+    /// Messages that depended on the batch.
+    pub(super) outbound_messages: Vec<OutboundMessage>,
+    /// Writes to partition logs that were in the batch.
+    pub(super) marks: Marks,
+}
+
+/// Everything that waits for one batch.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+struct Dependents {
+    id: WriteId,
+    ready: Option<ReadyNumber>,
+    standing: bool,
+    snapshot: bool,
+    marks: Marks,
+}
+
+/// Collects writes, and holds back the messages that depend on them.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Gate {
+    open: WriteBatch,
+    /// Everything that waits for the open batch.
+    open_waiting: Dependents,
+    /// Whether the open batch must be written.
+    must_write: bool,
+    in_flight: Option<Dependents>,
+    /// ID of the last durable batch.
+    durable: Option<WriteId>,
+    /// Number of the last durable `Ready`.
+    durable_ready: ReadyNumber,
+    held: VecDeque<(WriteId, OutboundMessage)>,
+    /// Time at which the write in flight was passed to the driver.
+    pub(super) write_began: Option<Instant>,
+}
+
+impl Gate {
+    /// Creates the gate of a process. Its first batch holds the boot number.
+    pub(super) fn start(boot: BootId) -> Gate {
+        let first = WriteId::new(1);
+        Gate {
+            open: WriteBatch { id: first, boot: Some(boot), ..WriteBatch::default() },
+            open_waiting: Dependents { id: first, ..Dependents::default() },
+            must_write: true,
+            in_flight: None,
+            durable: None,
+            durable_ready: ReadyNumber::default(),
+            held: VecDeque::new(),
+            write_began: None,
+        }
+    }
+
+    /// Adds the writes of a `Ready` to the open batch. Returns its number if it counts as durable already.
+    pub(super) fn persist(&mut self, persist: Persist) -> Option<ReadyNumber> {
+        let number = persist.number;
+        if let Some(snapshot) = persist.snapshot {
+            self.open.entries.clear();
+            self.open.compact = None;
+            self.open.snapshot = Some(snapshot);
+            self.open_waiting.snapshot = true;
+        }
+        if let Some(first) = persist.entries.first() {
+            // New entries replace those from the same index on, in an unwritten batch as in the log itself.
+            self.open.entries.retain(|entry| entry.at.index < first.at.index);
+        }
+        self.open.entries.extend(persist.entries);
+        self.open.hard_state = persist.hard_state.or(self.open.hard_state);
+        self.must_write |= persist.must_sync;
+        if self.must_write {
+            self.open_waiting.ready = Some(number);
+        } else if let Some(in_flight) = &mut self.in_flight {
+            in_flight.ready = Some(number);
+        } else {
+            self.durable_ready = number;
+            return Some(number);
+        }
+        None
+    }
+
+    /// Adds the formation state that a node starts with to its first batch. No message depends on it.
+    pub(super) fn begin_with(&mut self, standing: formation::FormationState) {
+        self.open.standing = Some(standing);
+    }
+
+    /// Adds the state that a node continues with after a forced recovery to its first batch. No message depends on
+    /// it.
+    pub(super) fn begin_anew(&mut self, first: &crate::raft::Recovered) {
+        self.open.snapshot = Some(first.snapshot.clone());
+        self.open.hard_state = Some(first.hard_state);
+    }
+
+    /// Adds a new formation state to the open batch and, when the node becomes a member, its first Raft state.
+    pub(super) fn record(&mut self, standing: formation::FormationState, birth: Option<Persist>) {
+        self.open.standing = Some(standing);
+        self.open_waiting.standing = true;
+        self.must_write = true;
+        if let Some(birth) = birth {
+            self.open.snapshot = birth.snapshot;
+            self.open_waiting.snapshot = true;
+            self.open.hard_state = birth.hard_state;
+        }
+    }
+
+    /// Adds a saved snapshot of this node to the open batch. It replaces the entries up to its index, all of which
+    /// are durable.
+    pub(super) fn compact(&mut self, snapshot: Snapshot) {
+        self.open.entries.retain(|entry| entry.at.index > snapshot.at.index);
+        self.open.compact = Some(snapshot);
+        self.open_waiting.snapshot = true;
+        self.must_write = true;
+    }
+
+    /// Adds a change of a partition's log to the open batch.
+    pub(super) fn change_log(&mut self, change: Change) {
+        self.open.logs.push(change);
+        self.must_write = true;
+    }
+
+    /// Checks whether the open batch must be written and no other is in flight.
+    pub(super) fn is_due(&self) -> bool {
+        self.must_write && self.in_flight.is_none()
+    }
+
+    /// Returns a message that may leave at once, or holds it until `after` is durable.
+    ///
+    /// Before the first batch is durable, all messages are held.
+    pub(super) fn send_when_durable(
+        &mut self,
+        outbound: OutboundMessage,
+        after: Option<ReadyNumber>,
+    ) -> Option<OutboundMessage> {
+        let until = match after.filter(|number| *number > self.durable_ready) {
+            Some(number) => Some(self.batch_of(number)),
+            None if self.durable.is_none() => Some(WriteId::new(1)),
+            None => None,
+        };
+        match until {
+            Some(until) => {
+                self.held.push_back((until, outbound));
+                None
+            }
+            None => Some(outbound),
+        }
+    }
+
+    /// Returns a message that may leave at once, or holds it until the last hard state is durable.
+    ///
+    /// Other messages never wait for a commit index, which is otherwise written only together with something else.
+    pub(super) fn send_when_commit_is_durable(
+        &mut self,
+        outbound: OutboundMessage,
+    ) -> Option<OutboundMessage> {
+        let until = if self.open.hard_state.is_some() {
+            self.must_write = true;
+            self.open.id
+        } else if let Some(in_flight) = &self.in_flight {
+            in_flight.id
+        } else {
+            return self.send_when_durable(outbound, None);
+        };
+        self.held.push_back((until, outbound));
+        None
+    }
+
+    /// Completes the open batch just before it is taken.
+    ///
+    /// Adds the commit offsets of partition logs, and the marks that the replicas get back when the batch is durable.
+    pub(super) fn close_logs(&mut self, committed: Vec<Change>, marks: Marks) {
+        self.open.logs.extend(committed);
+        self.open_waiting.marks = marks;
+    }
+
+    /// Takes the open batch if it must be written and nothing is in flight.
+    pub(super) fn flush(&mut self) -> Option<WriteBatch> {
+        if !self.is_due() {
+            return None;
+        }
+        let id = self.open.id.next();
+        let next = WriteBatch { id, ..WriteBatch::default() };
+        let next_waiting = Dependents { id, ..Dependents::default() };
+        self.in_flight = Some(core::mem::replace(&mut self.open_waiting, next_waiting));
+        self.must_write = false;
+        Some(core::mem::replace(&mut self.open, next))
+    }
+
+    /// Records that the batch in flight is durable, and releases everything that waited for it.
+    ///
+    /// # Panics
+    ///
+    /// If `id` is not the batch in flight: the driver has confirmed a batch that it was not asked to write.
+    pub(super) fn written(&mut self, id: WriteId) -> Released {
+        let done = self.in_flight.take().expect("a batch is in flight when one is confirmed");
+        assert_eq!(done.id, id, "batches become durable in order");
+        self.durable = Some(id);
+        self.durable_ready = done.ready.unwrap_or(self.durable_ready).max(self.durable_ready);
+        let waited = self.held.iter().take_while(|(until, _)| *until <= id).count();
+        let outbound_messages = without_superseded(self.held.drain(..waited).map(|(_, outbound)| outbound));
+        let Dependents { ready, standing, snapshot, marks, .. } = done;
+        Released { ready, standing, snapshot, outbound_messages, marks }
+    }
+
+    /// Checks whether the boot number is durable, so that messages may leave.
+    pub(super) fn is_open(&self) -> bool {
+        self.durable.is_some()
+    }
+
+    /// Returns the number of messages that are held back.
+    pub(super) fn held(&self) -> usize {
+        self.held.len()
+    }
+
+    fn batch_of(&self, number: ReadyNumber) -> WriteId {
+        match &self.in_flight {
+            Some(in_flight) if in_flight.ready.is_some_and(|last| number <= last) => in_flight.id,
+            Some(_) | None => self.open.id,
+        }
+    }
+}
+
+/// Leaves out each acknowledgement of entries that is followed by one for more entries.
+///
+/// A follower receives several appends while its disk writes. The leader needs only the last acknowledgement, and would
+/// otherwise handle each of them in a step of its own.
+fn without_superseded(messages: impl DoubleEndedIterator<Item = OutboundMessage>) -> Vec<OutboundMessage> {
+    let mut last = None;
+    let mut kept: Vec<OutboundMessage> = Vec::new();
+    for outbound in messages.rev() {
+        if let Message::Raft(message) = &outbound.message
+            && let Body::AppendAccepted { index, .. } = message.body
+        {
+            let group = (message.to, message.term);
+            if last.is_some_and(|(later, covered)| later == group && index <= covered) {
+                continue;
+            }
+            last = Some((group, index));
+        }
+        kept.push(outbound);
+    }
+    kept.reverse();
+    kept
+}
+
+/// Builds the first durable Raft state of a new cluster. All founding members share it.
+pub(super) fn birth(snapshot: Snapshot) -> Persist {
+    let hard_state = crate::raft::HardState { term: snapshot.at.term, vote: None, commit: snapshot.at.index };
+    Persist { snapshot: Some(snapshot), hard_state: Some(hard_state), must_sync: true, ..Persist::default() }
+}
+
+/// Builds the first durable Raft state of a node that joins an existing cluster.
+pub(super) fn first_of(first: &crate::raft::Recovered) -> Persist {
+    let (snapshot, hard_state) = (Some(first.snapshot.clone()), Some(first.hard_state));
+    Persist { snapshot, hard_state, must_sync: true, ..Persist::default() }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,266 @@
+//! The leader's side of [enrollment](crate::enrollment): it validates requests, assigns IDs and retires old members.
+//!
+//! A cluster cannot know that the disk of an unresponsive member is not in use elsewhere. A host that has lost its disk
+//! therefore gets a new ID, and a mistake costs the former member its membership but not its data. Once the joining
+//! node has caught up and the former member has been silent for [`silence`], one joint change promotes the joining node
+//! and removes the former member. Promoting it earlier would enlarge the quorum while a voter is down. The controller
+//! then moves the replicas, and the admission stays open until the joining node has them.
+//!
+//! A former member with the only complete copy of a partition loses its vote and its other replicas, but stays a
+//! member. A former member that responds again for [`silence`] is not replaced, and the joining node becomes an
+//! additional member. A replacement stays open until one of these has happened, or until the joining node is removed.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use crate::base::id::NodeId;
+use crate::base::knobs::Knob;
+use crate::cluster_state::enrollment::{
+    Answer, Change, Former, JoinRefusal, JoinStage, Newcomer, Order, PendingJoin,
+};
+use crate::cluster_state::session::Note;
+use crate::node::context::Context;
+use crate::node::features::is_raising_first_level;
+use crate::node::requests::authority::is_revoked;
+use crate::node::{Rejection, Reply, extension};
+use crate::raft::{self, MEMBERS_MAX};
+
+/// Feature level from which all members understand the entries.
+const ENROLLMENT: u16 = 4;
+/// Feature level from which an admission can be corrected and prolonged.
+const AMENDMENTS: u16 = 5;
+/// Time for which this leader must not have heard a member that is to be retired, in milliseconds.
+const SILENCE_MILLIS: usize = 30_000;
+/// Maximum age of the last time in the log while a token is valid. A restart of all nodes prolongs it by this at most.
+const TICK: Duration = Duration::from_secs(60);
+/// Maximum length of a certificate, in bytes.
+const CERTIFICATE_BYTES_MAX: usize = 16 * 1024;
+
+/// Returns the time for which this leader must not have heard a member that is to be retired.
+pub(super) fn silence() -> Duration {
+    Duration::from_millis(u64::try_from(Knob::ReplacementMillis.or(SILENCE_MILLIS)).unwrap_or(u64::MAX))
+}
+
+/// Answers a member or an operator. `active` has the members that this leader has heard recently.
+pub(in crate::node) fn answer_enrollment(cx: &mut Context, active: &BTreeSet<NodeId>, order: Order) -> Reply {
+    let answer = match order {
+        Order::Change(Change::Certify(_, certificate)) if certificate.len() > CERTIFICATE_BYTES_MAX => {
+            return cx.reject(Rejection::Forbidden);
+        }
+        Order::Uncertified => {
+            let open = cx
+                .cluster_state
+                .enrollment()
+                .admissions
+                .iter()
+                .filter(|(_, open)| open.certificate.is_none());
+            Ok(Answer::Uncertified(open.map(|(node, open)| (*node, open.clone())).collect()))
+        }
+        Order::Preview(newcomer) if cx.leader().is_some() => preview(cx, &newcomer),
+        Order::Preview(_) => return cx.reject(cx.not_leader()),
+        _ if !cx.leads() => return cx.reject(cx.not_leader()),
+        _ if !cx.has_applied_decisions() || is_raising_first_level(cx) => Ok(Answer::Pending),
+        _ if cx.metadata().feature_level() < ENROLLMENT => Err(JoinRefusal::FeatureLevel),
+        Order::Tokens => {
+            let now = cx.cluster_time().elapsed();
+            Ok(Answer::Tokens(cx.cluster_state.enrollment().status(now)))
+        }
+        Order::Change(change) => enroll(cx, change),
+        Order::Admit(_) if cx.has_access_control() => Ok(Answer::NeedsProof),
+        Order::AdmitProved(newcomer, proof) if !newcomer.is_proved_by(&proof) => Err(JoinRefusal::Forged),
+        Order::Admit(newcomer) | Order::AdmitProved(newcomer, _) => admit_newcomer(cx, active, newcomer),
+    };
+    Reply::Answer { applied: cx.applied, answer: extension::encode(&answer.unwrap_or_else(Answer::Refused)) }
+}
+
+/// Checks that a joining node may apply. Returns its ID if it has been admitted before.
+fn check_newcomer(cx: &Context, newcomer: &Newcomer) -> Result<Option<NodeId>, JoinRefusal> {
+    let enrollment = cx.cluster_state.enrollment();
+    match enrollment.admission_of(newcomer) {
+        None if cx.metadata().feature_level() < ENROLLMENT => Err(JoinRefusal::FeatureLevel),
+        None => enrollment.check_token(cx.cluster_time().elapsed(), &newcomer.token).map(|()| None),
+        Some((node, _)) if cx.membership().is_some_and(|members| members.has_known(*node)) => {
+            Err(JoinRefusal::KeyUsed(*node))
+        }
+        Some((node, _)) => Ok(Some(*node)),
+    }
+}
+
+/// Returns the members that a joining node replaces. One that applies again keeps its predecessor unless it has another.
+fn formers(cx: &Context, newcomer: &Newcomer) -> BTreeSet<NodeId> {
+    let enrollment = cx.cluster_state.enrollment();
+    let members = || cx.membership().into_iter().flat_map(|members| members.members());
+    let chain = |named: NodeId| enrollment.predecessors(named).chain([named]);
+    let earlier = enrollment.admission_of(newcomer).map(|(node, _)| *node);
+    let named: BTreeSet<NodeId> =
+        newcomer.replaces.filter(|named| Some(*named) != earlier).into_iter().flat_map(chain).collect();
+    let is_former = |member: &NodeId| {
+        named.contains(member) || cx.address_of(*member).as_ref() == Some(&newcomer.address)
+    };
+    // The predecessors of a node have lower IDs.
+    let found: BTreeSet<NodeId> =
+        members().filter(|member| is_former(member) && earlier.is_none_or(|own| *member < own)).collect();
+    match earlier {
+        Some(own) if found.is_empty() || cx.metadata().feature_level() < AMENDMENTS => {
+            members().filter(|member| chain(own).any(|former| former == *member)).collect()
+        }
+        Some(_) | None => found,
+    }
+}
+
+fn preview(cx: &Context, newcomer: &Newcomer) -> Result<Answer, JoinRefusal> {
+    let (earlier, enrollment) = (check_newcomer(cx, newcomer)?, cx.cluster_state.enrollment());
+    let (formers, named) = (formers(cx, newcomer), newcomer.replaces.filter(|named| Some(*named) != earlier));
+    let has_known = |node: &NodeId| cx.membership().is_some_and(|members| members.has_known(*node));
+    if let Some(unknown) = named.filter(|named| !has_known(named) && Some(*named) > enrollment.last) {
+        return Err(JoinRefusal::NoSuchNode(unknown));
+    }
+    if let Some((node, open)) = enrollment.admission_of(newcomer)
+        && cx.metadata().feature_level() < AMENDMENTS
+    {
+        let is_added =
+            |named| cx.membership().is_some_and(|it| it.contains(named)) && !formers.contains(&named);
+        if open.newcomer.address != newcomer.address || named.is_some_and(is_added) {
+            return Err(JoinRefusal::NotCorrectable(*node));
+        }
+    }
+    let former = formers.last().map(|node| Former {
+        node: *node,
+        votes: cx.listed(*node).is_none_or(|listing| listing.votes),
+        rack: cx.metadata().node(*node).and_then(|record| record.rack.clone()),
+    });
+    Ok(Answer::Preview(former))
+}
+
+fn admit_newcomer(
+    cx: &mut Context,
+    active: &BTreeSet<NodeId>,
+    mut newcomer: Newcomer,
+) -> Result<Answer, JoinRefusal> {
+    let (enrollment, directory) = (cx.cluster_state.enrollment(), cx.cluster_state.directory());
+    let Some(membership) = cx.membership() else { return Ok(Answer::Pending) };
+    let earlier =
+        check_newcomer(cx, &newcomer)?.and_then(|node| Some((node, enrollment.admissions.get(&node)?)));
+    let formers = formers(cx, &newcomer);
+    newcomer.replaces = formers.last().copied().or(earlier.and_then(|(_, open)| open.newcomer.replaces));
+    if let Some((node, open)) = earlier {
+        newcomer.token = open.newcomer.token;
+        if open.newcomer == newcomer || cx.metadata().feature_level() < AMENDMENTS {
+            let addresses = membership.members().filter_map(|member| cx.address_of(member));
+            return Ok(Answer::Admitted(node, open.certificate.clone(), addresses.collect()));
+        }
+    }
+    if let Some(running) = active.intersection(&formers).next() {
+        return Err(JoinRefusal::StillAnswers(*running));
+    }
+    if let Some((node, _)) = earlier {
+        return enroll(cx, Change::Amend(node, newcomer));
+    }
+    let gone = membership.removed().iter().chain(membership.suspended().keys()).copied();
+    let known =
+        membership.members().chain(gone).chain(directory.iter().map(|(node, _)| node)).chain(enrollment.last);
+    let later = core::iter::successors(known.max(), |last| NodeId::new(last.value().checked_add(1)?));
+    let next = later.skip(1).find(|node| !is_revoked(cx, *node));
+    let node = next.filter(|_| membership.members().count() < MEMBERS_MAX).ok_or(JoinRefusal::Full)?;
+    enroll(cx, Change::Admit(node, newcomer))
+}
+
+/// Returns the open admissions that are neither complete nor cancelled.
+pub(in crate::node) fn pending_joins(cx: &Context) -> Vec<PendingJoin> {
+    let (Some(membership), enrollment) = (cx.membership(), cx.cluster_state.enrollment()) else {
+        return Vec::new();
+    };
+    let open = enrollment.admissions.iter().filter(|(node, _)| !membership.removed().contains(node));
+    let pending = open.filter_map(|(node, open)| {
+        let replaces: Vec<NodeId> = enrollment.predecessors(*node).collect();
+        let stage = match membership.has_known(*node) {
+            false if open.certificate.is_none() => JoinStage::Certificate,
+            false => JoinStage::Start,
+            true if replaces.is_empty() => return None,
+            true if replaces.iter().any(|former| membership.contains(*former)) => JoinStage::Retirement,
+            true => JoinStage::Replicas,
+        };
+        Some(PendingJoin { node: *node, address: open.newcomer.address.clone(), replaces, stage })
+    });
+    pending.collect()
+}
+
+/// Appends a change, unless the applied log has its effect already.
+fn enroll(cx: &mut Context, change: Change) -> Result<Answer, JoinRefusal> {
+    let now = cx.cluster_time();
+    if !cx.cluster_state.enrollment().is_needed(now.elapsed(), &change)? {
+        return Ok(Answer::Done);
+    }
+    cx.handle_raft(raft::Input::Note(Note::Enroll(Box::new(change)).seal(now)));
+    cx.decided_at = cx.last_index();
+    Ok(Answer::Pending)
+}
+
+/// Closes an admission that is complete, prolongs one whose former member is still missing, or records the time. `steady` has the members that have answered throughout the last
+/// [`silence`].
+pub(super) fn tend_enrollment(cx: &mut Context, steady: &BTreeSet<NodeId>) {
+    if !is_enrolling(cx) || !cx.has_applied_decisions() {
+        return;
+    }
+    let (now, logged) = (cx.cluster_time().elapsed(), cx.cluster_state.time().elapsed());
+    let (Some(membership), enrollment) = (cx.membership(), cx.cluster_state.enrollment()) else {
+        return;
+    };
+    let is_settled = |node: NodeId, former: NodeId| {
+        if membership.contains(former) {
+            steady.contains(&former)
+        } else {
+            !has_replicas_for(cx, former, node)
+        }
+    };
+    let complete = enrollment.admissions.keys().find(|node| {
+        membership.has_known(**node)
+            && enrollment.predecessors(**node).all(|former| is_settled(**node, former))
+    });
+    let is_due = enrollment.expiries(logged).fold(logged.saturating_add(TICK), Duration::min) <= now;
+    let is_missing = |former: NodeId| membership.contains(former) && !steady.contains(&former);
+    let expiring = enrollment.admissions.iter().find(|(node, open)| {
+        let is_awaited =
+            !membership.removed().contains(node) && enrollment.predecessors(**node).any(is_missing);
+        is_awaited && open.expires_soon(now) && cx.metadata().feature_level() >= AMENDMENTS
+    });
+    let prolonged = expiring.map(|(node, open)| Change::Amend(*node, open.newcomer.clone()));
+    if let Some(change) =
+        complete.map(|node| Change::Close(*node)).or(prolonged).or(is_due.then_some(Change::Tick))
+    {
+        // None of these is ever refused.
+        let _ = enroll(cx, change);
+    }
+}
+
+/// Returns whether a node has a partition of which no other one is in sync.
+pub(super) fn has_last_copy(cx: &Context, node: NodeId) -> bool {
+    let mut held = cx.metadata().partitions_of(node).filter_map(|id| cx.metadata().partition(id));
+    held.any(|partition| partition.in_sync.iter().all(|other| *other == node))
+}
+
+/// Returns whether a former member has a replica that its successor can still take over.
+pub(in crate::node) fn has_replicas_for(cx: &Context, former: NodeId, successor: NodeId) -> bool {
+    let mut held = cx.metadata().partitions_of(former).filter_map(|id| cx.metadata().partition(id));
+    held.any(|partition| partition.leader.is_some() && !partition.in_sync.contains(&successor))
+}
+
+/// Returns the members without a vote whose successors are members. Their replicas need not wait for their removal.
+pub(in crate::node) fn superseded(cx: &Context) -> BTreeSet<NodeId> {
+    let (Some(membership), enrollment) = (cx.membership(), cx.cluster_state.enrollment()) else {
+        return BTreeSet::new();
+    };
+    let arrived = enrollment.admissions.keys().filter(|node| membership.contains(**node));
+    let formers = arrived.flat_map(|node| enrollment.predecessors(*node));
+    formers.filter(|former| membership.learners().contains(former)).collect()
+}
+
+/// Returns whether the log has a valid token or an open admission.
+pub(super) fn is_enrolling(cx: &Context) -> bool {
+    let enrollment = cx.cluster_state.enrollment();
+    !enrollment.admissions.is_empty()
+        || enrollment.expiries(cx.cluster_state.time().elapsed()).next().is_some()
+}
+
+#[cfg(test)]
+mod tests;

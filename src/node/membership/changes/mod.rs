@@ -1,0 +1,518 @@
+//! Changes of the membership: which ones an operator may request, and which ones a leader makes by itself.
+//!
+//! A leader promotes a new learner that is configured to vote as soon as it has caught up, unless the learner replaces a
+//! voter: see [`enrolling`]. It also replaces a voter
+//! that was silent for `replace_after` by a standby, which is a learner that is not configured to vote. The leader
+//! checks both conditions periodically, from the applied log and from the messages that it receives. So nothing is
+//! lost when a leader fails.
+//!
+//! No change is made that the reachable members could not commit, or after which they could not continue: the voters
+//! that were active recently must be a majority of the old membership and of the new one. A leader never promotes a
+//! silent learner, which would only add another missing voter.
+//!
+//! A new learner has *caught up* when it needed less than an election timeout to receive everything that was in the
+//! log at the start of that time (Raft thesis §4.2.1). A leader that is to be removed or demoted transfers its
+//! leadership first (§4.2.2, §3.10). It selects a voter that stays, because one that is to leave as well would have
+//! to transfer the leadership again.
+//!
+//! # Who decides which learner votes
+//!
+//! The first announcement of a node states whether it is configured to vote. After it has become a member, operators
+//! decide, and their decisions are in the directory ([`Listing::votes`]), where every later leader finds them. A
+//! leader lists a demoted member as not voting *before* it appends the demotion. In the opposite order, a leader that
+//! fails in between would leave a learner that the next leader promotes again. Later announcements of a member change
+//! only its address.
+
+pub(in crate::node) mod enrolling;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use self::enrolling::{has_last_copy, is_enrolling, silence, tend_enrollment};
+use crate::base::id::{LogIndex, NodeId, PeerName, RequestId};
+use crate::base::time::Instant;
+use crate::cluster_state::directory::Listing;
+use crate::cluster_state::session::seal_listing;
+use crate::node::context::{Context, UNCLAIMED};
+use crate::node::part::Part;
+use crate::node::requests::authority::is_revoked;
+use crate::node::requests::proposals::Proposals;
+use crate::node::{Caller, MemberStatus, Members, Message, Notice, Output, Rejection, Reply, api};
+use crate::raft::{self, Change, Membership, Progress, Raft, SoftState, Step};
+
+/// Time for which a silent member counts as active, and time limit of a leadership transfer, as a multiple of the
+/// longest election timeout.
+const PATIENCE_FACTOR: u32 = 2;
+
+/// State that a leader keeps about the members.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct MemberTracker {
+    /// Time of the last message from each member, in this leadership.
+    heard: BTreeMap<NodeId, Instant>,
+    /// Time since which each member has been active without a break, in this leadership.
+    active_since: BTreeMap<NodeId, Instant>,
+    /// Current catch-up round of each learner: the index to reach, and the start of the round.
+    rounds: BTreeMap<NodeId, (LogIndex, Instant)>,
+    /// Learners whose last round was fast enough.
+    caught_up: BTreeSet<NodeId>,
+    /// Time of the next review of the learners.
+    reviews_at: Option<Instant>,
+    /// Request that waits for the end of a leadership transfer, and its deadline.
+    hand_over: Option<(RequestId, Instant)>,
+}
+
+impl MemberTracker {
+    /// Notes that a member has sent a message.
+    pub(in crate::node) fn hear(&mut self, cx: &Context, from: NodeId) {
+        let Some(last) = self.heard.get_mut(&from) else { return };
+        if cx.now.saturating_since(core::mem::replace(last, cx.now)) >= patience(cx) {
+            self.active_since.insert(from, cx.now);
+        }
+    }
+
+    /// Returns the members that have been active throughout the last [`silence`].
+    fn steady_members(&self, cx: &Context) -> BTreeSet<NodeId> {
+        let is_steady =
+            |node: &NodeId| self.active_since.get(node).is_some_and(|since| *since + silence() <= cx.now);
+        self.active_members(cx).into_iter().filter(is_steady).collect()
+    }
+
+    /// Returns the members that were active recently, including this node.
+    pub(in crate::node) fn active_members(&self, cx: &Context) -> BTreeSet<NodeId> {
+        let since = |last: &Instant| cx.now.saturating_since(*last) < patience(cx);
+        let heard = self.heard.iter().filter(|(_, last)| since(last)).map(|(node, _)| *node);
+        heard.chain([cx.config.id]).collect()
+    }
+
+    /// Schedules the next review, which is needed only while there are learners.
+    pub(in crate::node) fn plan_review(&mut self, cx: &Context) {
+        let is_needed = |raft: &Raft| {
+            let has_learners = !raft.membership().learners().is_empty();
+            cx.leads() && (has_learners || is_enrolling(cx))
+        };
+        let interval = cx.config.timing.election_timeout.start;
+        let wanted = cx.raft.as_ref().is_some_and(is_needed).then(|| cx.now + interval);
+        self.reviews_at = wanted.map(|at| self.reviews_at.unwrap_or(at));
+    }
+
+    /// Notes which learners have completed a round, and whether they were fast enough.
+    fn note_rounds(&mut self, cx: &Context) {
+        let Some(raft) = &cx.raft else { return };
+        let (last, quick) = (raft.indexes().last, cx.election_timeout());
+        for Progress { node, matched, .. } in raft.progress() {
+            if !raft.membership().learners().contains(&node) {
+                continue;
+            }
+            let (target, began) = *self.rounds.entry(node).or_insert((last, cx.now));
+            let took = cx.now.saturating_since(began);
+            if took > quick {
+                self.caught_up.remove(&node);
+            }
+            if matched >= target {
+                if took <= quick {
+                    self.caught_up.insert(node);
+                }
+                self.rounds.insert(node, (last, cx.now));
+            }
+        }
+    }
+
+    /// Returns the learners that are active and have caught up. Both are necessary: in an idle cluster, a learner
+    /// that has failed still has the whole log.
+    fn ready_learners(&self, cx: &Context) -> BTreeSet<NodeId> {
+        self.active_members(cx).intersection(&self.caught_up).copied().collect()
+    }
+
+    /// Returns a ready learner that is listed as voting, or as a standby. One that replaces a voter waits for its retirement.
+    fn ready_learner(&self, cx: &Context, votes: bool) -> Option<NodeId> {
+        let membership = cx.membership()?;
+        let is_free = |node: &NodeId| {
+            let mut predecessors = cx.cluster_state.enrollment().predecessors(*node);
+            is_listed_as(cx, *node, votes) && !predecessors.any(|former| membership.is_voter(former))
+        };
+        self.ready_learners(cx).into_iter().find(is_free).filter(|_| cx.has_applied_decisions())
+    }
+
+    /// Returns the promotion of a learner that is configured to vote and has caught up.
+    fn promotion(&self, cx: &Context) -> Option<Change> {
+        let change = Change::one(Step::Promote(self.ready_learner(cx, true)?));
+        self.preserves_quorum(cx, &change).then_some(change)
+    }
+
+    /// Returns the replacement of a voter that was silent for too long by a standby, as one joint change.
+    fn replacement(&self, cx: &Context) -> Option<Change> {
+        let raft = cx.raft.as_ref()?;
+        let (membership, patience) = (raft.membership(), cx.config.limits.replace_after);
+        let silent = |node: &&NodeId| {
+            let heard = self.heard.get(node);
+            let is_silent = heard.is_some_and(|last| cx.now.saturating_since(*last) >= patience);
+            is_silent && **node != cx.config.id
+        };
+        let dead = membership.voters().iter().find(silent).filter(|_| !patience.is_zero())?;
+        let standby = self.ready_learner(cx, false)?;
+        let change = Change::Steps(vec![Step::Promote(standby), Step::Remove(*dead)]);
+        self.preserves_quorum(cx, &change).then_some(change)
+    }
+
+    /// Checks that the active members can commit the change, and can continue after it.
+    fn preserves_quorum(&self, cx: &Context, change: &Change) -> bool {
+        let Some(raft) = &cx.raft else { return false };
+        raft.check_change(change).is_ok_and(|next| self.have_quorum(cx, raft.membership(), &next))
+    }
+
+    fn have_quorum(&self, cx: &Context, old: &Membership, new: &Membership) -> bool {
+        let active = self.active_members(cx);
+        old.is_quorum(&active) && new.is_quorum(&active)
+    }
+
+    /// Adds a node on request of an operator, before the node starts or while it runs.
+    pub(in crate::node) fn add_member(
+        &self,
+        cx: &mut Context,
+        proposals: &Proposals,
+        id: RequestId,
+        node: NodeId,
+        address: PeerName,
+        votes: bool,
+    ) {
+        if is_revoked(cx, node) {
+            let why =
+                format!("node-{node} is revoked; use another ID, or run `access reinstate node-{node}`");
+            return cx.refuse_request(id, Rejection::Denied(why));
+        }
+        let change = Change::one(Step::AddLearner(node));
+        let listing = match cx.listed(node) {
+            // The node has announced itself before. It votes only if both its configuration and the operator say so.
+            Some(known) => Listing { votes: known.votes && votes, ..known.clone() },
+            None => Listing { address, token: UNCLAIMED, votes },
+        };
+        match self.judge(cx, proposals, &change).and_then(|()| decide(cx, node, listing)) {
+            Ok(()) => cx.handle_raft(raft::Input::Change { id: Some(id), change }),
+            Err(rejection) => cx.refuse_request(id, rejection),
+        }
+    }
+
+    /// Changes the members on request of an operator, or of a node that removes itself.
+    pub(in crate::node) fn change_members(
+        &self,
+        cx: &mut Context,
+        proposals: &Proposals,
+        id: RequestId,
+        from: Caller,
+        steps: Vec<Step>,
+    ) {
+        let leaves = |node| steps == [Step::Remove(node)];
+        let may = match from {
+            Caller::Operator => true,
+            Caller::Node(node) => leaves(node),
+            Caller::Client => false,
+        };
+        let by_hand = |step: &Step| !matches!(step, Step::AddLearner(_) | Step::Suspend(_));
+        if !may || !steps.iter().all(by_hand) {
+            return cx.refuse_request(id, Rejection::Forbidden);
+        }
+        let change = Change::Steps(steps);
+        if let Err(rejection) =
+            self.judge(cx, proposals, &change).and_then(|()| decide_votes(cx, change.demoted(), false))
+        {
+            if rejection == Rejection::HandingOver {
+                self.hand_over_before(cx, &change);
+            }
+            return cx.refuse_request(id, rejection);
+        }
+        let promoted: Vec<NodeId> = change.promoted().collect();
+        let before = cx.last_index();
+        cx.handle_raft(raft::Input::Change { id: Some(id), change });
+        if cx.last_index() > before {
+            // This write may be lost: a voter keeps its vote whatever the directory says.
+            let _ = decide_votes(cx, promoted.into_iter(), true);
+        }
+    }
+
+    /// Checks that this node is the leader and can make the change now.
+    fn judge(&self, cx: &Context, proposals: &Proposals, change: &Change) -> Result<(), Rejection> {
+        let Some(raft) = &cx.raft else { return Err(Rejection::NotFormed) };
+        if !cx.leads() {
+            return Err(cx.not_leader());
+        }
+        if proposals.under_way() >= cx.config.limits.proposals_max {
+            return Err(Rejection::Busy);
+        }
+        let next = raft.check_change(change)?;
+        let ready = self.ready_learners(cx);
+        if let Some(node) = change.promoted().find(|node| !ready.contains(node)) {
+            return Err(Rejection::NotCaughtUp(node));
+        }
+        if !self.have_quorum(cx, raft.membership(), &next) {
+            return Err(Rejection::NoMajority);
+        }
+        // If all remaining members are still learners, none of them could take over. Then the leader completes the
+        // change itself, and steps down when it is removed (Raft thesis §4.2.2).
+        if !next.voters().contains(&cx.config.id) && self.best_successor(cx, &next).is_some() {
+            return Err(Rejection::HandingOver);
+        }
+        Ok(())
+    }
+
+    /// Transfers the leadership on request of an operator.
+    pub(in crate::node) fn request_hand_over(&mut self, cx: &mut Context, id: RequestId, to: Option<NodeId>) {
+        let rejection = if cx.raft.is_none() {
+            Rejection::NotFormed
+        } else if !cx.leads() {
+            cx.not_leader()
+        } else if self.hand_over.is_some() {
+            Rejection::Busy
+        } else if to == Some(cx.config.id) {
+            return reply_handed_over(cx, id);
+        } else if let Some(to) = self.successor(cx, to) {
+            self.hand_over = Some((id, cx.now + patience(cx)));
+            return cx.handle_raft(raft::Input::HandOver(to));
+        } else {
+            Rejection::NoSuccessor
+        };
+        cx.refuse_request(id, rejection);
+    }
+
+    /// Returns the wanted voter if it is active, or by default the best successor.
+    pub(in crate::node) fn successor(&self, cx: &Context, wanted: Option<NodeId>) -> Option<NodeId> {
+        let voters = cx.membership()?;
+        match wanted {
+            Some(node) => {
+                (voters.voters().contains(&node) && self.active_members(cx).contains(&node)).then_some(node)
+            }
+            None => self.best_successor(cx, voters),
+        }
+    }
+
+    /// Returns the voter with the longest log among the active ones that are still voters in `next`.
+    fn best_successor(&self, cx: &Context, next: &Membership) -> Option<NodeId> {
+        let raft = cx.raft.as_ref()?;
+        let active = self.active_members(cx);
+        let may = |progress: &Progress| {
+            progress.node != cx.config.id
+                && raft.membership().voters().contains(&progress.node)
+                && next.voters().contains(&progress.node)
+                && active.contains(&progress.node)
+        };
+        let candidates = raft.progress().into_iter().filter(may);
+        candidates.max_by_key(|progress| progress.matched).map(|progress| progress.node)
+    }
+
+    /// Transfers the leadership to a voter that keeps its vote after the change.
+    fn hand_over_before(&self, cx: &mut Context, change: &Change) {
+        let next = cx.raft.as_ref().and_then(|raft| raft.check_change(change).ok());
+        if let Some(to) = next.and_then(|next| self.best_successor(cx, &next)) {
+            cx.handle_raft(raft::Input::HandOver(to));
+        }
+    }
+
+    /// Moves the leadership to a later term: to another voter, or to this node again if it is the only voter.
+    pub(in crate::node) fn hand_over_to_best(&self, cx: &mut Context) {
+        let is_alone = |raft: &Raft| raft.membership().voters().iter().eq([&cx.config.id]);
+        if let Some(to) = self.successor(cx, None) {
+            cx.handle_raft(raft::Input::HandOver(to));
+        } else if cx.raft.as_ref().is_some_and(is_alone) {
+            cx.handle_raft(raft::Input::StepDown);
+        }
+    }
+
+    /// Replies to the request for a leadership transfer, after another leader is known or the time is up.
+    fn end_hand_over(&mut self, cx: &mut Context) {
+        if let Some((id, _)) = self.hand_over.take() {
+            if cx.leads() {
+                cx.refuse_request(id, Rejection::StillLeads);
+            } else {
+                reply_handed_over(cx, id);
+            }
+        }
+    }
+
+    /// Returns the status of all members. Only a leader knows their progress and the time since their last message.
+    pub(in crate::node) fn members(&self, cx: &Context) -> Option<Members> {
+        let raft = cx.raft.as_ref()?;
+        let membership = raft.membership();
+        let progress = raft.progress();
+        let status = |node: NodeId| MemberStatus {
+            node,
+            part: if membership.voters().contains(&node) {
+                api::Part::Voter
+            } else if membership.outgoing().contains(&node) {
+                api::Part::Outgoing
+            } else {
+                api::Part::Learner
+            },
+            address: cx.address_of(node),
+            matched: progress.iter().find(|progress| progress.node == node).map(|found| found.matched),
+            silent: (node != cx.config.id)
+                .then(|| self.heard.get(&node).map(|last| cx.now.saturating_since(*last)))
+                .flatten(),
+        };
+        Some(Members {
+            leader: raft.standing().leader,
+            is_joint: membership.is_joint(),
+            members: membership.members().map(status).collect(),
+            suspended: membership.suspended().keys().copied().collect(),
+            removed: membership.removed().iter().copied().collect(),
+        })
+    }
+
+    /// Returns the change that retires a member whose successor has caught up.
+    fn retirement(&self, cx: &Context) -> Option<Change> {
+        let (membership, enrollment) = (cx.membership()?, cx.cluster_state.enrollment());
+        let ready = self.ready_learners(cx);
+        let arrived =
+            enrollment.admissions.keys().filter(|node| membership.is_voter(**node) || ready.contains(node));
+        let mut pairs = arrived.flat_map(|node| enrollment.predecessors(*node).map(|former| (*node, former)));
+        pairs.find_map(|(node, former)| self.retire(cx, former, node)).filter(|_| cx.has_applied_decisions())
+    }
+
+    /// Returns the change that retires a silent member, and passes its vote to its successor.
+    fn retire(&self, cx: &Context, former: NodeId, successor: NodeId) -> Option<Change> {
+        let membership = cx.membership()?;
+        if former == cx.config.id || cx.now < *self.heard.get(&former)? + silence() {
+            return None;
+        }
+        let step = if has_last_copy(cx, former) {
+            membership.is_voter(former).then_some(Step::Demote(former))?
+        } else {
+            Step::Remove(former)
+        };
+        let inherits = membership.is_voter(former)
+            && !membership.is_voter(successor)
+            && is_listed_as(cx, successor, true);
+        let steps = inherits.then_some(Step::Promote(successor)).into_iter().chain([step]);
+        Some(Change::Steps(steps.collect())).filter(|change| self.preserves_quorum(cx, change))
+    }
+}
+
+impl Part for MemberTracker {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        let hand_over = self.hand_over.as_ref().map(|(_, until)| *until);
+        self.reviews_at.into_iter().chain(hand_over).min()
+    }
+
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.hand_over.as_ref().is_some_and(|(_, until)| *until <= cx.now) {
+            self.end_hand_over(cx);
+        }
+        if self.reviews_at.is_some_and(|at| at <= cx.now) {
+            self.reviews_at = None;
+            self.note_rounds(cx);
+            invite_newcomers(cx);
+            let change = self.promotion(cx).or_else(|| self.replacement(cx)).or_else(|| self.retirement(cx));
+            if let Some(change) = change {
+                cx.handle_raft(raft::Input::Change { id: None, change });
+            }
+            let steady = self.steady_members(cx);
+            tend_enrollment(cx, &steady);
+            self.plan_review(cx);
+        }
+    }
+
+    /// Resets the state after a change of role or leader. A new leader treats every member as active at first. A leadership
+    /// transfer ends when another node leads.
+    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+        *self = MemberTracker { hand_over: self.hand_over, ..MemberTracker::default() };
+        // Earlier leaders may have written listings that are not applied here yet.
+        cx.decided_at = if cx.leads() { cx.last_index() } else { LogIndex::default() };
+        self.handle_membership(cx);
+        if cx.leader().is_some_and(|leader| leader != cx.config.id) {
+            self.end_hand_over(cx);
+        }
+    }
+
+    /// Adapts the state to a changed membership.
+    fn handle_membership(&mut self, cx: &mut Context) {
+        if let (true, Some(raft)) = (cx.leads(), &cx.raft) {
+            let members: BTreeSet<NodeId> = raft.membership().members().collect();
+            self.heard.retain(|node, _| members.contains(node));
+            self.active_since.retain(|node, _| members.contains(node));
+            let learners = raft.membership().learners();
+            self.rounds.retain(|node, _| learners.contains(node));
+            self.caught_up.retain(|node| learners.contains(node));
+            for node in members {
+                self.heard.entry(node).or_insert(cx.now);
+                self.active_since.entry(node).or_insert(cx.now);
+            }
+        }
+        self.plan_review(cx);
+    }
+
+    fn handle_halt(&mut self, cx: &mut Context) {
+        self.end_hand_over(cx);
+    }
+}
+
+fn patience(cx: &Context) -> Duration {
+    cx.election_timeout() * PATIENCE_FACTOR
+}
+
+/// Checks that a node has announced itself, and is listed as voting or as a standby.
+fn is_listed_as(cx: &Context, node: NodeId, votes: bool) -> bool {
+    cx.listed(node).is_some_and(|listing| listing.votes == votes && listing.token != UNCLAIMED)
+}
+
+/// Sends the leader's address to members that an operator has added and that have not announced themselves yet.
+fn invite_newcomers(cx: &mut Context) {
+    let listings = cx.cluster_state.directory().iter();
+    let awaited = listings.filter(|(_, listing)| listing.token == UNCLAIMED).map(|(node, _)| node);
+    for to in awaited.collect::<Vec<NodeId>>() {
+        let (leader, address) = (cx.config.id, cx.config.address.clone());
+        let notice = Notice::Ask { leader, address };
+        cx.send_to(to, Message::Notice { to, token: UNCLAIMED, notice });
+    }
+}
+
+/// Writes to the directory whether these members vote, where it differs. A member that is not listed yet is
+/// listed when it announces itself, according to its role at that time.
+fn decide_votes(cx: &mut Context, nodes: impl Iterator<Item = NodeId>, votes: bool) -> Result<(), Rejection> {
+    for node in nodes {
+        if let Some(known) = cx.listed(node) {
+            let listing = Listing { votes, ..known.clone() };
+            decide(cx, node, listing)?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes an operator's decision to the log. Returns [`Rejection::Busy`] if the log does not accept it.
+fn decide(cx: &mut Context, node: NodeId, listing: Listing) -> Result<(), Rejection> {
+    if cx.has_applied_decisions() && cx.listed(node) == Some(&listing) {
+        return Ok(());
+    }
+    let before = cx.last_index();
+    let entry = seal_listing(cx.cluster_time(), node, listing);
+    cx.handle_raft(raft::Input::Note(entry));
+    let last = cx.last_index();
+    if last == before {
+        return Err(Rejection::Busy);
+    }
+    cx.decided_at = last;
+    Ok(())
+}
+
+/// Returns the listing of a node that announces itself. It equals the announcement, except that operators decide
+/// whether a member votes.
+pub(super) fn listing_of(cx: &Context, node: NodeId, announced: &Listing) -> Listing {
+    let membership = cx.membership();
+    let is_member = membership.is_some_and(|membership| membership.contains(node));
+    let votes = match cx.listed(node) {
+        // An operator has added the node before it announced itself. It votes only if both agree.
+        Some(known) if known.token == UNCLAIMED => known.votes && announced.votes,
+        Some(known) if is_member => known.votes,
+        // A founding member that was demoted before it was ever listed.
+        None if membership.is_some_and(|membership| membership.learners().contains(&node)) => false,
+        Some(_) | None => announced.votes,
+    };
+    Listing { votes, ..announced.clone() }
+}
+
+fn reply_handed_over(cx: &mut Context, id: RequestId) {
+    let leader = cx.leader();
+    cx.outputs.push_back(Output::Reply { id, reply: Reply::HandedOver { leader } });
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,398 @@
+//! How a node joins an existing cluster, and how members announce a new address.
+//!
+//! ```text
+//!   new node ──Announce──► any member ──Ask { leader, address }──► new node
+//!   new node ──Announce──► leader: list it │ add it as a learner │ send it a snapshot, one step at a time
+//!   new node: save the snapshot, record that it has Joined, start Raft
+//!   leader: promote it when it has caught up (changes.rs)
+//! ```
+//!
+//! A joining node repeats its announcement, and each time the leader performs the next missing step. The progress is
+//! in the log, so a lost message, a failover or a restart costs only a retry.
+//!
+//! A member also announces itself when the directory lists another address for it, and when it has not reached a leader
+//! for a long time, because it may have missed the notice of its removal or the new address of the leader. A member
+//! that receives such an announcement and knows no leader either passes on the new addresses that it knows, so all
+//! members can change their addresses at the same time.
+//!
+//! # A damaged member
+//!
+//! A member that has lost its disk has forgotten its votes and acknowledgments. The leader therefore *suspends* it
+//! first, which a quorum of the other voters must commit, and adds it again in a later term (see `raft/membership/mod.rs`).
+//! Until the node has a snapshot again, it neither votes nor acknowledges entries. The leader rejects a node that
+//! announces a member's ID with an *empty* disk, because the old disk may still be in use on another host.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::changes::{MemberTracker, listing_of};
+use crate::application::state_machine::OtherRules;
+use crate::base::id::{LogIndex, NodeId, PeerName, Token};
+use crate::base::machine::Machine;
+use crate::base::time::Instant;
+use crate::cluster_state::directory::Listing;
+use crate::cluster_state::session::seal_listing;
+use crate::formation::{self, FormationState, Refusal};
+use crate::node::context::{Context, UNCLAIMED};
+use crate::node::gate::OutboundMessage;
+use crate::node::part::Part;
+use crate::node::{CallId, Life, Message, Notice, Peer};
+use crate::raft::{self, Change, ChangeError, SoftState, Step};
+use crate::swim;
+
+/// Number of members that are dialled at a time to find the cluster.
+const ASKED_AT_ONCE: usize = 3;
+/// Interval between announcements, as a multiple of the longest election timeout.
+const INTERVAL_FACTOR: u32 = 2;
+
+/// Progress of this node in joining its cluster.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct JoinState {
+    /// Time of the next announcement, if the node has to announce itself.
+    announces_at: Option<Instant>,
+    /// Leader that has accepted the announcement, and the lowest index of a first snapshot. The node accepts a first
+    /// snapshot only from this leader, and none with a lower index.
+    host: Option<(NodeId, LogIndex)>,
+    /// ID from the last [`Notice::Prove`], which the next announcement repeats.
+    proves: Option<CallId>,
+    /// Number of the last [`Notice::Prove`] that this node sent.
+    last_question: u64,
+    /// Members that were asked to confirm that their disks are damaged, with the ID that they must repeat.
+    challenges: BTreeMap<NodeId, CallId>,
+    /// Number of members that were dialled so far to find the cluster.
+    dialled: usize,
+    /// Members that have reported the removal of this node.
+    removal_reported_by: BTreeSet<NodeId>,
+}
+
+/// Step that a leader takes for a node that announces itself.
+#[derive(Debug, PartialEq)]
+pub(in crate::node) enum JoinStep {
+    Nothing,
+    List(Listing),
+    Change(Change),
+    Suspend(Change),
+    SendSnapshot,
+    HandOver,
+    Refuse(Refusal),
+}
+
+/// Whether the binary of a joining node is compatible with the cluster's state machine, or `None` if that is unknown.
+type Objection = Option<Result<(), OtherRules>>;
+
+impl JoinState {
+    /// Checks that this node accepts a first snapshot at `index` from `node`.
+    pub(in crate::node) fn is_host(&self, node: NodeId, index: LogIndex) -> bool {
+        self.host.is_some_and(|(host, begins)| host == node && begins <= index)
+    }
+
+    /// Schedules the next announcement, or stops the announcements when the node no longer needs them.
+    fn consider_announcing(&mut self, cx: &Context) {
+        let interval = cx.election_timeout() * INTERVAL_FACTOR;
+        let wanted = match cx.formation.standing() {
+            FormationState::Joining { .. } => Some(cx.now),
+            FormationState::Formed(_) | FormationState::Joined { .. } => {
+                is_misplaced(cx).then(|| cx.now + interval)
+            }
+            FormationState::Fresh
+            | FormationState::Pledged(_)
+            | FormationState::Damaged
+            | FormationState::Removed => None,
+        };
+        self.announces_at = wanted.map(|wanted| self.announces_at.unwrap_or(wanted));
+    }
+
+    /// Stops the announcements if a new connection has ended the need for them.
+    pub(in crate::node) fn note_connected(&mut self, cx: &Context) {
+        if self.announces_at.is_some() {
+            self.consider_announcing(cx);
+        }
+    }
+
+    fn announce_if_due(&mut self, cx: &mut Context) {
+        if self.announces_at.is_none_or(|at| at > cx.now) {
+            return;
+        }
+        let interval = cx.election_timeout() * INTERVAL_FACTOR;
+        self.announces_at = Some(cx.now + interval);
+        let life = match cx.formation.standing() {
+            FormationState::Joining { repairs: true, .. } => Life::Damaged,
+            FormationState::Joining { repairs: false, .. } => Life::New,
+            FormationState::Fresh
+            | FormationState::Pledged(_)
+            | FormationState::Formed(_)
+            | FormationState::Joined { .. }
+            | FormationState::Damaged
+            | FormationState::Removed => Life::Member,
+        };
+        let proves = self.proves;
+        let message = Message::Announce { listing: cx.listing(), life, proves };
+        let is_member = |raft: &raft::Raft| raft.membership().contains(cx.config.id);
+        let is_member = cx.raft.as_ref().is_some_and(is_member);
+        match reached_leader(cx).filter(|_| is_member) {
+            Some(leader) if leader == cx.config.id => record_listing(cx, leader, cx.listing()),
+            Some(leader) => cx.send_to(leader, message),
+            None => {
+                if cx.links.connected().next().is_none() {
+                    self.dial_gossip_members(cx);
+                }
+                let names: Vec<PeerName> = cx.links.connected().cloned().collect();
+                for name in names {
+                    let (to, message) = (Peer::Address(name), message.clone());
+                    cx.send_when_durable(OutboundMessage { to, message }, None);
+                }
+            }
+        }
+        self.consider_announcing(cx);
+    }
+
+    /// Asks a node to confirm its announcement. A message from an earlier start of the node may arrive late, and only
+    /// a current one may lead to the suspension of a member.
+    pub(in crate::node) fn challenge(&mut self, cx: &mut Context, node: NodeId, token: Token) {
+        let next = cx.call_id(self.last_question + 1);
+        // The same ID is sent until the node answers, because a new ID would invalidate an answer that is on its way.
+        let call = *self.challenges.entry(node).or_insert(next);
+        self.last_question = self.last_question.max(call.number);
+        cx.notify(node, token, Notice::Prove(call));
+    }
+
+    pub(in crate::node) fn has_proved(&self, node: NodeId, proves: Option<CallId>) -> bool {
+        proves.is_some() && self.challenges.get(&node).copied() == proves
+    }
+
+    /// Handles the answer to an announcement.
+    pub(in crate::node) fn handle_notice(&mut self, cx: &mut Context, from: NodeId, notice: Notice) {
+        match notice {
+            Notice::Ask { leader, address } => {
+                if leader != cx.config.id {
+                    cx.add_temporary_peer(leader, &address);
+                }
+            }
+            Notice::Noted { begins } => self.host = begins.map(|begins| (from, begins)),
+            Notice::Prove(call) if self.proves == Some(call) => {}
+            Notice::Prove(call) => {
+                self.proves = Some(call);
+                self.announces_at = self.announces_at.map(|at| at.min(cx.now));
+            }
+            Notice::Refused(refusal) => {
+                cx.formation.handle(cx.now, formation::Input::Refused(refusal));
+            }
+        }
+    }
+
+    /// Handles a report that this node was removed.
+    ///
+    /// The report takes effect when a majority of the voters that this node knows has sent it, so no single peer can
+    /// stop a node. The node counts itself if its own log contains the removal. Until then it keeps running, because
+    /// the others may need its vote to elect the leader that commits the removal (Raft thesis §4.2.2). A node without
+    /// a log only reports the removal as the reason why it cannot join.
+    pub(in crate::node) fn handle_removal_notice(&mut self, cx: &mut Context, from: NodeId) {
+        let Some(raft) = &cx.raft else {
+            let refusal = Refusal::WasRemoved { peer: from };
+            return cx.formation.handle(cx.now, formation::Input::Refused(refusal));
+        };
+        let (membership, own) = (raft.membership(), cx.config.id);
+        let is_in_log = raft.is_removal_in_log();
+        let removal_reported_by = &mut self.removal_reported_by;
+        if from != own {
+            removal_reported_by.insert(from);
+        }
+        removal_reported_by.retain(|node| membership.is_voter(*node));
+        let mut sure = removal_reported_by.clone();
+        sure.extend(is_in_log.then_some(own));
+        if membership.is_quorum(&sure) {
+            cx.formation.handle(cx.now, formation::Input::PutOut);
+        }
+    }
+
+    /// Updates links and announcements after a change of the membership or the directory.
+    pub(in crate::node) fn update_links_and_announcements(&mut self, cx: &mut Context) {
+        cx.update_links();
+        self.consider_announcing(cx);
+    }
+
+    /// Dials some live members to ask them for the leader. Called when this node has no connections.
+    fn dial_gossip_members(&mut self, cx: &mut Context) {
+        let Some(swim) = cx.swim.as_deref() else { return };
+        let live = |member: &swim::Member| member.state.is_live() && member.record.id != cx.config.id;
+        let live: Vec<NodeId> = swim.members().filter(live).map(|member| member.record.id).collect();
+        for turn in 0..live.len().min(ASKED_AT_ONCE) {
+            let node = live[(self.dialled + turn) % live.len()];
+            if let Some(address) = cx.gossiped_address(node) {
+                cx.add_temporary_peer(node, &address);
+            }
+        }
+        self.dialled += ASKED_AT_ONCE;
+    }
+}
+
+impl Part for JoinState {
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        self.announces_at.into_iter().chain(cx.links.deadline()).min()
+    }
+
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if cx.links.expire_temporary_peers(cx.now) | cx.links.redial(cx.now, &mut cx.outputs) {
+            cx.update_links();
+        }
+        self.announce_if_due(cx);
+    }
+
+    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+        self.challenges.clear();
+        self.consider_announcing(cx);
+    }
+
+    fn handle_membership(&mut self, cx: &mut Context) {
+        self.challenges.retain(|node, _| cx.membership().is_some_and(|members| members.contains(*node)));
+        self.update_links_and_announcements(cx);
+    }
+}
+
+/// Checks whether a member has another address than the directory lists, or has lost contact with its cluster.
+fn is_misplaced(cx: &Context) -> bool {
+    let Some(raft) = &cx.raft else { return false };
+    let is_member = raft.membership().contains(cx.config.id);
+    let is_listed = cx.listed(cx.config.id) == Some(&cx.listing());
+    let is_alone = raft.membership().members().eq([cx.config.id]);
+    !is_member || !is_listed || (reached_leader(cx).is_none() && !is_alone)
+}
+
+/// Returns the leader, unless this node has no connection to it. A node may hear a leader whose new address it has missed.
+fn reached_leader(cx: &Context) -> Option<NodeId> {
+    cx.leader().filter(|leader| *leader == cx.config.id || cx.links.reached_at(*leader).is_some())
+}
+
+/// Answers the announcement of a node, unless this node leads and has to take a step for it. Returns whether it has.
+pub(in crate::node) fn handle_announce(cx: &mut Context, from: NodeId, listing: &Listing) -> bool {
+    let Some(raft) = &cx.raft else { return false };
+    let is_removed = cx.was_removed(from);
+    let leader = raft.standing().leader;
+    cx.add_temporary_peer(from, &listing.address);
+    match leader {
+        _ if is_removed => cx.dismiss(from),
+        Some(leader) if leader == cx.config.id => return true,
+        Some(leader) => {
+            if let Some(address) = cx.address_of(leader) {
+                cx.notify(from, listing.token, Notice::Ask { leader, address });
+            }
+        }
+        None => pass_on_addresses(cx, from, listing.address.clone()),
+    }
+    false
+}
+
+/// Passes on new addresses while there is no leader.
+///
+/// Only a leader can write a new address to the directory, and without votes from the new addresses there is no
+/// leader. So the members send each other these addresses in the same notice that otherwise carries the address
+/// of the leader.
+fn pass_on_addresses(cx: &mut Context, from: NodeId, address: PeerName) {
+    let Some(raft) = &cx.raft else { return };
+    let others = raft.membership().members().filter(|node| *node != from && *node != cx.config.id);
+    let has_moved =
+        |node: NodeId, address: &PeerName| cx.listed(node).is_none_or(|listing| listing.address != *address);
+    let is_new = has_moved(from, &address);
+    let mut told = Vec::new();
+    for node in others {
+        let Some(reached_at) = cx.links.reached_at(node) else { continue };
+        if has_moved(node, reached_at) {
+            told.push((from, node, reached_at.clone()));
+        }
+        if is_new {
+            told.push((node, from, address.clone()));
+        }
+    }
+    for (to, node, address) in told {
+        cx.tell_address(to, node, address);
+    }
+}
+
+/// Checks that a notice is for this node and its current disk.
+pub(in crate::node) fn is_to_us(cx: &Context, to: NodeId, token: Token) -> bool {
+    to == cx.config.id && (token == UNCLAIMED || token == cx.listing().token)
+}
+
+pub(in crate::node) fn next_join_step(
+    cx: &Context,
+    tracker: &MemberTracker,
+    from: NodeId,
+    listing: &Listing,
+    life: Life,
+    objection: Objection,
+) -> JoinStep {
+    let Some(raft) = cx.raft.as_ref().filter(|_| cx.has_applied_decisions()) else {
+        return JoinStep::Nothing;
+    };
+    let (own, membership) = (cx.config.id, raft.membership());
+    let known = cx.listed(from);
+    let listing = listing_of(cx, from, listing);
+    if !membership.contains(from) {
+        let is_suspended = membership.suspended().contains_key(&from);
+        if is_suspended && life != Life::Damaged {
+            return JoinStep::Refuse(Refusal::OtherDisk { peer: own });
+        }
+        if life == Life::Member {
+            // The node may belong to this cluster as it was before a forced recovery. Its log is a different one.
+            let reason = "this node has the log of another cluster: empty its data directory".to_owned();
+            return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason });
+        }
+        match objection {
+            // The node announces itself again.
+            None => return JoinStep::Nothing,
+            Some(Err(error)) => {
+                return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason: error.to_string() });
+            }
+            Some(Ok(())) => {}
+        }
+        let add = Change::one(Step::AddLearner(from));
+        return match raft.check_change(&add) {
+            Ok(_) if known == Some(&listing) => JoinStep::Change(add),
+            Ok(_) => JoinStep::List(listing),
+            Err(ChangeError::UnderWay) => JoinStep::Nothing,
+            Err(ChangeError::TooSoon(_)) => JoinStep::HandOver,
+            Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason: error.to_string() }),
+        };
+    }
+    let expected = known.map_or(Token::default(), |known| known.token);
+    if expected != listing.token && expected != UNCLAIMED {
+        return join_step_for_other_disk(cx, tracker, from, life);
+    }
+    if known != Some(&listing) {
+        return JoinStep::List(listing);
+    }
+    if life == Life::Member { JoinStep::Nothing } else { JoinStep::SendSnapshot }
+}
+
+/// Selects the step for a node that has the ID of a member, but another disk.
+fn join_step_for_other_disk(cx: &Context, tracker: &MemberTracker, from: NodeId, life: Life) -> JoinStep {
+    let Some(raft) = &cx.raft else { return JoinStep::Nothing };
+    let own = cx.config.id;
+    let suspend = Change::one(Step::Suspend(from));
+    if life != Life::Damaged {
+        return JoinStep::Refuse(Refusal::OtherDisk { peer: own });
+    }
+    let mut active = tracker.active_members(cx);
+    active.remove(&from);
+    if !raft.membership().is_quorum(&active) {
+        let reason = "without this node, the live voters do not form a quorum".to_owned();
+        return JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason });
+    }
+    match raft.check_change(&suspend) {
+        Ok(_) => JoinStep::Suspend(suspend),
+        Err(ChangeError::UnderWay) => JoinStep::Nothing,
+        Err(error) => JoinStep::Refuse(Refusal::NotTakenIn { peer: own, reason: error.to_string() }),
+    }
+}
+
+/// Writes the address, the disk token and the vote setting of a member to the directory, through the log.
+pub(in crate::node) fn record_listing(cx: &mut Context, node: NodeId, listing: Listing) {
+    if cx.listed(node) != Some(&listing) {
+        let entry = seal_listing(cx.cluster_time(), node, listing);
+        cx.handle_raft(raft::Input::Note(entry));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,191 @@
+//! The partition controller in a node. It runs as long as the node is the Raft leader.
+//!
+//! ```text
+//!   Beat, Alterations ─► controller, log       swim, raft ─► observation ─┐
+//!   metadata ─────────────────────────────────────────────────────────────┼─► controller ─► commands ─► raft
+//! ```
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::{NodeId, RequestId};
+use crate::base::time::Instant;
+use crate::cluster_state::session::{Ordered, Proposal};
+use crate::node::background::Work;
+use crate::node::context::{Context, UNCLAIMED};
+use crate::node::features::Registrations;
+use crate::node::membership::changes::enrolling::superseded;
+use crate::node::part::Part;
+use crate::node::requests::origin::Origin;
+use crate::node::{BackgroundJob, Event, Rejection, Reply};
+use crate::partition::controller::{Controller, Heartbeat, Hint, Life, NodeObservation};
+use crate::partition::metadata::{Alteration, Command};
+use crate::raft::SoftState;
+use crate::swim::State;
+
+/// Maximum length of a rack's name, in bytes. Heartbeats with a longer one are ignored.
+const RACK_BYTES_MAX: usize = 255;
+/// Maximum number of partition changes that are accepted from one message.
+const HEARD_AT_ONCE: usize = 10_000;
+
+/// Controller, and the time of its next review.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Control {
+    controller: Option<Controller>,
+    reviews_at: Option<Instant>,
+    is_braking: bool,
+    /// Whether the driver runs jobs in the background.
+    pub(in crate::node) has_helper: bool,
+    /// Request id of the search that the driver runs.
+    search: Option<RequestId>,
+}
+
+impl Control {
+    /// Passes a heartbeat to the controller. A node can send heartbeats only for itself.
+    pub(in crate::node) fn handle_heartbeat(
+        &mut self,
+        cx: &mut Context,
+        registrations: &Registrations,
+        from: NodeId,
+        beat: Heartbeat,
+    ) {
+        let metadata = cx.cluster_state.metadata();
+        let new = &beat.registration;
+        let is_sound = new.weight > 0 && new.rack.as_ref().is_none_or(|rack| rack.len() <= RACK_BYTES_MAX);
+        if let (true, Some(controller)) = (new.node == from && is_sound, &mut self.controller) {
+            controller.hear(cx.now, beat, metadata);
+        } else if new.node == from && cx.leads() {
+            registrations.note_features(cx, &beat.registration);
+        }
+    }
+
+    /// Appends the ISR changes that a leader of partitions proposes.
+    pub(in crate::node) fn take_alterations(
+        &self,
+        cx: &mut Context,
+        from: NodeId,
+        mut alterations: Vec<Alteration>,
+    ) {
+        alterations.truncate(HEARD_AT_ONCE);
+        alterations.retain(|alteration| alteration.leader == from);
+        if self.controller.is_some() && !alterations.is_empty() {
+            cx.propose_metadata(Command::AlterPartitions(alterations));
+        }
+    }
+
+    /// Answers an operator's question about the state of a node in the controller's view.
+    pub(in crate::node) fn explain(&self, cx: &mut Context, id: RequestId, node: NodeId) {
+        let reply = match &self.controller {
+            Some(controller) => {
+                let metadata = cx.cluster_state.metadata();
+                let explained = controller.explain(cx.now, node, metadata, &|node| observe(cx, node));
+                Reply::Explained(Box::new(explained))
+            }
+            None => {
+                let rejection = if cx.raft.is_none() {
+                    Rejection::NotFormed
+                } else if cx.config.partitioning.is_none() {
+                    Rejection::NoPartitions
+                } else {
+                    cx.not_leader()
+                };
+                cx.reject(rejection)
+            }
+        };
+        cx.reply(id, reply);
+    }
+
+    /// Returns the search for a plan, if the controller waits for one.
+    pub(in crate::node) fn take_search(&mut self, cx: &Context) -> Option<BackgroundJob> {
+        let controller = self.controller.as_mut()?;
+        controller.search_elsewhere();
+        let search = controller.take_search(cx.metadata())?;
+        Some(BackgroundJob::new(self.search?, cx.config.id, Work::Plan(search)))
+    }
+
+    /// Passes a plan to the controller, unless the search was requested in an earlier leadership.
+    pub(in crate::node) fn plan_found(&mut self, id: RequestId, proposal: Proposal) {
+        let Proposal::Metadata(command) = proposal else { return };
+        let is_awaited = self.search.take_if(|search| *search == id).is_some();
+        if let (Command::SubmitPlan { changes, .. }, Some(controller), true) =
+            (*command, &mut self.controller, is_awaited)
+        {
+            controller.found(changes);
+        }
+    }
+}
+
+impl Part for Control {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        self.reviews_at
+    }
+
+    /// Controller -> raft: compares the cluster with the metadata, and proposes the commands that are missing.
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        if self.reviews_at.is_none_or(|at| at > cx.now) {
+            return;
+        }
+        let Some(mut controller) = self.controller.take() else { return };
+        controller.keep_waiting(cx.now, cx.applied);
+        controller.set_superseded(superseded(cx));
+        let metadata = cx.cluster_state.metadata();
+        let review = controller.review(cx.now, metadata, &|node| observe(cx, node));
+        self.reviews_at = Some(cx.now + controller.interval());
+        if controller.wants_search() {
+            self.search.get_or_insert(Origin::Job.id(cx.now.as_nanos()));
+        }
+        self.controller = Some(controller);
+        if review.is_braking && !self.is_braking {
+            cx.event(Event::ManySeemGone);
+        }
+        self.is_braking = review.is_braking;
+        for command in review.commands {
+            cx.propose_metadata(command);
+        }
+        let last = cx.indexes().map(|indexes| indexes.last);
+        if let Some((controller, last)) = self.controller.as_mut().zip(last) {
+            controller.note_appended(last);
+        }
+    }
+
+    /// Starts the controller when this node becomes the leader, and stops it when another node does.
+    fn handle_standing(&mut self, cx: &mut Context, _: SoftState) {
+        let settings = cx.config.partitioning.as_ref().map(|partitioning| partitioning.settings);
+        let has_helper = self.has_helper;
+        *self = Control { has_helper, ..Control::default() };
+        if let (true, Some(settings)) = (cx.leads(), settings) {
+            let mut controller = Controller::start(settings, cx.now);
+            if has_helper {
+                controller.search_elsewhere();
+            }
+            self.reviews_at = Some(cx.now + controller.interval());
+            self.controller = Some(controller);
+        }
+    }
+
+    fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
+        let (metadata, Ordered { command, answer, deltas, .. }) = (cx.cluster_state.metadata(), ordered);
+        if let Some(controller) = &mut self.controller {
+            controller.note(cx.now, command, answer, deltas, metadata);
+        }
+    }
+}
+
+/// Returns what Raft, the directory and gossip know of a node, apart from its own heartbeats.
+fn observe(cx: &Context, node: NodeId) -> NodeObservation {
+    let is_member = cx.membership().is_some_and(|members| members.contains(node));
+    let member = cx.swim.as_deref().and_then(|swim| swim.member(node));
+    let hint = member.map(|member| Hint {
+        boot: member.record.boot,
+        life: match member.state {
+            State::Alive => Life::Alive,
+            State::Suspect => Life::Suspect,
+            State::Dead => Life::Dead,
+            State::Left => Life::Left,
+        },
+    });
+    let token = cx.listed(node).map(|listing| listing.token);
+    NodeObservation { is_member, token: token.filter(|token| *token != UNCLAIMED), hint }
+}
+
+#[cfg(test)]
+mod tests;

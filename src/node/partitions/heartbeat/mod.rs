@@ -1,0 +1,124 @@
+//! Heartbeats of a node to the controller, which runs on the Raft leader.
+//!
+//! ```text
+//!   every interval ─► Beat ─► leader: registration of the node, last applied index, whether it is about to stop
+//! ```
+//!
+//! A heartbeat gets no answer: its effects appear in the log. A node whose disk does not respond sends none, so that
+//! other replicas become leaders of its partitions.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::time::Instant;
+use crate::cluster_state::session::Ordered;
+use crate::node::Message;
+use crate::node::context::Context;
+use crate::node::part::Part;
+use crate::partition::controller::Heartbeat;
+use crate::partition::metadata::command::Registration;
+use crate::partition::metadata::{Delta, NodeState};
+use crate::raft::SoftState;
+
+/// Timer of the heartbeats, and reasons to send one at once.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct HeartbeatTimer {
+    /// Time of the next heartbeat.
+    beats_at: Option<Instant>,
+    /// Whether a heartbeat must be sent at once.
+    is_urgent: bool,
+    is_leaving: bool,
+}
+
+impl HeartbeatTimer {
+    /// Requests a heartbeat with the next drain, because the leader or the record of this node has changed, or because
+    /// the node is about to stop.
+    fn beat_soon(&mut self) {
+        self.is_urgent = self.beats_at.is_some();
+    }
+
+    /// Node -> leader: sends a heartbeat if one is due or urgent. Returns it instead if this node is the leader.
+    pub(in crate::node) fn beat_if_urgent(&mut self, cx: &mut Context) -> Option<Heartbeat> {
+        if !core::mem::take(&mut self.is_urgent) || cx.is_stalled() {
+            return None;
+        }
+        let (leader, registration) = (cx.leader()?, registration(cx)?);
+        let beat = Heartbeat { registration, applied: cx.applied, is_leaving: self.is_leaving };
+        if leader == cx.config.id {
+            return Some(beat);
+        }
+        cx.send_to(leader, Message::Beat(Box::new(beat)));
+        None
+    }
+}
+
+impl Part for HeartbeatTimer {
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        self.beats_at
+    }
+
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        let Some(partitioning) = &cx.config.partitioning else { return };
+        let interval = partitioning.settings.beat_interval;
+        if self.beats_at.is_some_and(|at| at <= cx.now) {
+            self.beats_at = Some(cx.now + interval);
+            self.is_urgent = true;
+        }
+    }
+
+    /// Starts the heartbeats, and starts them again after the whole state was replaced.
+    fn handle_raft_started(&mut self, cx: &mut Context) {
+        let Some(partitioning) = &cx.config.partitioning else { return };
+        self.beats_at = Some(cx.now + partitioning.settings.beat_interval);
+        self.is_urgent = true;
+    }
+
+    fn handle_standing(&mut self, _: &mut Context, _: SoftState) {
+        self.beat_soon();
+    }
+
+    fn handle_ordered(&mut self, cx: &mut Context, ordered: &Ordered) {
+        let own = cx.config.id;
+        if ordered.deltas.iter().any(|delta| *delta == Delta::Node(own) || *delta == Delta::NodeGone(own)) {
+            self.beat_soon();
+        }
+    }
+
+    fn handle_restored(&mut self, cx: &mut Context) {
+        self.handle_raft_started(cx);
+    }
+
+    /// Prepares the node to stop: asks the controller to let other replicas lead its partitions.
+    fn handle_leave(&mut self, _: &mut Context) {
+        self.is_leaving = true;
+        self.beat_soon();
+    }
+}
+
+/// Returns the registration of this node: its identity, address, weight and features.
+fn registration(cx: &Context) -> Option<Registration> {
+    let partitioning = cx.config.partitioning.as_ref()?;
+    let node = cx.config.id;
+    Some(Registration {
+        node,
+        token: cx.listing().token,
+        boot: cx.boot,
+        address: cx.config.address.clone(),
+        known: cx.metadata().node(node).map(|record| record.epoch),
+        ended: None,
+        // A follower acknowledges only what is on its disk.
+        is_durable: true,
+        weight: partitioning.weight,
+        rack: partitioning.rack.clone(),
+        features: cx.understood(),
+    })
+}
+
+/// Returns whether the controller has moved this node's partition leaderships, or no controller is available to do so.
+pub(in crate::node) fn has_left_partitions(cx: &Context) -> bool {
+    let record = cx.metadata().node(cx.config.id);
+    let leader = cx.leader();
+    leader.is_none() || record.is_none_or(|record| record.state != NodeState::Active)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,409 @@
+//! Repairs damaged records in place, from the other replicas of their partition.
+//!
+//! # The problem
+//!
+//! Damage accumulates unnoticed, so all nodes may have some at once. A remedy that discards a store, with its votes and its
+//! intact copies of other records, would then destroy the cluster.
+//!
+//! # The idea
+//!
+//! A leader epoch and an offset identify a record (KIP-101). Any replica can therefore supply a batch, whether it leads or
+//! follows, is in sync or not, and no election or permission is needed (Alagappan et al., Protocol-Aware Recovery for
+//! Consensus-Based Storage, FAST 2018).
+//!
+//! ```text
+//!   failed read ─┐                       ┌─► other replicas, in turn ─► same epoch? ─► store replaces the batch
+//!   scrub ───────┴─► damaged ranges ─────┤
+//!                    (one at a time)     └─► own disk, last: the error may have been transient
+//! ```
+//!
+//! A range that no replica can supply is tried again after the others, with a growing pause. The ranges are not durable: the
+//! next process finds them again.
+//!
+//! # Earlier versions
+//!
+//! The request is a fetch with a leader epoch that cannot exist. Earlier versions refuse it, and it has no effect there.
+
+use core::ops::Range;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::scrub::Scrub;
+use crate::base::id::{LeaderEpoch, NodeEpoch, NodeId, Offset, PartitionId, ReadId};
+use crate::base::time::Instant;
+use crate::node::context::Context;
+use crate::node::part::Part;
+use crate::node::{Config, Event, Integrity, Message, Output};
+use crate::partition::log::{Logs, Read};
+use crate::partition::records;
+use crate::partition::replica::Replica;
+use crate::partition::replica::io::{Answer, Batch, Fetch, Fetched};
+use crate::partition::replicas::Replicas;
+use crate::partition::replicas::io::{Delivery, Message as Records};
+use crate::partition::upkeep::{Ranges, Upkeep, UpkeepResult};
+
+/// Leader epoch of the fetch that asks for a repair.
+const REPAIR: LeaderEpoch = LeaderEpoch::new(u64::MAX);
+/// Bit in the ID of a read for a repair. The reads of the replicas never get that far.
+const READ: u64 = 1 << 63;
+/// Time after which the next replica is asked. A later answer still counts.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Shortest and longest pause after all ranges were tried.
+const PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(4)];
+/// Pause after a range that needs no request. It bounds the work of a step.
+const SKIP_PAUSE: Duration = Duration::from_millis(1);
+/// Time after which damage is reported again.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of damaged ranges. Others are noted when they are found again.
+const DAMAGED_MAX: usize = 16_384;
+
+/// What a node knows of damage in its records, and the work on it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Repair {
+    scrub: Scrub,
+    damaged: Ranges,
+    repaired: u64,
+    reported_at: Option<Instant>,
+    /// Time of the next request.
+    due: Option<Instant>,
+    /// Start of the ranges that were not tried in this round.
+    cursor: Option<(PartitionId, Offset)>,
+    pause: Duration,
+    attempt: Option<Attempt>,
+    /// Batches that wait until the store has completed its task.
+    copy: Option<(Source, Vec<Batch>)>,
+    running: Option<Running>,
+    /// The running task, until the driver takes it.
+    #[serde(skip)]
+    task: Option<Upkeep>,
+    /// Disk reads in progress, at most one for each node that has asked.
+    reads: BTreeMap<NodeId, (ReadId, PartitionId, Fetch)>,
+    last_read: u64,
+}
+
+/// The search for a copy of one range.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Attempt {
+    partition: PartitionId,
+    offsets: Range<Offset>,
+    /// Node whose answer is awaited, and those that are left, the next one last.
+    asked: Option<NodeId>,
+    left: Vec<NodeId>,
+}
+
+/// Origin of fetched batches.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Source {
+    partition: PartitionId,
+    offsets: Range<Offset>,
+    from: NodeId,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+enum Running {
+    Scrub,
+    Repair(Source),
+}
+
+/// Returns whether a message between replicas belongs to a repair.
+pub(in crate::node) fn is_repair(message: &Records) -> bool {
+    match message {
+        Records::Fetch(all) => matches!(&all[..], [(_, fetch)] if fetch.leader_epoch == REPAIR),
+        Records::Fetched(all) => {
+            matches!(&all[..], [delivery] if delivery.fetched.fetch.leader_epoch == REPAIR)
+        }
+    }
+}
+
+/// Returns whether a disk read belongs to a repair.
+pub(in crate::node) fn is_repair_read(id: ReadId) -> bool {
+    id.value() & READ != 0
+}
+
+impl Repair {
+    /// Starts the scrub: at once if the store has found damage while it was opened.
+    pub(in crate::node) fn start(config: &Config, logs: &Logs<()>, now: Instant) -> Repair {
+        let mut scrub = config.partitioning.as_ref().map(|_| Scrub::start(now)).unwrap_or_default();
+        if logs.damage().is_some() {
+            scrub.hurry(now);
+        }
+        Repair { scrub, ..Repair::default() }
+    }
+
+    pub(in crate::node) fn set_scrub_rate(&mut self, now: Instant, bytes_per_second: u64) {
+        self.scrub.set_rate(now, bytes_per_second);
+    }
+
+    pub(in crate::node) fn integrity(&self) -> Integrity {
+        let damaged_batches = u64::try_from(self.damaged.len()).unwrap_or(u64::MAX);
+        Integrity { damaged_batches, repaired_batches: self.repaired, ..self.scrub.progress() }
+    }
+
+    /// Handles that the disk cannot read the record at an offset.
+    pub(in crate::node) fn handle_damage(
+        &mut self,
+        cx: &mut Context,
+        (partition, at): (PartitionId, Offset),
+        reason: String,
+    ) {
+        self.report(cx, reason);
+        if !self.damaged.overlaps(partition, at..at.next()) {
+            self.note_damage(cx, partition, at..at.next());
+            self.scrub.hurry(cx.now);
+        }
+    }
+
+    fn note_damage(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
+        if self.damaged.len() < DAMAGED_MAX {
+            self.damaged.insert(partition, offsets);
+        }
+        if self.attempt.is_none() {
+            (self.due, self.cursor, self.pause) = (Some(cx.now), None, Duration::ZERO);
+        }
+    }
+
+    fn report(&mut self, cx: &mut Context, reason: String) {
+        if self.reported_at.is_none_or(|at| at + REPORT_INTERVAL <= cx.now) {
+            self.reported_at = Some(cx.now);
+            cx.event(Event::RecordsUnreadable { reason });
+        }
+    }
+
+    /// Starts the task and sends the request that are due.
+    pub(in crate::node) fn advance(&mut self, cx: &mut Context, replicas: Option<&Replicas>) {
+        if self.running.is_none() {
+            if let Some((source, batches)) = self.copy.take() {
+                self.task = Some(Upkeep::Repair { partition: source.partition, batches });
+                self.running = Some(Running::Repair(source));
+            } else if self.scrub.due.take_if(|due| *due <= cx.now).is_some() {
+                (self.task, self.running) = (Some(Upkeep::Scrub), Some(Running::Scrub));
+            }
+        }
+        if let (Some(_), Some(replicas)) = (self.due.take_if(|due| *due <= cx.now), replicas) {
+            self.ask_next(cx, replicas);
+        }
+    }
+
+    /// Takes the task for the store. The log may have been truncated since its batches arrived, so they are checked again.
+    pub(in crate::node) fn take_task(&mut self, replicas: Option<&Replicas>) -> Option<Upkeep> {
+        let mut task = self.task.take()?;
+        if let Upkeep::Repair { partition, batches } = &mut task {
+            let replica = replicas.and_then(|replicas| replicas.replica(*partition));
+            batches.retain(|batch| replica.is_some_and(|replica| is_part_of(batch, replica)));
+        }
+        Some(task)
+    }
+
+    /// Asks the next node for the present range, or begins with the next range.
+    fn ask_next(&mut self, cx: &mut Context, replicas: &Replicas) {
+        if self.attempt.as_ref().is_none_or(|attempt| attempt.left.is_empty()) {
+            self.attempt = self.next_attempt(cx, replicas);
+        }
+        let (Some(attempt), Some(session)) = (&mut self.attempt, replicas.session()) else { return };
+        let (partition, fetch) = (attempt.partition, request(session, attempt.offsets.clone()));
+        (attempt.asked, self.due) = (attempt.left.pop(), Some(cx.now + TIMEOUT));
+        match attempt.asked.filter(|node| *node != cx.config.id) {
+            Some(node) => cx.send_to(node, Message::Records(Records::Fetch(vec![(partition, fetch)]))),
+            None => self.serve(cx, replicas, cx.config.id, (partition, fetch)),
+        }
+    }
+
+    /// Chooses the next range. If there is none to ask for, schedules the next call.
+    fn next_attempt(&mut self, cx: &Context, replicas: &Replicas) -> Option<Attempt> {
+        let Some((partition, offsets)) = self.damaged.iter_from(self.cursor.take()).next() else {
+            self.pause = (self.pause * 2).clamp(PAUSES[0], PAUSES[1]);
+            self.due = (self.damaged.len() > 0).then(|| cx.now + self.pause);
+            return None;
+        };
+        (self.cursor, self.due) = (Some((partition, offsets.end)), Some(cx.now + SKIP_PAUSE));
+        let Some(replica) = replicas.replica(partition) else {
+            if !replicas.has_log(partition) {
+                self.damaged.remove(partition, offsets);
+            }
+            return None;
+        };
+        let (log, record) = (replica.log(), &replica.view().partition);
+        let live = offsets.start.max(log.start)..offsets.end.min(log.end);
+        self.damaged.remove(partition, offsets);
+        self.damaged.insert(partition, live.clone());
+        let mut left = record.replicas.clone();
+        left.sort_by_key(|node| (*node != cx.config.id, record.in_sync.contains(node)));
+        (!live.is_empty()).then_some(Attempt { partition, offsets: live, asked: None, left })
+    }
+
+    /// Handles a message for which [`is_repair`] holds.
+    pub(in crate::node) fn handle_message(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Replicas,
+        from: NodeId,
+        message: Records,
+    ) {
+        match message {
+            Records::Fetch(all) => all.into_iter().for_each(|wanted| self.serve(cx, replicas, from, wanted)),
+            Records::Fetched(all) => all.into_iter().for_each(|found| self.take(cx, replicas, from, found)),
+        }
+    }
+
+    /// Reads the records that a node asks for.
+    fn serve(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Replicas,
+        to: NodeId,
+        (partition, fetch): (PartitionId, Fetch),
+    ) {
+        let has_it = |replica: &Replica| (replica.log().start..replica.log().durable).contains(&fetch.at);
+        if self.reads.contains_key(&to) || !replicas.replica(partition).is_some_and(has_it) {
+            return self.answer(cx, to, (partition, fetch), Vec::new());
+        }
+        self.last_read += 1;
+        let id = ReadId::new(READ | self.last_read);
+        let bytes = cx.config.partitioning.as_ref().map_or(0, |own| own.replicas.answer_bytes);
+        self.reads.insert(to, (id, partition, fetch));
+        let read = Read { partition, from: fetch.at, until: fetch.knows.0, bytes };
+        cx.outputs.push_back(Output::Read { id, read });
+    }
+
+    /// Handles the result of a read for which [`is_repair_read`] holds.
+    pub(in crate::node) fn handle_read(
+        &mut self,
+        cx: &mut Context,
+        id: ReadId,
+        read: Result<Vec<Batch>, String>,
+    ) {
+        let Some((to, (_, partition, fetch))) = self.reads.extract_if(.., |_, (own, ..)| *own == id).next()
+        else {
+            return;
+        };
+        match read {
+            Ok(batches) => self.answer(cx, to, (partition, fetch), batches),
+            Err(reason) => {
+                self.handle_damage(cx, (partition, fetch.at), reason);
+                self.answer(cx, to, (partition, fetch), Vec::new());
+            }
+        }
+    }
+
+    fn answer(
+        &mut self,
+        cx: &mut Context,
+        to: NodeId,
+        (partition, fetch): (PartitionId, Fetch),
+        records: Vec<Batch>,
+    ) {
+        if to != cx.config.id {
+            let answer = Answer::Matches { high_watermark: Offset::default(), start: Offset::default() };
+            let delivery = Delivery { partition, fetched: Fetched { fetch, answer }, records };
+            return cx.send_to(to, Message::Records(Records::Fetched(vec![delivery])));
+        }
+        match span(&records) {
+            Some(readable) => self.close(cx, partition, readable),
+            None => self.give_up(cx, to, (partition, fetch.at)),
+        }
+    }
+
+    /// Handles the answer of another replica.
+    fn take(&mut self, cx: &Context, replicas: &Replicas, from: NodeId, delivery: Delivery) {
+        let Delivery { partition, fetched, records: mut batches } = delivery;
+        let (replica, mut next) = (replicas.replica(partition), batches.first().map(|first| first.first));
+        let is_usable = |batch: &&Batch| {
+            replica.is_some_and(|replica| is_part_of(batch, replica))
+                && records::is_sound(&batch.records)
+                && next.replace(batch.end()) == Some(batch.first)
+        };
+        batches.truncate(batches.iter().take_while(is_usable).count());
+        match span(&batches).filter(|offsets| self.damaged.overlaps(partition, offsets.clone())) {
+            Some(offsets) => {
+                (self.copy, self.due) = (Some((Source { partition, offsets, from }, batches)), None)
+            }
+            None => self.give_up(cx, from, (partition, fetched.fetch.at)),
+        }
+    }
+
+    /// Stops waiting for a node that cannot supply the records at an offset.
+    fn give_up(&mut self, cx: &Context, node: NodeId, wanted: (PartitionId, Offset)) {
+        let is_awaited = |it: &Attempt| it.asked == Some(node) && (it.partition, it.offsets.start) == wanted;
+        if self.due.is_some() && self.attempt.as_ref().is_some_and(is_awaited) {
+            self.due = Some(cx.now);
+        }
+    }
+
+    /// Notes that these offsets are readable, and continues after them.
+    fn close(&mut self, cx: &Context, partition: PartitionId, offsets: Range<Offset>) {
+        (self.cursor, self.attempt) = (Some((partition, offsets.end)), None);
+        (self.due, self.pause) = (Some(cx.now), Duration::ZERO);
+        self.damaged.remove(partition, offsets);
+    }
+
+    /// Handles the result of the store's task. Returns whether the store wants a snapshot.
+    pub(in crate::node) fn handle_result(&mut self, cx: &mut Context, result: UpkeepResult) -> bool {
+        match (self.running.take(), result) {
+            (Some(Running::Scrub), UpkeepResult::Scrubbed(found)) => {
+                self.scrub.end_step(cx.now, Some(&found));
+                if let Some((PartitionId { topic, number }, Range { start, end })) = found.damaged.first() {
+                    let what =
+                        format!("the records from offset {start} of partition {number} of topic {topic}");
+                    self.report(
+                        cx,
+                        format!("{what} are damaged; the log goes on at offset {end}; check the disk"),
+                    );
+                }
+                found
+                    .damaged
+                    .into_iter()
+                    .for_each(|(partition, offsets)| self.note_damage(cx, partition, offsets));
+                return found.wants_snapshot;
+            }
+            (Some(Running::Scrub), UpkeepResult::Repaired(_) | UpkeepResult::Declined) => {
+                self.scrub.end_step(cx.now, None);
+            }
+            (Some(Running::Repair(Source { partition, offsets, from })), UpkeepResult::Repaired(batches)) => {
+                self.close(cx, partition, offsets.clone());
+                self.repaired = self.repaired.saturating_add(batches);
+                if batches > 0 {
+                    cx.event(Event::RecordsRepaired { partition, offsets, from });
+                }
+            }
+            (Some(Running::Repair(_)), UpkeepResult::Scrubbed(_) | UpkeepResult::Declined) => {
+                (self.attempt, self.due) = (None, Some(cx.now + PAUSES[1]));
+            }
+            (None, _) => {}
+        }
+        false
+    }
+}
+
+impl Part for Repair {
+    fn deadline(&self, cx: &Context) -> Option<Instant> {
+        let task = self.copy.as_ref().map(|_| cx.now).or(self.scrub.due).filter(|_| self.running.is_none());
+        task.into_iter().chain(self.due).min()
+    }
+
+    /// The work depends on the replicas, so the node calls [`Repair::advance`] after each timeout.
+    fn handle_timeout(&mut self, _: &mut Context) {}
+}
+
+/// Returns the fetch that asks for the batches with these offsets.
+fn request(session: NodeEpoch, Range { start, end }: Range<Offset>) -> Fetch {
+    Fetch { session, leader_epoch: REPAIR, at: start, last_epoch: None, knows: (end, Offset::default()) }
+}
+
+/// Returns whether the durable log of a replica has a batch: records of the same leader epoch at the same offsets.
+fn is_part_of(batch: &Batch, replica: &Replica) -> bool {
+    let (log, Some(end)) = (replica.log(), batch.first.value().checked_add(batch.count.into())) else {
+        return false;
+    };
+    let (first, end) = (batch.first.max(log.start), Offset::new(end));
+    let has_epoch = |after: Offset| replica.epochs().of_last_record(after) == Some(batch.epoch);
+    first < end && end <= log.durable && has_epoch(first.next()) && has_epoch(end)
+}
+
+fn span(batches: &[Batch]) -> Option<Range<Offset>> {
+    Some(batches.first()?.first..batches.last()?.end())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+//! Which callers may send which requests, and which nodes may send which messages.
+//!
+//! This depends only on the role of a caller and on the membership. [`permissions`](super::permissions) checks the rest.
+
+use crate::application::access::{Denial, Sender};
+use crate::base::id::NodeId;
+use crate::cluster_state::enrollment::{Change, Order};
+use crate::cluster_state::session::{LEASES, Proposal};
+use crate::node::context::Context;
+use crate::node::extension::{NodeRequest, StateMessage};
+use crate::node::{Caller, Message, Rejection, Request, SnapshotMessage};
+use crate::partition::metadata::{Command, FenceReason};
+use crate::partition::replicas;
+
+/// How far a caller is trusted. Each rank may do all that a lower one may.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Rank {
+    /// A node that was removed, or whose name was revoked.
+    Removed,
+    /// A client, or a node that is not known to be a member.
+    Client,
+    Member,
+    Operator,
+    /// The node's own driver and protocols. No caller has this rank.
+    Internal,
+}
+
+impl Rank {
+    /// Returns the rank of a caller whose certificate is not revoked.
+    pub(in crate::node) fn of(cx: &Context, caller: Caller) -> Rank {
+        let node = match caller {
+            Caller::Node(node) => node,
+            Caller::Client => return Rank::Client,
+            Caller::Operator => return Rank::Operator,
+        };
+        if cx.membership().is_some_and(|members| members.contains(node)) {
+            Rank::Member
+        } else if cx.was_removed(node) || cx.access.policy.check_revocations(&caller.into()).is_err() {
+            Rank::Removed
+        } else if node == cx.config.id {
+            Rank::Member
+        } else {
+            Rank::Client
+        }
+    }
+
+    /// Returns the rank that a request needs.
+    pub(crate) fn needed_for(request: &Request) -> Rank {
+        match request {
+            // A node that has removed itself learns the outcome in this way.
+            Request::Members => Rank::Removed,
+            Request::Propose(proposal) => Rank::to_propose(proposal),
+            Request::QueryStale { .. } if request.is_of_records() => Rank::Client,
+            Request::QueryStale { .. } => {
+                NodeRequest::of(request).flatten().map_or(Rank::Client, Rank::to_ask)
+            }
+            Request::Query { .. }
+            | Request::Status
+            | Request::Metadata
+            | Request::FollowMetadata { .. }
+            | Request::Ask { .. }
+            | Request::Explain { .. } => Rank::Client,
+            // A member may change the members only to remove itself.
+            Request::Entries { .. } | Request::Record | Request::ChangeMembers(_) => Rank::Member,
+            Request::AddMember { .. } | Request::HandOver { .. } => Rank::Operator,
+        }
+    }
+
+    fn to_ask(request: NodeRequest) -> Rank {
+        match request {
+            NodeRequest::Machine | NodeRequest::Applied(_) => Rank::Client,
+            NodeRequest::Snapshot | NodeRequest::ScrubRate(_) => Rank::Member,
+            NodeRequest::Export(..) | NodeRequest::Policy | NodeRequest::ChangePolicy(_) => Rank::Operator,
+            NodeRequest::Enroll(order) => match order {
+                Order::Admit(_)
+                | Order::AdmitProved(..)
+                | Order::Uncertified
+                | Order::Preview(_)
+                | Order::Change(Change::Certify(..)) => Rank::Member,
+                Order::Tokens | Order::Change(Change::Create { .. } | Change::Revoke(_)) => Rank::Operator,
+                Order::Change(Change::Admit(..) | Change::Close(_) | Change::Tick | Change::Amend(..)) => {
+                    Rank::Internal
+                }
+            },
+            NodeRequest::RoomIsBack
+            | NodeRequest::Executed { .. }
+            | NodeRequest::Audited(_)
+            | NodeRequest::NotRun
+            | NodeRequest::Tended(_)
+            | NodeRequest::Served(_)
+            | NodeRequest::DatabaseFailed
+            | NodeRequest::Exported(..)
+            | NodeRequest::UpkeepDone(_)
+            | NodeRequest::Sender(_)
+            | NodeRequest::Again(..) => Rank::Internal,
+        }
+    }
+
+    /// Returns the rank that a proposal needs.
+    ///
+    /// Applications may change topics, and operators also nodes and plans. Only nodes report their own state, and only
+    /// the controller makes its decisions. Applications may raise the feature level as far as they need it for locks
+    /// and watches, which succeeds only if all members support it.
+    pub(crate) fn to_propose(proposal: &Proposal) -> Rank {
+        let Proposal::Metadata(command) = proposal else { return Rank::Client };
+        match **command {
+            Command::CreateTopic { .. }
+            | Command::DeleteTopic { .. }
+            | Command::AddPartitions { .. }
+            | Command::ConfigureTopic { recovery: None, .. }
+            | Command::SetFeatureLevel { to: ..=LEASES, .. } => Rank::Client,
+            Command::ConfigureTopic { .. }
+            | Command::SetFeatureLevel { .. }
+            | Command::FenceNode { reason: FenceReason::Operator, .. }
+            | Command::SetDraining { .. }
+            | Command::SetShare { .. }
+            | Command::DeregisterNode { .. }
+            | Command::ElectLeader { .. }
+            | Command::StartReassignment { .. }
+            | Command::CancelReassignment { .. }
+            | Command::SubmitPlan { .. }
+            | Command::CancelPlan { .. } => Rank::Operator,
+            Command::FenceNode { .. }
+            | Command::RegisterNode(_)
+            | Command::UnfenceNode { .. }
+            | Command::BeginShutdown { .. }
+            | Command::AlterPartition(_)
+            | Command::AlterPartitions(_)
+            | Command::FinishPlan { .. } => Rank::Internal,
+        }
+    }
+
+    /// Returns the rank that a node needs to send a message.
+    ///
+    /// A follower may be behind, and not know that its leader is a member. So only messages that make this node send
+    /// data, or that the leader acts on, need a member.
+    pub(in crate::node) fn to_send(message: &Message) -> Rank {
+        match message {
+            // Each of these has its own check, and is answered with the notice of the removal or a redirect.
+            Message::Raft(_)
+            | Message::Formation(_)
+            | Message::Announce { .. }
+            | Message::Forward { .. }
+            | Message::Forwards { .. } => Rank::Removed,
+            Message::Transfer(message) => match (StateMessage::of(message), message) {
+                (Some(StateMessage::Request(..) | StateMessage::WantsSnapshot(_)), _)
+                | (None, SnapshotMessage::Received { .. }) => Rank::Member,
+                (Some(StateMessage::Piece(..)), _) | (None, SnapshotMessage::Part { .. }) => Rank::Client,
+            },
+            Message::Notice { .. }
+            | Message::Dismissed { .. }
+            | Message::Meet { .. }
+            | Message::Forwarded { .. }
+            | Message::ReadIndexAt { .. }
+            | Message::Records(replicas::io::Message::Fetched(_)) => Rank::Client,
+            Message::ReadIndex(_)
+            | Message::Beat(_)
+            | Message::Alterations(_)
+            | Message::Records(replicas::io::Message::Fetch(_)) => Rank::Member,
+        }
+    }
+}
+
+/// Checks that a sender is not revoked, and has at least this rank.
+pub(in crate::node) fn check_sender(cx: &Context, sender: &Sender, needed: Rank) -> Result<(), Rejection> {
+    cx.access.policy.check_revocations(sender)?;
+    let role = sender.principal.role();
+    match (Rank::of(cx, role), role) {
+        (rank, _) if rank >= needed => Ok(()),
+        (Rank::Removed, Caller::Node(node)) => Err(removed(node).into()),
+        _ => Err(Rejection::Forbidden),
+    }
+}
+
+/// Returns whether a node has never been a member, and its name is revoked.
+pub(in crate::node) fn is_revoked(cx: &Context, node: NodeId) -> bool {
+    Rank::of(cx, Caller::Node(node)) == Rank::Removed && !cx.was_removed(node)
+}
+
+fn removed(node: NodeId) -> Denial {
+    Denial::new(format!(
+        "node {node} was removed from the cluster; use a client's or an operator's certificate"
+    ))
+}
+
+#[cfg(test)]
+mod tests;

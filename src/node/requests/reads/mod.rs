@@ -1,0 +1,285 @@
+//! Linearizable reads on any node, by the read index of Raft.
+//!
+//! The leader confirms an index with a majority. A node answers when it has applied the log up to there.
+//!
+//! ```text
+//!  leader:    queries ─┐
+//!  follower:  queries ─► ReadIndex ─► leader ─┴─► one round ─► index ─► applied? ─► answers
+//! ```
+//!
+//! One round is in progress at a time. Reads that arrive meanwhile share the next one, so a thousand readers cost one
+//! request to the majority. A follower asks its leader for the index, and answers from its own state (Raft thesis
+//! §6.4). A read changes nothing, so a read that fails for any reason is rejected and may be
+//! retried.
+//!
+//! A leader with a [`lease`] confirms reads without a round.
+
+mod lease;
+
+use serde::{Deserialize, Serialize};
+
+use self::lease::{Lease, is_renewal_due, next_lease};
+use super::replies::Question;
+use crate::base::id::{LogIndex, NodeId, RequestId};
+use crate::base::time::Instant;
+use crate::node::context::Context;
+use crate::node::part::Part;
+use crate::node::{CallId, Message, Rejection};
+use crate::raft::{self, Role};
+
+/// Factor of the longest election timeout for which a confirmed read waits until its index is applied.
+///
+/// A round waits for one such timeout: a leader without a majority notices it by then, and a lost request is better
+/// retried.
+const APPLY_PATIENCE_FACTOR: u32 = 4;
+
+/// Recipient of a read index.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+enum Reader {
+    /// A caller of this node.
+    Caller(RequestId, Question),
+    /// Another node.
+    Node(NodeId, CallId),
+}
+
+/// Request to the majority to confirm a read index.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Round {
+    number: u64,
+    /// Empty if the round only renews the lease.
+    readers: Vec<Reader>,
+    until: Instant,
+    /// Lease that this leader has when the round is confirmed.
+    lease: Option<Lease>,
+}
+
+/// Reads that can be answered when an index is applied.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+struct Confirmed {
+    index: LogIndex,
+    reads: Vec<(RequestId, Question)>,
+    until: Instant,
+}
+
+/// Reads in progress on one node.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(in crate::node) struct Reads {
+    last_round: u64,
+    queued: Vec<Reader>,
+    round: Option<Round>,
+    confirmed: Vec<Confirmed>,
+    /// Last lease that a majority has confirmed.
+    lease: Option<Lease>,
+    /// Number of callers' reads in any of these states.
+    waiting: usize,
+    /// Bytes of their queries.
+    waiting_bytes: usize,
+}
+
+impl Reads {
+    /// Returns the number of callers' reads that wait.
+    pub(in crate::node) fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    /// Returns the bytes of their queries.
+    pub(in crate::node) fn waiting_bytes(&self) -> usize {
+        self.waiting_bytes
+    }
+
+    /// Removes a caller's read from the counts, because it is answered or rejected.
+    fn release_quota(&mut self, question: &Question) {
+        self.waiting -= 1;
+        self.waiting_bytes -= question.length();
+    }
+
+    /// Queues a caller's read for the next round.
+    pub(in crate::node) fn queue(&mut self, id: RequestId, query: Question) {
+        self.waiting += 1;
+        self.waiting_bytes += query.length();
+        self.queued.push(Reader::Caller(id, query));
+    }
+
+    /// Queues a caller's request until this node has applied an index.
+    pub(in crate::node) fn await_index(&mut self, cx: &mut Context, id: RequestId, index: LogIndex) {
+        self.waiting += 1;
+        self.confirm(cx, vec![Reader::Caller(id, Question::Applied)], index);
+    }
+
+    /// Queues another node's request for a read index, or drops it if too many wait.
+    ///
+    /// The other node rejects its reads when it gets no answer in time.
+    pub(in crate::node) fn queue_for(&mut self, cx: &Context, from: NodeId, call: CallId) {
+        if self.queued.len() < cx.config.limits.reads_max {
+            self.queued.push(Reader::Node(from, call));
+        }
+    }
+
+    /// Begins a round with all queued reads, unless one is in progress. A leader with a lease needs no round, except to
+    /// renew the lease. Returns the number of a round that this leader has to pass to Raft.
+    pub(in crate::node) fn begin_round(&mut self, cx: &mut Context) -> Option<u64> {
+        let must_renew = self.confirm_by_lease(cx);
+        let is_needed = must_renew || !self.queued.is_empty();
+        if self.round.is_some() || !is_needed {
+            return None;
+        }
+        let readers = core::mem::take(&mut self.queued);
+        if cx.leads() {
+            return Some(self.open_round(cx, readers, next_lease(cx)));
+        }
+        let leader = cx.leader();
+        let is_passed_on = |reader: &Reader| leader.is_some() && matches!(reader, Reader::Caller(..));
+        let (own, others) = readers.into_iter().partition::<Vec<_>, _>(is_passed_on);
+        self.refuse_reads(cx, others);
+        if let Some(leader) = leader.filter(|_| !own.is_empty()) {
+            let number = self.open_round(cx, own, None);
+            cx.send_to(leader, Message::ReadIndex(cx.call_id(number)));
+        }
+        None
+    }
+
+    /// Ends a round: its reads can be answered when `index` is applied, and are rejected if there is none. Returns whether it
+    /// was the round in progress.
+    pub(in crate::node) fn end_round(
+        &mut self,
+        cx: &mut Context,
+        number: u64,
+        index: Option<LogIndex>,
+    ) -> bool {
+        let Some(round) = self.round.take_if(|round| round.number == number) else { return false };
+        if let Some(index) = index {
+            self.lease = round.lease.or(self.lease);
+            self.confirm(cx, round.readers, index);
+        } else {
+            self.refuse_reads(cx, round.readers);
+        }
+        true
+    }
+
+    /// Confirms all queued reads if this leader has a lease. Returns whether a round must renew the lease.
+    fn confirm_by_lease(&mut self, cx: &mut Context) -> bool {
+        if self.queued.is_empty() {
+            return false;
+        }
+        let (Some(lease), Some(indexes)) = (self.lease_at(cx, cx.now), cx.indexes()) else { return false };
+        let readers = core::mem::take(&mut self.queued);
+        cx.stats.reads_by_lease += u64::try_from(readers.len()).unwrap_or(u64::MAX);
+        self.confirm(cx, readers, indexes.commit);
+        is_renewal_due(cx, lease.ends.saturating_since(cx.now))
+    }
+
+    fn open_round(&mut self, cx: &mut Context, readers: Vec<Reader>, lease: Option<Lease>) -> u64 {
+        cx.stats.read_rounds += 1;
+        self.last_round += 1;
+        let number = self.last_round;
+        let until = cx.now + cx.election_timeout();
+        self.round = Some(Round { number, readers, until, lease });
+        number
+    }
+
+    /// Answers other nodes with the index, and own callers as soon as this node has applied it.
+    fn confirm(&mut self, cx: &mut Context, readers: Vec<Reader>, index: LogIndex) {
+        let mut reads = Vec::new();
+        for reader in readers {
+            match reader {
+                Reader::Caller(id, query) => reads.push((id, query)),
+                Reader::Node(node, call) => {
+                    cx.raft.iter_mut().for_each(raft::Raft::hasten_announcement);
+                    cx.send_to(node, Message::ReadIndexAt { call, index: Some(index) });
+                }
+            }
+        }
+        if !reads.is_empty() {
+            let until = cx.now + cx.election_timeout() * APPLY_PATIENCE_FACTOR;
+            self.confirmed.push(Confirmed { index, reads, until });
+        }
+        self.serve(cx);
+    }
+
+    /// Passes on the reads whose index is applied, to be answered.
+    pub(in crate::node) fn serve(&mut self, cx: &mut Context) {
+        if self.confirmed.is_empty() {
+            return;
+        }
+        let applied = cx.applied;
+        let ready: Vec<Confirmed> =
+            self.confirmed.extract_if(.., |confirmed| confirmed.index <= applied).collect();
+        for (id, query) in ready.into_iter().flat_map(|confirmed| confirmed.reads) {
+            self.release_quota(&query);
+            cx.stats.reads += 1;
+            cx.replies.push(id, query);
+        }
+    }
+
+    fn refuse_reads(&mut self, cx: &mut Context, readers: Vec<Reader>) {
+        for reader in readers {
+            match reader {
+                Reader::Caller(id, query) => {
+                    self.release_quota(&query);
+                    cx.refuse_request(id, Rejection::Unconfirmed);
+                }
+                Reader::Node(node, call) => cx.send_to(node, Message::ReadIndexAt { call, index: None }),
+            }
+        }
+    }
+
+    /// Returns the lease by which this node may answer reads without a majority at `now`.
+    pub(in crate::node) fn lease_at(&self, cx: &Context, now: Instant) -> Option<Lease> {
+        let (lease, standing) = (self.lease?, cx.standing()?);
+        let leads = standing.role == Role::Leader && standing.term == lease.term;
+        (leads && now < lease.ends && cx.transferred_in != Some(lease.term)).then_some(lease)
+    }
+}
+
+impl Part for Reads {
+    /// Returns the time at which the next read expires.
+    fn deadline(&self, _: &Context) -> Option<Instant> {
+        let round = self.round.as_ref().map(|round| round.until);
+        self.confirmed.iter().map(|confirmed| confirmed.until).chain(round).min()
+    }
+
+    /// Rejects the reads that have waited too long.
+    fn handle_timeout(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        if let Some(round) = self.round.take_if(|round| round.until <= now) {
+            self.refuse_reads(cx, round.readers);
+        }
+        let late: Vec<Confirmed> =
+            self.confirmed.extract_if(.., |confirmed| confirmed.until <= now).collect();
+        for (id, query) in late.into_iter().flat_map(|confirmed| confirmed.reads) {
+            self.refuse_reads(cx, vec![Reader::Caller(id, query)]);
+        }
+    }
+
+    /// Rejects all unconfirmed reads, because no leader can confirm them any more.
+    fn handle_not_leading(&mut self, cx: &mut Context) {
+        let round = self.round.take().map(|round| round.readers).unwrap_or_default();
+        let queued = core::mem::take(&mut self.queued);
+        self.refuse_reads(cx, round.into_iter().chain(queued).collect());
+    }
+
+    /// Ends the lease. The round in progress does not renew it.
+    fn handle_membership(&mut self, _: &mut Context) {
+        self.lease = None;
+        if let Some(round) = &mut self.round {
+            round.lease = None;
+        }
+    }
+
+    /// Rejects the reads of the current round if `node` is the leader. A message to it was lost, perhaps the one for
+    /// this round.
+    fn handle_unreachable(&mut self, cx: &mut Context, node: NodeId) {
+        if cx.leader() == Some(node)
+            && let Some(round) = self.round.take()
+        {
+            self.refuse_reads(cx, round.readers);
+        }
+    }
+
+    /// Rejects the confirmed reads, whose index the node will not apply.
+    fn handle_halt(&mut self, cx: &mut Context) {
+        let confirmed = core::mem::take(&mut self.confirmed);
+        let reads = confirmed.into_iter().flat_map(|confirmed| confirmed.reads);
+        self.refuse_reads(cx, reads.map(|(id, query)| Reader::Caller(id, query)).collect());
+    }
+}

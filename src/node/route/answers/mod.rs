@@ -1,0 +1,212 @@
+//! Admits read-only requests, and produces their replies from the state machine and the parts in turn.
+
+use bytes::Bytes;
+
+use crate::application::access::Permissions;
+use crate::application::state_machine::{Frozen, QueryContext, StateMachine, catch_panic};
+use crate::base::id::{LogIndex, RequestId};
+use crate::cluster_state::session::Proposal;
+use crate::node::background::Work;
+use crate::node::executor::Inquiry;
+use crate::node::executor::calls::Found;
+use crate::node::executor::host::Asked;
+use crate::node::extension::{self, NodeRequest};
+use crate::node::requests::origin::Origin;
+use crate::node::requests::permissions::check_query;
+use crate::node::requests::replies::Question;
+use crate::node::state::State;
+use crate::node::{BackgroundJob, Event, Node, Rejection, Reply, Request};
+
+/// Maximum number of answers that are made at a time.
+const ANSWERS_AT_ONCE: usize = 64;
+/// Number of bytes in these answers after which no other one is made at the same time.
+const BYTES_AT_ONCE: usize = 64 * 1024;
+
+impl<S: StateMachine> Node<S> {
+    pub(in crate::node) fn handle_query(&mut self, id: RequestId, query: Question) {
+        match self.admit_question(&query) {
+            Ok(()) => self.state.reads.queue(id, query),
+            Err(rejection) => self.cx.refuse_request(id, rejection),
+        }
+    }
+
+    /// Queues a request that this node can answer from its current state, or rejects it if too many wait.
+    pub(super) fn queue_question(&mut self, id: RequestId, question: Question) {
+        match self.admit_question(&question) {
+            Ok(()) => self.cx.replies.push(id, question),
+            Err(rejection) => self.cx.refuse_request(id, rejection),
+        }
+    }
+
+    /// Answers a caller as soon as this node has applied an index.
+    pub(in crate::node) fn await_index(&mut self, id: RequestId, index: LogIndex) {
+        match self.admit_question(&Question::Applied) {
+            Ok(()) => self.state.reads.await_index(&mut self.cx, id, index),
+            Err(rejection) => self.cx.refuse_request(id, rejection),
+        }
+    }
+
+    /// Checks that this node can answer a request, and that not too many wait.
+    fn admit_question(&self, question: &Question) -> Result<(), Rejection> {
+        if self.cx.raft.is_none() && !matches!(question, Question::Status) {
+            return Err(Rejection::NotFormed);
+        }
+        let State { reads, metadata_cache, executor, fetch, .. } = &self.state;
+        if fetch.progress().is_some() && matches!(question, Question::State(..)) {
+            return Err(Rejection::Busy);
+        }
+        let (inquiries, bytes) = executor.waiting();
+        let elsewhere =
+            (reads.waiting() + metadata_cache.readers.len() + inquiries, reads.waiting_bytes() + bytes);
+        self.cx
+            .replies
+            .has_room(question, elsewhere, &self.cx.config.limits)
+            .then_some(())
+            .ok_or(Rejection::Busy)
+    }
+
+    /// Makes the next answers, unless this turn has reached its limit.
+    ///
+    /// Before each call, the node checks whether any of its parts has something to do. That takes as long as a short
+    /// answer, so a call makes more than one.
+    pub(in crate::node) fn answer_some(&mut self) {
+        let enough = self.cx.replies.made_bytes.saturating_add(BYTES_AT_ONCE);
+        for _ in 0..ANSWERS_AT_ONCE {
+            if !self.answer_next() || self.cx.replies.made_bytes >= enough {
+                return;
+            }
+        }
+    }
+
+    /// Makes one answer. Returns `false` if no request waits, or if this turn has reached its limit.
+    fn answer_next(&mut self) -> bool {
+        if self.cx.replies.made_bytes >= self.cx.config.limits.answer_bytes_per_turn.max(1) {
+            return false;
+        }
+        let Some((id, question)) = self.cx.replies.take() else { return false };
+        let reply = match question {
+            Question::State(query) => {
+                self.inquire(id, Inquiry::Query(query));
+                return true;
+            }
+            Question::Policy => Reply::Answer {
+                applied: self.cx.applied,
+                answer: extension::encode(self.cx.cluster_state.policy()),
+            },
+            Question::Applied => Reply::Answer { applied: self.cx.applied, answer: Bytes::new() },
+            Question::Metadata => {
+                let State { metadata_cache, control, watchers, .. } = &mut self.state;
+                let Some(state) = metadata_cache.encoded(&self.cx, control, watchers, id) else {
+                    return true;
+                };
+                Reply::Metadata { applied: self.cx.applied, state }
+            }
+            Question::News { after } => self.state.watchers.news(&mut self.cx, after),
+            Question::Status => Reply::Status(Box::new(self.status())),
+            Question::Entries { from, limit } => self.entries(from, limit),
+            Question::Answered(reply) => *reply,
+        };
+        self.send_answer(id, reply);
+        true
+    }
+
+    fn send_answer(&mut self, id: RequestId, reply: Reply) {
+        self.cx.replies.made_bytes = self.cx.replies.made_bytes.saturating_add(reply.bulk().max(1));
+        self.cx.reply(id, reply);
+    }
+
+    pub(super) fn query_context(&self) -> QueryContext {
+        let (index, version) = (self.cx.applied, self.cx.cluster_state.version());
+        let time = self.state.time_keeper.estimate(&self.cx).elapsed();
+        QueryContext { index, time, version, ..QueryContext::default() }
+    }
+
+    /// Checks an inquiry that is about to run on the applied state. Returns `false` if it was rejected.
+    pub(super) fn permit_inquiry(&mut self, id: RequestId, inquiry: &Inquiry) -> bool {
+        let Inquiry::Query(query) = inquiry else { return true };
+        let authorize = &mut |permissions: &Permissions<'_>, query: &[u8]| {
+            self.host.authorize(permissions, Asked::Query(query))
+        };
+        let checked = check_query(&self.cx, &query.sender, &query.bytes, authorize);
+        checked.map_err(|rejection| self.cx.refuse_request(id, rejection)).is_ok()
+    }
+
+    /// Answers an inquiry with the state machine, or with what the executor has found.
+    pub(super) fn answer_inquiry(&mut self, id: RequestId, inquiry: Inquiry) {
+        let query = match inquiry {
+            Inquiry::Query(query) => query,
+            Inquiry::Grows(submitted) => return self.admit_unless_growing(id, submitted),
+        };
+        let context = query.within(self.query_context());
+        let reply = match self.host.query((id, &query), &context, self.state.control.has_helper) {
+            Found::Answer(answer) => Reply::Answer { applied: context.index, answer },
+            Found::Waits(_) => Reply::Answer { applied: context.index, answer: Bytes::new() },
+            Found::Later(frozen) => return self.begin_frozen_query(id, frozen),
+            Found::Panicked(reason) => self.reject_panicked(reason),
+        };
+        self.send_answer(id, reply);
+    }
+
+    /// A query cannot change the state, so its panic fails only the query.
+    fn reject_panicked(&mut self, reason: String) -> Reply {
+        self.cx.event(Event::QueryPanicked { reason: reason.clone() });
+        self.cx.reject(Rejection::QueryPanicked(reason))
+    }
+
+    /// Hands a query on a frozen copy to the driver. The answer returns as a query, and a panic as a command, because a
+    /// flight recording hides the payloads of these.
+    fn begin_frozen_query(&mut self, id: RequestId, frozen: Frozen) {
+        let Some(number) = self.state.executor.begin_frozen(id, self.cx.applied) else {
+            return self.cx.refuse_request(id, Rejection::Busy);
+        };
+        let work = Work::once(NodeRequest::NotRun.into(), |_| match catch_panic(|| frozen.try_write()) {
+            Ok(Ok(answer)) => Request::Query { query: answer },
+            Ok(Err(error)) => extension::with_data(&NodeRequest::NotRun, error.as_bytes()),
+            Err(message) => Request::Propose(Proposal::Command(message.into())),
+        });
+        self.cx.jobs.background.push_back(BackgroundJob::new(
+            Origin::Job.id(number),
+            self.cx.config.id,
+            work,
+        ));
+    }
+
+    /// Replies to a query on a frozen copy. There is no result if its job could not run.
+    pub(super) fn end_frozen_query(&mut self, job: RequestId, result: Option<Result<Bytes, Bytes>>) {
+        let Some((id, applied)) = self.state.executor.end_frozen(Origin::number(job)) else { return };
+        let reply = match result {
+            Some(Ok(answer)) => Reply::Answer { applied, answer },
+            Some(Err(message)) => self.reject_panicked(String::from_utf8_lossy(&message).into_owned()),
+            None => self.cx.reject(Rejection::Busy),
+        };
+        self.send_answer(id, reply);
+    }
+
+    fn entries(&mut self, from: LogIndex, limit: u32) -> Reply {
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        let Some(raft) = &self.cx.raft else { return self.cx.reject(Rejection::NotFormed) };
+        // At least one entry is returned, or a reader would never get past a large one.
+        let entries = raft.committed_entries_within(from, limit, self.cx.config.limits.entries_bytes_max);
+        Reply::Entries(entries)
+    }
+
+    /// Answers all waiting requests when the node halts, most of them with a rejection.
+    pub(in crate::node) fn abandon_answers(&mut self) {
+        while let Some((id, question)) = self.cx.replies.take() {
+            let reply = match question {
+                Question::Answered(reply) => *reply,
+                Question::State(..)
+                | Question::Applied
+                | Question::Policy
+                | Question::Metadata
+                | Question::News { .. }
+                | Question::Status
+                | Question::Entries { .. } => self.cx.reject(Rejection::Halted),
+            };
+            self.cx.reply(id, reply);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,414 @@
+//! Routes messages and outputs between the protocols and parts of a node, with one function for each edge.
+//!
+//! Every output of an inner protocol and every message from a peer passes through this module. It is the only module
+//! that changes more than one part: a part returns the work for another part, and the edge's function passes it on.
+
+mod access;
+mod answers;
+mod apply;
+mod executor;
+mod jobs;
+mod membership;
+mod requests;
+mod snapshots;
+mod stored;
+
+use super::executor::host::Asked;
+use super::extension::StateMessage;
+use super::gate::OutboundMessage;
+use super::membership::join::is_to_us;
+use super::part::Part;
+use super::partitions::repair;
+use super::readiness::{answer_probe, is_probe};
+use super::requests::authority::{Rank, is_revoked};
+use super::state::State;
+use super::{CallId, Caller, Event, LinkState, Message, Node, Notice, Output, Peer, Reply, extension};
+use crate::application::access::Permissions;
+use crate::application::state_machine::StateMachine;
+use crate::base::id::{LogIndex, NodeId, PeerName, WriteId};
+use crate::base::machine::Machine;
+use crate::cluster_state::session::Note;
+use crate::partition::replicas::Marks;
+use crate::raft::{self, Refusal, Role};
+use crate::{formation, swim};
+
+impl<S: StateMachine> Node<S> {
+    /// Processes everything that needs no further input.
+    pub(super) fn route(&mut self) {
+        self.install_restored();
+        let (is_behind, is_leaving) =
+            (self.state.executor.is_behind(&self.cx), self.state.leaving.is_closed());
+        self.state.proposals.release_held(&mut self.cx, is_behind, is_leaving);
+        let authorize = &mut |permissions: &Permissions<'_>, command: &[u8]| {
+            self.host.authorize(permissions, Asked::Command(command))
+        };
+        self.state.proposals.propose_queued(&mut self.cx, authorize);
+        self.state.forwards.send(&mut self.cx);
+        self.begin_reads();
+        while let Some(output) = self.cx.formation.poll() {
+            self.route_formation(output);
+        }
+        self.route_log();
+        // Replicas may propose changes to the log of this node, so the log has to be processed again.
+        while self.halted.is_none() && self.route_replicas() {
+            self.route_log();
+        }
+        self.route_gossip();
+        if let Some(beat) = self.state.heartbeat.beat_if_urgent(&mut self.cx) {
+            let State { control, registrations, .. } = &mut self.state;
+            control.handle_heartbeat(&mut self.cx, registrations, beat.registration.node, beat);
+        }
+        if self.halted.is_some() {
+            return;
+        }
+        self.finish_incoming_snapshot();
+        self.state.readiness.note_applied(&self.cx);
+        self.state.snapshots.free_garbage(&mut self.cx);
+        self.flush();
+    }
+
+    fn route_log(&mut self) {
+        // A node that has halted applies no more entries: it may not understand them.
+        while self.halted.is_none() {
+            match self.cx.raft.as_mut().and_then(Machine::poll) {
+                Some(output) => self.route_raft(output),
+                None if self.bypass_executor() => {}
+                None => break,
+            }
+        }
+    }
+
+    /// Raft -> parts: passes on a change of role, term or leader at once, if there was one since `before`.
+    ///
+    /// A driver passes many inputs before it drains the node. Those after the electing vote find a leader, so the parts must
+    /// already know of the election: cluster time, for example, begins to run there.
+    pub(super) fn route_standing(&mut self, before: Option<raft::SoftState>) {
+        if self.cx.standing() == before {
+            return;
+        }
+        while self.halted.is_none()
+            && let Some(output) = self.cx.raft.as_mut().and_then(raft::Raft::poll_queued)
+        {
+            self.route_raft(output);
+        }
+    }
+
+    /// Gate -> disk: writes the open batch if it must be written and no write is in flight.
+    fn flush(&mut self) {
+        if let (true, Some(replicas)) = (self.cx.gate.is_due(), &mut self.state.replica_host.replicas) {
+            let (committed, marks) = replicas.close_batch();
+            self.cx.gate.close_logs(committed, marks);
+        }
+        if let Some(batch) = self.cx.gate.flush() {
+            self.cx.stats.writes += 1;
+            self.cx.gate.write_began = Some(self.cx.now);
+            self.cx.outputs.push_back(Output::Write(batch));
+        }
+    }
+
+    fn route_raft(&mut self, output: raft::Output) {
+        if let raft::Output::Persist(persist) = &output {
+            self.note_policy_changes(persist);
+        }
+        let Node { cx, state, .. } = self;
+        match output {
+            raft::Output::Persist(persist) => {
+                state.time_keeper.note_logged(cx, &persist);
+                if let Some(durable) = cx.gate.persist(persist) {
+                    cx.handle_raft(raft::Input::Persisted(durable));
+                }
+            }
+            raft::Output::Send { message, after } => {
+                if cx.is_stalled() {
+                    cx.stats.stalled += 1;
+                    return;
+                }
+                if cx.lacks_state && matches!(message.body, raft::Body::AppendAccepted { .. }) {
+                    return;
+                }
+                let to = Peer::Node(message.to);
+                cx.send_when_durable(OutboundMessage { to, message: Message::Raft(message) }, after);
+            }
+            raft::Output::SendSnapshot { to } => {
+                if !state.transfers.begin(cx, to) {
+                    self.want_snapshot();
+                }
+            }
+            raft::Output::Commit(entries) => self.apply_committed(entries),
+            raft::Output::Appended { first, ids } => state.proposals.note_appended(cx, first, ids),
+            raft::Output::Declined { ids, reason } => state.proposals.decline(cx, &ids, reason),
+            raft::Output::ReadAt { round, index } => self.end_reads(round, Some(index)),
+            raft::Output::ReadLost { round } => self.end_reads(round, None),
+            raft::Output::Standing(standing) => self.note_standing(standing),
+            raft::Output::Membership(membership) => self.note_membership(membership),
+            raft::Output::Refused { from, refusal } => {
+                if refusal.is_alarming() {
+                    cx.event(Event::Alarm { from, refusal });
+                }
+                // A removed node may have missed the change.
+                let is_removed = cx.membership().is_some_and(|members| members.removed().contains(&from));
+                if refusal == Refusal::Departed && is_removed {
+                    cx.dismiss(from);
+                }
+            }
+        }
+    }
+
+    /// Raft -> parts: handles a change of role, term or leader.
+    fn note_standing(&mut self, standing: raft::SoftState) {
+        self.state.each(|part| part.handle_leader_lost(&mut self.cx));
+        if standing.role == Role::Leader {
+            self.cx.stats.elections_won += 1;
+        } else {
+            self.state.each(|part| part.handle_not_leading(&mut self.cx));
+        }
+        self.state.each(|part| part.handle_standing(&mut self.cx, standing));
+        self.cx.event(Event::Standing(standing));
+    }
+
+    /// Reads -> raft: asks a majority to confirm the queued reads.
+    fn begin_reads(&mut self) {
+        if let Some(round) = self.state.reads.begin_round(&mut self.cx) {
+            self.state.registrations.raise_level_for_leases(&mut self.cx);
+            self.cx.handle_raft(raft::Input::ReadIndex(round));
+        }
+    }
+
+    /// Raft or the leader -> reads: ends a round, and begins the next one.
+    fn end_reads(&mut self, round: u64, index: Option<LogIndex>) {
+        if self.state.reads.end_round(&mut self.cx, round, index) {
+            self.begin_reads();
+        }
+    }
+
+    /// Metadata -> replicas -> snapshots, and all that replicas ask for. Returns whether the Raft log may have new entries.
+    fn route_replicas(&mut self) -> bool {
+        self.state.replica_host.pass_on_changes(&self.cx);
+        if self.state.replica_host.release_deleted(&mut self.cx, &self.state.snapshots) {
+            self.state.snapshots.is_wanted |= self.state.replica_host.waits_for_snapshot();
+            self.consider_snapshot();
+        }
+        self.state.replica_host.drain(&mut self.cx, &self.state.control)
+    }
+
+    /// SWIM -> other members, and the parts of the node that use its events.
+    fn route_gossip(&mut self) {
+        while let Some(output) = self.cx.swim.as_mut().and_then(|swim| swim.poll()) {
+            match output {
+                swim::Output::Event(event) => {
+                    self.note_gossip(event);
+                    self.cx.event(Event::Gossip(event));
+                }
+                output @ (swim::Output::Datagram { .. }
+                | swim::Output::Ask { .. }
+                | swim::Output::Answer { .. }
+                | swim::Output::Resolve(_)) => self.cx.outputs.push_back(Output::Gossip(output)),
+            }
+        }
+    }
+
+    pub(super) fn note_gossip(&mut self, event: swim::Event) {
+        match event {
+            swim::Event::Dead(node) | swim::Event::Left(node) if node != self.cx.config.id => {
+                self.handle_unreachable(node);
+            }
+            swim::Event::Joined(_) | swim::Event::Rejoined(_) | swim::Event::Updated(_) => {
+                self.cx.update_links()
+            }
+            // No other part of the node uses these events.
+            swim::Event::Dead(_)
+            | swim::Event::Left(_)
+            | swim::Event::Suspected(_)
+            | swim::Event::Cleared(_)
+            | swim::Event::AddressChanged(_)
+            | swim::Event::IdConflict(_)
+            | swim::Event::LinkDegraded(_)
+            | swim::Event::ZoneUnreachable(_)
+            | swim::Event::Isolated
+            | swim::Event::Reconnected
+            | swim::Event::HealthChanged(_)
+            | swim::Event::Converged(_)
+            | swim::Event::BacklogHigh(_)
+            | swim::Event::VersionMismatch(_)
+            | swim::Event::DialFailed(..)
+            | swim::Event::Fenced => {}
+        }
+    }
+
+    /// Link -> formation: reports which node answers at an address, according to its certificate.
+    pub(super) fn handle_link(&mut self, name: PeerName, state: LinkState) {
+        if !self.cx.links.note(&name, state.clone()) {
+            return;
+        }
+        match state {
+            LinkState::Up { node } => {
+                if node != self.cx.config.id {
+                    // Parts of a snapshot may have been lost with the last connection.
+                    self.state.transfers.handle_unreachable(&mut self.cx, node);
+                    self.state.programs.introduce_to(&mut self.cx, node);
+                    self.state.gossiping.introduce_to(&mut self.cx, node);
+                    self.state.lease_timer.share_time(&self.cx);
+                    self.state.join.note_connected(&self.cx);
+                }
+                self.cx.formation.handle(self.cx.now, formation::Input::Identified { name, node });
+            }
+            LinkState::Down { .. } => self.cx.formation.note_unreached(self.cx.now, &name),
+        }
+        // A node that is connected here needs no second link, and one that is disconnected may need another one.
+        self.cx.update_links();
+    }
+
+    /// Message -> formation, raft, or the part of the node that waits for it.
+    pub(super) fn handle_message(&mut self, from: NodeId, message: Message) {
+        let Node { cx, state, .. } = self;
+        if state.other_clusters.is_from_other_cluster(cx, from, &message) {
+            return cx.count_refusal(from, Refusal::Stranger);
+        }
+        if Rank::of(cx, Caller::Node(from)) < Rank::to_send(&message) {
+            return cx.event(Event::MessageDenied { from });
+        }
+        if state.programs.is_from_other_machine(cx, from, &message) {
+            return;
+        }
+        state.diagnosis.hear(from);
+        match message {
+            Message::Formation(message) => self.handle_formation_message(from, message),
+            Message::Raft(_) if is_revoked(cx, from) => cx.event(Event::MessageDenied { from }),
+            Message::Raft(message) => self.handle_raft_message(from, message),
+            Message::Announce { .. } if is_revoked(cx, from) => cx.event(Event::MessageDenied { from }),
+            Message::Announce { listing, life, proves } => self.take_join_step(from, listing, life, proves),
+            Message::Notice { to, token, notice } if is_to_us(cx, to, token) => {
+                if matches!(notice, Notice::Refused(formation::Refusal::NotTakenIn { .. })) {
+                    state.other_clusters.note_refused_member(cx, from);
+                }
+                state.join.handle_notice(cx, from, notice);
+            }
+            Message::Beat(beat) => state.control.handle_heartbeat(cx, &state.registrations, from, *beat),
+            Message::Alterations(alterations) => state.control.take_alterations(cx, from, alterations),
+            Message::Records(_) if cx.is_stalled() => cx.stats.stalled += 1,
+            Message::Records(message) => match &mut state.replica_host.replicas {
+                Some(replicas) if repair::is_repair(&message) => {
+                    state.repair.handle_message(cx, replicas, from, message)
+                }
+                Some(replicas) => replicas.handle_message(cx.now, from, message),
+                None => {}
+            },
+            Message::Meet { address } => {
+                state.diagnosis.note_invitation(cx, from, address);
+                state.gossiping.handle(cx, swim::Input::Met { id: from, address });
+            }
+            Message::Dismissed { node } if node == cx.config.id => state.join.handle_removal_notice(cx, from),
+            Message::Notice { .. } | Message::Dismissed { .. } => {}
+            Message::Forward { call, term, proposal } => {
+                self.handle_forwards(from, term, vec![(call, proposal)])
+            }
+            Message::Forwards { term, wanted } => self.handle_forwards(from, term, wanted),
+            Message::Forwarded { call, reply } if call.node == from => self.handle_notes(call, &reply),
+            Message::Forwarded { call, reply } => state.forwards.handle_answer(cx, from, call, *reply),
+            Message::Transfer(message) => match StateMessage::of(&message) {
+                Some(message) => self.handle_state_message(from, message),
+                None => self.handle_transfer(from, message),
+            },
+            Message::ReadIndex(call) if is_probe(call) => answer_probe(cx, from, call),
+            Message::ReadIndex(call) => state.reads.queue_for(cx, from, call),
+            Message::ReadIndexAt { call, .. }
+                if call != cx.call_id(call.number) || cx.leader() != Some(from) => {}
+            Message::ReadIndexAt { call, index } if is_probe(call) => {
+                state.readiness.handle_answer(cx, call, index)
+            }
+            Message::ReadIndexAt { call, index } => self.end_reads(call.number, index),
+        }
+    }
+
+    /// Driver -> SWIM: passes on an input, unless a removed node has sent it.
+    pub(super) fn handle_gossip(&mut self, input: swim::Input) {
+        if let swim::Input::Datagram { from, .. }
+        | swim::Input::Asked { from, .. }
+        | swim::Input::Answered { from, .. } = input
+            && Rank::of(&self.cx, Caller::Node(from)) == Rank::Removed
+        {
+            return self.cx.event(Event::MessageDenied { from });
+        }
+        self.state.gossiping.handle(&mut self.cx, input);
+    }
+
+    /// Handles a message that is an [`extension`].
+    fn handle_notes(&mut self, call: CallId, reply: &Reply) {
+        let Node { cx, state, .. } = self;
+        match extension::notes_in(reply) {
+            [Some(Note::Introduction { rules, asks }), second] => {
+                let initial = if let Some(Note::InitialState(hash)) = second { Some(hash) } else { None };
+                state.programs.meet(cx, call, (rules, initial), asks);
+            }
+            [Some(Note::Behind), _] => state.proposals.throttle.note_behind(cx, call.node),
+            _ => state.other_clusters.hear_time(cx, call.node, reply),
+        }
+    }
+
+    fn handle_raft_message(&mut self, from: NodeId, message: raft::Message) {
+        if self.cx.raft.is_none() {
+            self.cx.stats.early += 1;
+            if message.to == self.cx.config.id {
+                self.cx.formation.note_member(self.cx.now, from);
+            }
+        } else if self.cx.is_stalled() {
+            self.cx.stats.stalled += 1;
+        } else {
+            self.state.tracker.hear(&self.cx, from);
+            self.state.time_keeper.hear_leader(&self.cx, from);
+            let is_append = matches!(message.body, raft::Body::Append { .. });
+            let needs_state = is_append || message.body == raft::Body::TimeoutNow;
+            if !(self.is_replacing_state() && is_append || self.cx.lacks_state && needs_state) {
+                self.cx.handle_raft(raft::Input::Message { from, message });
+            }
+        }
+    }
+
+    /// Driver or SWIM -> parts and raft: stops waiting for answers of an unreachable node.
+    pub(super) fn handle_unreachable(&mut self, node: NodeId) {
+        self.state.each(|part| part.handle_unreachable(&mut self.cx, node));
+        self.cx.handle_raft(raft::Input::Unreachable(node));
+    }
+
+    /// Written -> gate -> raft, formation, swim, and peers: releases everything that waited for this write.
+    pub(super) fn handle_written(&mut self, id: WriteId) {
+        let released = self.cx.gate.written(id);
+        self.state.diagnosis.note_written(&self.cx);
+        self.cx.gate.write_began = None;
+        self.state.gossiping.note_boot_is_durable(&mut self.cx);
+        if let Some(number) = released.ready {
+            self.cx.handle_raft(raft::Input::Persisted(number));
+        }
+        self.records_written(released.marks);
+        for outbound in released.outbound_messages {
+            self.cx.send(outbound);
+        }
+        if released.snapshot {
+            self.state.snapshots.handle_recorded(&self.cx, self.state.replica_host.waits_for_room());
+        }
+        if released.standing {
+            self.cx.formation.handle(self.cx.now, formation::Input::Recorded);
+            self.begin_membership();
+        }
+        if released.snapshot {
+            self.state.fetch.note_checkpoint(&self.cx);
+        }
+    }
+
+    /// Gate -> replicas: reports that the writes of a batch are durable.
+    ///
+    /// Records and Raft entries share the segments on the disk. A segment is kept as long as one of its Raft entries
+    /// is needed, so the bytes of records count towards the next snapshot.
+    fn records_written(&mut self, marks: Marks) {
+        let Some(replicas) = &mut self.state.replica_host.replicas else { return };
+        let bytes = u64::try_from(marks.bytes()).unwrap_or(u64::MAX);
+        replicas.written(marks);
+        if bytes > 0 {
+            self.cx.applied_bytes = self.cx.applied_bytes.saturating_add(bytes);
+            self.consider_snapshot();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

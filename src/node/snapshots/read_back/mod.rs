@@ -1,0 +1,43 @@
+//! Verifies that an encoded state can be decoded before the node relies on it.
+//!
+//! A snapshot replaces the log. If the state machine cannot decode it, the node cannot restart, and every other node
+//! has the same bug. The node therefore uses a state only after its
+//! [`verifier`](crate::state_machine::StateMachine::verifier) decodes it.
+
+use bytes::Bytes;
+
+use crate::application::state_machine::{Decoder, Frozen, RestoreError, catch_panic};
+use crate::cluster_state::ledger::ClusterState;
+
+/// Encodes a state. Returns the reason if that panics, as serde does for some attributes.
+pub(in crate::node) fn encode<T>(encode: impl FnOnce() -> T) -> Result<T, RestoreError> {
+    catch_panic(encode).map_err(|text| RestoreError(format!("encoding the state panicked: {text}")))
+}
+
+/// Checks that the state of the state machine can be decoded again.
+pub(in crate::node) fn verify(
+    verifier: Option<Decoder>,
+    version: u16,
+    state: &[u8],
+) -> Result<(), RestoreError> {
+    let Some(verifier) = verifier else { return Ok(()) };
+    let decoded = catch_panic(|| verifier.decode(version, state).map(drop));
+    decoded.map_err(|text| RestoreError(format!("decoding the state panicked: {text}")))?
+}
+
+/// Returns the work that encodes a snapshot of a copy of the state, and reads it back.
+pub(in crate::node) fn verified_snapshot(
+    cluster_state: &ClusterState,
+    copy: Result<(Frozen, Option<Decoder>), RestoreError>,
+) -> impl FnOnce() -> Result<Bytes, RestoreError> + Send + 'static + use<> {
+    let (snapshot, version) = (cluster_state.snapshot_later(), cluster_state.version());
+    move || {
+        let (state, verifier) = copy?;
+        let snapshot = encode(|| snapshot(state))?;
+        verify(verifier, version, ClusterState::state_in(&snapshot)?)?;
+        Ok(snapshot)
+    }
+}
+
+#[cfg(test)]
+mod tests;

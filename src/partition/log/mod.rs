@@ -1,0 +1,532 @@
+//! The storage model of partition logs: changes, reads, and the state that is recovered at startup.
+//!
+//! ```text
+//!   replicas ── Change, Change, … ──► a write batch, together with Raft entries ──► store
+//!            ── Read ─────────────────────────────────────────────────────────────► store ── batches ──►
+//!   at startup: store ── Stored, for each log ──► replicas
+//! ```
+//!
+//! A log is a contiguous sequence of batches. It is *truncated* at its end and *trimmed* at its start, normally at a
+//! batch boundary. If a truncation falls within a batch, the store keeps the batch with a reduced record count. If a
+//! trim falls within a batch, the store keeps the whole batch.
+//!
+//! [`Logs`] implements these rules for all logs of a store, and holds either the records or their locations on disk.
+//! `Logs<Bytes>`, which holds the records, is the reference model: every store must return the same batches.
+
+mod summaries;
+
+use core::ops::Range;
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::summaries::Summaries;
+use super::replica::Extent;
+use super::replica::epochs::Epochs;
+use super::replica::io::{Batch, Stamp};
+use super::replica::producers::Producers;
+use super::retention::Chunks;
+use crate::base::id::{LeaderEpoch, Offset, PartitionId};
+use crate::base::time::WallSeconds;
+
+/// Maximum number of batches in the answer to one read. Small batches cost time by their number, not by their bytes.
+pub(crate) const BATCHES_PER_READ: usize = 2048;
+
+/// A change to the log of one partition.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Change {
+    /// ID of the partition.
+    pub partition: PartitionId,
+    /// The change to make.
+    pub what: What,
+}
+
+/// The operation of a [`Change`]. Changes to one log are applied in order.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub enum What {
+    /// Appends these records. If there is no log yet, creates one that begins at offset 0.
+    Append(Batch),
+    /// Removes the records from this offset on.
+    Truncate(Offset),
+    /// Removes the records before this offset.
+    Trim(Offset),
+    /// Removes all records, and restarts the log at this offset.
+    Restart(Offset),
+    /// Marks the records before this offset as committed.
+    Committed(Offset),
+    /// Deletes the log.
+    Remove,
+}
+
+/// Summary of a stored log, from which its replica is recovered at startup.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Stored {
+    /// ID of the partition.
+    pub partition: PartitionId,
+    /// Offset of the first record.
+    pub start: Offset,
+    /// Offset after the last record.
+    pub end: Offset,
+    /// Leader epochs of its records.
+    pub epochs: Epochs,
+    /// Producer state, for deduplicating retried batches.
+    pub producers: Producers,
+    /// Sizes and ages of the parts of the log, for [retention](super::retention).
+    pub chunks: Chunks,
+    /// Offset before which all records are committed. The real high watermark may be higher.
+    pub high_watermark: Offset,
+}
+
+impl Stored {
+    /// Creates an empty log that begins at `start`.
+    #[must_use]
+    pub fn new(partition: PartitionId, start: Offset, high_watermark: Offset) -> Stored {
+        let (epochs, producers, chunks) = (Epochs::default(), Producers::default(), Chunks::default());
+        Stored { partition, start, end: start, epochs, producers, chunks, high_watermark }
+    }
+
+    /// Adds a batch to the summary. The first batch may begin before the start of the log.
+    pub fn push<T>(&mut self, entry: &Entry<T>) {
+        let first = entry.first;
+        self.epochs.begin(entry.epoch, first.max(self.start));
+        self.end = entry.end();
+        self.chunks.push(first, self.end, entry.length, entry.time);
+        if let Some(stamp) = entry.stamp {
+            self.producers.add(stamp, first, entry.count, self.high_watermark);
+        }
+    }
+
+    /// Returns the state with which a replica starts.
+    #[must_use]
+    pub fn replica(&self) -> super::replica::Stored {
+        let log = Extent::stored(self.start, self.end);
+        super::replica::Stored { log, epochs: self.epochs.clone(), high_watermark: self.high_watermark }
+    }
+}
+
+/// A request to read batches from a log.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Read {
+    /// ID of the partition.
+    pub partition: PartitionId,
+    /// Offset to read from. The first batch returned is the one that contains this record.
+    pub from: Offset,
+    /// Upper limit: no batch ends after this offset, except perhaps the first one.
+    pub until: Offset,
+    /// Maximum total size of the records in bytes. The first batch is returned even if it is larger.
+    pub bytes: usize,
+}
+
+/// All partition logs of a store. `T` holds the records of a batch, or their location.
+///
+/// Equality compares only the logs, and ignores the disk space.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub struct Logs<T> {
+    all: BTreeMap<PartitionId, Log<T>>,
+    #[serde(skip)]
+    room: Room,
+    /// Summaries that stand for the batches, if the disk does not list them.
+    #[serde(skip)]
+    summaries: Option<Summaries>,
+    /// Description of damaged records that the disk has found at the start.
+    #[serde(skip)]
+    damage: Option<String>,
+}
+
+/// The state of the disk space for records at startup.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Room {
+    /// Bytes of records, deleted or not, that are stored next to Raft entries and cannot be reclaimed before the next
+    /// snapshot.
+    pub awaiting_snapshot: u64,
+    /// Bytes that must be deleted before the store accepts records again, or `None` if the disk is not full.
+    pub missing: Option<u64>,
+    /// Whether the last snapshot could not be written for lack of space.
+    pub lacks_snapshot: bool,
+}
+
+/// The log of one partition.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Log<T> {
+    start: Offset,
+    end: Offset,
+    high_watermark: Offset,
+    batches: VecDeque<Entry<T>>,
+}
+
+/// The header of a stored batch, together with its records or their location.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Entry<T> {
+    /// Offset of its first record.
+    pub first: Offset,
+    /// Epoch of the leader that wrote it.
+    pub epoch: LeaderEpoch,
+    /// Number of records, at least 1.
+    pub count: u32,
+    /// Producer ID and sequence number, for deduplicating retries.
+    pub stamp: Option<Stamp>,
+    /// Time at which the leader wrote it.
+    pub time: WallSeconds,
+    /// Size of its records in bytes, including those that were truncated.
+    pub length: u32,
+    /// The records, or their location.
+    pub records: T,
+}
+
+impl<T> Entry<T> {
+    /// Creates an entry with the header of `batch` and the given records or location.
+    #[must_use]
+    pub fn of(batch: &Batch, records: T) -> Entry<T> {
+        let Batch { first, epoch, count, stamp, time, .. } = *batch;
+        // A batch of more than 4 GiB could not be sent.
+        let length = u32::try_from(batch.records.len()).unwrap_or(u32::MAX);
+        Entry { first, epoch, count, stamp, time, length, records }
+    }
+
+    /// Returns an entry with the same header and different `records`.
+    #[must_use]
+    pub fn with<U>(&self, records: U) -> Entry<U> {
+        let Entry { first, epoch, count, stamp, time, length, .. } = *self;
+        Entry { first, epoch, count, stamp, time, length, records }
+    }
+
+    /// Returns the offset after its last record.
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        self.first.plus(self.count.into())
+    }
+}
+
+impl<T> Default for Logs<T> {
+    fn default() -> Logs<T> {
+        Logs { all: BTreeMap::new(), room: Room::default(), summaries: None, damage: None }
+    }
+}
+
+impl<T: PartialEq> PartialEq for Logs<T> {
+    fn eq(&self, other: &Logs<T>) -> bool {
+        self.all == other.all
+    }
+}
+
+impl<T: Eq> Eq for Logs<T> {}
+
+impl<T> Logs<T> {
+    /// Appends a batch to a log. If there is no log yet, creates one that begins at offset 0.
+    pub fn append(&mut self, partition: PartitionId, entry: Entry<T>) {
+        let log = self.all.entry(partition).or_insert_with(|| Log::new(Offset::default()));
+        log.end = entry.end();
+        if let Some(summaries) = &mut self.summaries {
+            summaries.add(partition, &entry);
+        }
+        log.batches.push_back(entry);
+    }
+
+    fn apply_with(&mut self, change: &Change, keep: impl Fn(&Bytes) -> T) {
+        match &change.what {
+            What::Append(batch) => {
+                self.append(change.partition, Entry::of(batch, keep(&batch.records)));
+            }
+            what @ (What::Truncate(_)
+            | What::Trim(_)
+            | What::Restart(_)
+            | What::Committed(_)
+            | What::Remove) => {
+                self.change(change.partition, what);
+            }
+        }
+    }
+
+    /// Applies a change other than an append. Ignores appends.
+    pub fn change(&mut self, partition: PartitionId, what: &What) {
+        self.change_with_removed(partition, what, |_| {});
+    }
+
+    /// Applies a change other than an append, and calls `on_removed` for each batch that it removes.
+    pub(crate) fn change_with_removed(
+        &mut self,
+        partition: PartitionId,
+        what: &What,
+        mut on_removed: impl FnMut(Entry<T>),
+    ) {
+        if let Some(summaries) = &mut self.summaries {
+            summaries.change(partition, what);
+        }
+        let log = self.all.get_mut(&partition);
+        match what {
+            What::Append(_) => {}
+            What::Truncate(end) => {
+                if let Some(log) = log {
+                    log.truncate(*end, on_removed);
+                }
+            }
+            What::Trim(start) => {
+                if let Some(log) = log {
+                    log.start = log.start.max(*start);
+                    log.end = log.end.max(log.start);
+                    log.drop_trimmed(on_removed);
+                }
+            }
+            What::Restart(start) => {
+                let before = self.all.insert(partition, Log::new(*start));
+                before.into_iter().flat_map(|log| log.batches).for_each(&mut on_removed);
+            }
+            What::Committed(end) => {
+                if let Some(log) = log {
+                    log.high_watermark = *end;
+                }
+            }
+            What::Remove => {
+                let before = self.all.remove(&partition);
+                before.into_iter().flat_map(|log| log.batches).for_each(&mut on_removed);
+            }
+        }
+    }
+
+    /// Adds a log with these offsets and no batches. Use [`Log::place`] to insert its batches.
+    pub fn begin(&mut self, partition: PartitionId, start: Offset, end: Offset, high_watermark: Offset) {
+        let log = Log { start, end, high_watermark, batches: VecDeque::new() };
+        self.all.insert(partition, log);
+    }
+
+    /// Returns the same logs, with the records of each batch converted by `records`.
+    #[must_use]
+    pub fn map<U>(&self, records: impl Fn(&T) -> U) -> Logs<U> {
+        let entry = |entry: &Entry<T>| entry.with(records(&entry.records));
+        let log = |(partition, log): (&PartitionId, &Log<T>)| {
+            let Log { start, end, high_watermark, .. } = *log;
+            let batches = log.batches.iter().map(entry).collect();
+            (*partition, Log { start, end, high_watermark, batches })
+        };
+        let (summaries, damage) = (self.summaries.clone(), self.damage.clone());
+        Logs { all: self.all.iter().map(log).collect(), room: self.room, summaries, damage }
+    }
+
+    /// Returns the state of the disk space for records.
+    #[must_use]
+    pub fn room(&self) -> Room {
+        self.room
+    }
+
+    /// Sets the state of the disk space for records.
+    #[must_use]
+    pub fn with_room(self, room: Room) -> Logs<T> {
+        Logs { room, ..self }
+    }
+
+    /// Returns the description of damaged records that the disk has found at the start.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn damage(&self) -> Option<&str> {
+        self.damage.as_deref()
+    }
+
+    #[cfg(any(test, feature = "driver-core"))]
+    pub(crate) fn with_damage(self, damage: Option<String>) -> Logs<T> {
+        Logs { damage, ..self }
+    }
+
+    /// Sets the summaries that [`stored`](Logs::stored) returns.
+    ///
+    /// A node needs only the summaries to start. A store that persists them can therefore call [`begin`](Logs::begin)
+    /// for each log and skip loading the batches.
+    #[must_use]
+    pub fn with_summaries(self, summaries: Vec<Stored>) -> Logs<T> {
+        Logs { summaries: Some(Summaries::of(summaries)), ..self }
+    }
+
+    /// Returns the log of a partition, if there is one.
+    #[must_use]
+    pub fn get(&self, partition: PartitionId) -> Option<&Log<T>> {
+        self.all.get(&partition)
+    }
+
+    /// Returns the log of a partition for modification, if there is one.
+    pub fn get_mut(&mut self, partition: PartitionId) -> Option<&mut Log<T>> {
+        self.all.get_mut(&partition)
+    }
+
+    /// Iterates over all logs in ascending order of partition.
+    pub fn iter(&self) -> impl Iterator<Item = (PartitionId, &Log<T>)> {
+        self.all.iter().map(|(partition, log)| (*partition, log))
+    }
+
+    /// Returns the summary of each log, which a node needs at startup.
+    #[must_use]
+    pub fn stored(&self) -> Vec<Stored> {
+        let stored = |(partition, log): (&PartitionId, &Log<T>)| {
+            let mut stored = Stored::new(*partition, log.start, log.high_watermark);
+            match &self.summaries {
+                Some(summaries) => summaries.fill(&mut stored),
+                None => log.batches.iter().for_each(|batch| stored.push(batch)),
+            }
+            stored
+        };
+        self.all.iter().map(stored).collect()
+    }
+}
+
+impl<T> Log<T> {
+    fn new(start: Offset) -> Log<T> {
+        Log { start, end: start, high_watermark: start, batches: VecDeque::new() }
+    }
+
+    /// Returns the offset of the first record.
+    #[must_use]
+    pub fn start(&self) -> Offset {
+        self.start
+    }
+
+    /// Returns the offset after the last record.
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        self.end
+    }
+
+    /// Returns an offset before which all records are committed. The real high watermark may be higher.
+    #[must_use]
+    pub fn high_watermark(&self) -> Offset {
+        self.high_watermark
+    }
+
+    /// Returns all batches in the order of their offsets.
+    pub fn batches(&self) -> impl Iterator<Item = &Entry<T>> {
+        self.batches.iter()
+    }
+
+    fn truncate(&mut self, end: Offset, mut on_removed: impl FnMut(Entry<T>)) {
+        while let Some(mut last) = self.batches.pop_back_if(|batch| batch.end() > end) {
+            if last.first < end {
+                last.count = u32::try_from(end.value() - last.first.value()).unwrap_or(last.count);
+                self.batches.push_back(last);
+                break;
+            }
+            on_removed(last);
+        }
+        self.end = self.end.min(end).max(self.start);
+        self.high_watermark = self.high_watermark.min(self.end);
+        self.drop_trimmed(on_removed);
+    }
+
+    fn drop_trimmed(&mut self, mut on_removed: impl FnMut(Entry<T>)) {
+        while let Some(first) = self.batches.pop_front_if(|batch| batch.end() <= self.start) {
+            on_removed(first);
+        }
+    }
+
+    /// Inserts a batch at its offset. If there is one already, replaces the location of its records.
+    pub fn place(&mut self, entry: Entry<T>) {
+        let place = self.batches.partition_point(|batch| batch.first < entry.first);
+        match self.batches.get_mut(place) {
+            Some(batch) if batch.first == entry.first => batch.records = entry.records,
+            Some(_) | None => self.batches.insert(place, entry),
+        }
+    }
+
+    /// Returns the batch that begins at this offset.
+    #[must_use]
+    pub fn find(&self, first: Offset) -> Option<&Entry<T>> {
+        let place = self.batches.partition_point(|batch| batch.first < first);
+        self.batches.get(place).filter(|batch| batch.first == first)
+    }
+
+    /// Returns whether the batches cover the log from start to end without a gap.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        let mut at = self.start;
+        for batch in &self.batches {
+            let follows = batch.first == at || (at == self.start && batch.first <= at && at < batch.end());
+            if !follows {
+                return false;
+            }
+            at = batch.end();
+        }
+        at == self.end
+    }
+
+    /// Returns the batches that match a [`Read`].
+    pub fn select(&self, read: &Read) -> impl Iterator<Item = &Entry<T>> {
+        let place = self.batches.partition_point(|batch| batch.end() <= read.from);
+        let (until, mut left, mut is_first) = (read.until, read.bytes, true);
+        self.batches.iter().skip(place).take_while(move |batch| {
+            let bytes = usize::try_from(batch.length).unwrap_or(usize::MAX);
+            let fits = is_first || (batch.end() <= until && bytes <= left);
+            left = left.saturating_sub(bytes);
+            is_first = false;
+            fits
+        })
+    }
+}
+
+#[cfg(feature = "driver-core")]
+impl<T> Logs<T> {
+    /// Gives a log these offsets, and keeps its batches from `start` on. Creates the log if there is none.
+    pub(crate) fn extend_to(
+        &mut self,
+        partition: PartitionId,
+        offsets: Range<Offset>,
+        high_watermark: Offset,
+    ) {
+        let log = self.all.entry(partition).or_insert_with(|| Log::new(offsets.start));
+        (log.start, log.end, log.high_watermark) = (offsets.start, offsets.end, high_watermark);
+        log.drop_trimmed(drop);
+    }
+}
+
+#[cfg(feature = "driver-core")]
+impl Log<()> {
+    /// Inserts a batch like [`Log::place`]. It replaces its part of a placeholder for lost records.
+    pub(crate) fn place_over_placeholder(&mut self, entry: Entry<()>) {
+        let place = self.batches.partition_point(|batch| batch.end() <= entry.first);
+        let is_covered = |batch: &&Entry<()>| batch.length == 0 && batch.first < entry.end();
+        if let Some(lost) = self.batches.get(place).filter(is_covered).cloned() {
+            self.batches.remove(place);
+            for rest in lost.around(&entry) {
+                self.place(rest);
+            }
+        }
+        self.place(entry);
+    }
+}
+
+impl Entry<()> {
+    /// Returns the parts of this placeholder before and after `other`.
+    fn around<T>(&self, other: &Entry<T>) -> impl Iterator<Item = Entry<()>> {
+        let part = |Range { start, end }: Range<Offset>| {
+            let count = u32::try_from(end.value().checked_sub(start.value())?).ok()?;
+            (count > 0).then(|| Entry { first: start, count, ..self.clone() })
+        };
+        [self.first..other.first, other.end()..self.end()].into_iter().filter_map(part)
+    }
+}
+
+impl Logs<()> {
+    /// Applies a change without storing the records.
+    pub fn note(&mut self, change: &Change) {
+        self.apply_with(change, |_| ());
+    }
+}
+
+impl Logs<Bytes> {
+    /// Applies a change.
+    pub fn apply(&mut self, change: &Change) {
+        self.apply_with(change, Bytes::clone);
+    }
+
+    /// Returns the batches that match a [`Read`], or an empty list if the log does not exist.
+    #[must_use]
+    pub fn read(&self, read: &Read) -> Vec<Batch> {
+        let Some(log) = self.get(read.partition) else { return Vec::new() };
+        log.select(read).map(|entry| entry.batch(entry.records.clone())).collect()
+    }
+}
+
+impl<T> Entry<T> {
+    /// Builds a batch from this header and `records`.
+    #[must_use]
+    pub fn batch(&self, records: Bytes) -> Batch {
+        let Entry { first, epoch, count, stamp, time, .. } = *self;
+        Batch { first, epoch, count, stamp, time, records }
+    }
+}

@@ -1,0 +1,479 @@
+//! [`Consumer`]: reads the committed records of a partition in order.
+
+mod fetcher;
+mod lookup;
+
+use core::time::Duration;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use self::fetcher::Fetcher;
+use super::leader_request::{Ended, Target};
+use crate::application::state_machine::catch_panic;
+use crate::base::id::{ClusterId, Offset, PartitionId, PeerName};
+use crate::client::{Consumed, Discontinuity, Reader, ReaderStep, RecordPosition, StartAt, Unanswered};
+use crate::node::extension::exchange::Direction;
+use crate::node::{Reply, Request};
+use crate::partition::records::{self, OpaqueBatch, RecordsError};
+use crate::partition::replica::io::Batch;
+use crate::partition::replicas::exchange::Question;
+use crate::partition::replicas::io::{Answer, Consume, PartitionRequest, PartitionRequestError};
+use crate::quic::{PartitionError, PartitionManager, Route};
+
+pub use self::lookup::Offsets;
+
+/// Time that a node waits for new records before it returns an empty answer.
+const WAIT: Duration = Duration::from_millis(500);
+/// Longest time that a node waits.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Maximum size of one fetch in bytes.
+pub(super) const BYTES: u32 = 1024 * 1024;
+
+/// Adds what a caller wants of a batch, from an offset on, to its result.
+type Decode<T> = fn(&PartitionManager, &Batch, Offset, &mut Vec<T>) -> Result<(), ConsumeFailure>;
+
+/// The reason why a consumer could not read records.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+#[doc(alias = "ConsumeError")]
+pub enum ConsumeFailure {
+    /// The topic or partition does not exist, or the cluster does not allow the request.
+    #[error(transparent)]
+    Partition(#[from] PartitionError),
+    /// The leader rejected the read, usually because the offset is out of range.
+    ///
+    /// If retention has deleted the records, call [`Consumer::skip_to_valid`]. If the offset is beyond the end of the
+    /// log, call [`Consumer::seek`].
+    #[error(transparent)]
+    Refused(#[from] PartitionRequestError),
+    /// No leader answered before the timeout. It is safe to retry.
+    #[error("no leader answered in time; last reason: {0}")]
+    #[doc(alias = "Timeout")]
+    TooLate(String),
+    /// A batch is corrupt, and no in-sync replica returned an intact copy.
+    ///
+    /// The leader logs the offset after the damaged records, to which you can [seek](Consumer::seek).
+    #[error("cannot decode the records at offset {offset}: {error}")]
+    Damaged {
+        /// Offset of the first record of the damaged batch.
+        offset: Offset,
+        /// Reason why they cannot be decoded.
+        error: RecordsError,
+    },
+    /// An [`OpaqueBatch`] cannot be returned as records. The position is unchanged.
+    ///
+    /// [Register a decoder](PartitionManager::register_format) for its format, or call [`Consumer::next_batches`].
+    #[error(
+        "cannot decode the batch at offset {offset}, which has the application's format {format}: {reason}"
+    )]
+    Undecodable {
+        /// Offset of the first record of the batch.
+        offset: Offset,
+        /// Format of the batch.
+        format: u8,
+        /// The error of the decoder, or that there is none.
+        reason: String,
+    },
+    /// The log has diverged: after a restore or an unclean election, it lacks records that the consumer has read.
+    ///
+    /// Undo their effects if necessary, and call [`Consumer::skip_to_valid`].
+    #[error("{}", Discontinuity::Differs { had: *had, from: *from })]
+    #[doc(alias = "Diverged")]
+    Differs {
+        /// The offset up to which the consumer had read.
+        had: Offset,
+        /// The offset of the first record that differs, or `None` if the position's leader epochs do not reach back
+        /// that far.
+        from: Option<Offset>,
+    },
+}
+
+impl From<Unanswered> for ConsumeFailure {
+    fn from(unanswered: Unanswered) -> ConsumeFailure {
+        match unanswered {
+            Unanswered::Failed(error) => error.into(),
+            Unanswered::Refused(error) => error.into(),
+            Unanswered::TooLate(reason) | Unanswered::Unknown(reason) => ConsumeFailure::TooLate(reason),
+        }
+    }
+}
+
+/// Reads the committed records of one partition, in order.
+///
+/// The consumer follows the partition's leader through a failover. It stores nothing in the cluster: to continue after
+/// a restart, save its [`position`](Self::position) and pass that to [`resume`](Self::resume). Use a
+/// [`GroupConsumer`](crate::GroupConsumer) to have the cluster store positions and assign partitions.
+///
+/// The consumer validates its position against the log of each new leader. If the log has diverged, the topic was
+/// recreated, the cluster is another one, or retention has deleted unread records, [`next`](Self::next) fails instead of skipping them. Call
+/// [`skip_to_valid`](Self::skip_to_valid) to continue.
+///
+/// # Examples
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use rivven_cluster::client::{ConsumeFailure, StartAt};
+/// use rivven_cluster::{Consumer, PartitionManager};
+///
+/// async fn print_orders(partitions: Arc<PartitionManager>) -> Result<(), ConsumeFailure> {
+///     let mut consumer = Consumer::new(partitions, "orders", 0, StartAt::Earliest);
+///     loop {
+///         match consumer.next().await {
+///             Ok(records) => records
+///                 .iter()
+///                 .for_each(|read| println!("{}: {:?}", read.offset, read.record.value)),
+///             Err(ConsumeFailure::TooLate(reason)) => eprintln!("retrying: {reason}"),
+///             Err(failure) => match consumer.skip_to_valid() {
+///                 Some(discontinuity) => eprintln!("{discontinuity}"),
+///                 None => return Err(failure),
+///             },
+///         }
+///     }
+/// }
+/// ```
+pub struct Consumer {
+    target: Target,
+    fetcher: Fetcher,
+    /// The last high watermark that a leader has reported.
+    high_watermark: Offset,
+    /// ID of the partition, known after the first request.
+    id: Option<PartitionId>,
+    reader: Reader,
+    /// Reason why the last read has failed, and the reader that continues after it.
+    stopped: Option<(Discontinuity, Reader)>,
+}
+
+impl Consumer {
+    /// Creates a consumer for the partition with this number. It sends no request until the first read.
+    #[must_use]
+    pub fn new(
+        partitions: Arc<PartitionManager>,
+        topic: impl Into<String>,
+        partition: u32,
+        from: StartAt,
+    ) -> Consumer {
+        Consumer {
+            target: Target { partitions, topic: topic.into(), number: partition },
+            fetcher: Fetcher::default(),
+            high_watermark: Offset::default(),
+            id: None,
+            reader: Reader::new(from),
+            stopped: None,
+        }
+    }
+
+    /// Creates a consumer that continues at a saved [position](Consumer::position).
+    #[must_use]
+    pub fn resume(
+        partitions: Arc<PartitionManager>,
+        topic: impl Into<String>,
+        position: RecordPosition,
+    ) -> Consumer {
+        let consumer = Consumer::new(partitions, topic, position.partition().number, StartAt::Earliest);
+        Consumer { reader: Reader::resume(position), ..consumer }
+    }
+
+    /// Returns the position after the last returned record, or `None` if the consumer has no position yet.
+    #[must_use]
+    pub fn position(&self) -> Option<&RecordPosition> {
+        self.reader.position()
+    }
+
+    /// Returns whether the position has been validated against the log of the last leader that answered.
+    #[must_use]
+    pub fn is_checked(&self) -> bool {
+        self.reader.is_checked()
+    }
+
+    /// Moves to the next valid position after a read has failed with a [`Discontinuity`], and returns that cause.
+    ///
+    /// | Cause | The consumer continues at |
+    /// |---|---|
+    /// | [`Discontinuity::Deleted`] | the start of the log |
+    /// | [`Discontinuity::Differs`] | the first record that differs, or the start of the log if that is unknown |
+    /// | [`Discontinuity::Replaced`] | the start of the new topic |
+    ///
+    /// Returns `None` and does nothing if the last read had any other result.
+    pub fn skip_to_valid(&mut self) -> Option<Discontinuity> {
+        let (discontinuity, reader) = self.stopped.take()?;
+        (self.reader, self.id, self.fetcher) = (reader, None, Fetcher::default());
+        Some(discontinuity)
+    }
+
+    /// Moves the consumer to another position.
+    ///
+    /// If the topic was deleted and recreated under the same name, the consumer then reads the new topic.
+    pub fn seek(&mut self, to: StartAt) {
+        (self.reader, self.id, self.stopped, self.fetcher) =
+            (Reader::new(to), None, None, Fetcher::default());
+    }
+
+    /// Returns the ID of the partition, once the consumer has read from it.
+    #[must_use]
+    pub fn partition(&self) -> Option<PartitionId> {
+        self.id
+    }
+
+    /// Returns the next records, up to about 1 MiB, and advances the position past them.
+    ///
+    /// If no record arrives within 500 ms, this returns an empty list. This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ConsumeFailure`], and leaves the position unchanged.
+    #[doc(alias = "poll")]
+    pub async fn next(&mut self) -> Result<Vec<Consumed>, ConsumeFailure> {
+        self.next_within(WAIT).await
+    }
+
+    /// Like [`Consumer::next`], but waits up to `wait` for records. The wait is capped at 30 s.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Consumer::next`].
+    pub async fn next_within(&mut self, wait: Duration) -> Result<Vec<Consumed>, ConsumeFailure> {
+        self.read_records(BYTES, wait.min(WAIT_MAX)).await
+    }
+
+    /// Like [`Consumer::next_within`], but returns whole batches as they are stored. Their checksums are verified.
+    ///
+    /// The first batch may begin before the position. [`OpaqueBatch::decode`] returns a batch in your own format, and
+    /// [`Consumed::decode`] the records of any other.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Consumer::next`].
+    pub async fn next_batches(&mut self, wait: Duration) -> Result<Vec<Batch>, ConsumeFailure> {
+        self.read(BYTES, wait.min(WAIT_MAX), whole_batch).await
+    }
+
+    pub(super) async fn read_records(
+        &mut self,
+        bytes: u32,
+        wait: Duration,
+    ) -> Result<Vec<Consumed>, ConsumeFailure> {
+        self.read(bytes, wait, records_of).await
+    }
+
+    /// Sends one request that establishes or validates the position. Returns whether the leader has nothing more to say for now.
+    pub(super) async fn probe(&mut self) -> Result<bool, ConsumeFailure> {
+        Ok(self.step(1, Duration::ZERO, whole_batch).await?.is_some())
+    }
+
+    pub(super) fn high_watermark(&self) -> Offset {
+        self.high_watermark
+    }
+
+    async fn read<T>(
+        &mut self,
+        bytes: u32,
+        wait: Duration,
+        decode: Decode<T>,
+    ) -> Result<Vec<T>, ConsumeFailure> {
+        self.stopped = None;
+        loop {
+            if let Some(records) = self.step(bytes, wait, decode).await? {
+                return Ok(records);
+            }
+        }
+    }
+
+    /// Returns the reader's next question.
+    fn question(&self, bytes: u32, wait: Duration) -> Question {
+        let PartitionRequest::Consume(mut consume) = self.reader.request(bytes, wait) else {
+            return Question::Plain(PartitionRequest::Offsets);
+        };
+        if self.reader.offset().is_some_and(|offset| consume.from < offset) {
+            return Question::Epoch(consume);
+        }
+        if let Some(route) = self.target.route().ok().filter(|_| self.target.partitions.has_exchanges()) {
+            let (limit, _) =
+                self.target.partitions.exchanges().link(Direction::Read, &route.address).window();
+            consume.bytes = consume.bytes.min(u32::try_from(limit).unwrap_or(u32::MAX));
+        }
+        Question::Plain(PartitionRequest::Consume(consume))
+    }
+
+    /// Sends one request of the reader. Returns `None` if another one is to follow.
+    async fn step<T>(
+        &mut self,
+        bytes: u32,
+        wait: Duration,
+        decode: Decode<T>,
+    ) -> Result<Option<Vec<T>>, ConsumeFailure> {
+        let question = self.question(bytes, wait);
+        let consume = question.consume().copied();
+        // A reader with a position recognizes another topic itself.
+        let id = self.id.filter(|_| self.position().is_none());
+        let checked = self.reader.offset().filter(|_| self.is_checked());
+        let Ended { route, cluster, result } =
+            self.fetcher.fetch(&self.target, id, question, checked).await?;
+        let (route, mut answer) = match (route, result) {
+            (Some(route), Ok(answer)) => (route, Ok(answer)),
+            (Some(route), Err(Unanswered::Refused(error))) => (route, Err(error)),
+            (_, Err(Unanswered::Failed(PartitionError::TopicReplaced(_)))) if id.is_none() => {
+                return Ok(None);
+            }
+            (_, Err(unanswered)) => return Err(unanswered.into()),
+            (None, Ok(_)) => unreachable!("an answer has a route"),
+        };
+        if let (Err(PartitionRequestError::Malformed(_)), Some(consume)) = (&answer, consume) {
+            answer = self.ask_followers(&route, consume).await.map_or(answer, Ok);
+        }
+        let (decoded, undecodable) = self.decode(&mut answer, decode);
+        let mut reader = self.reader.clone();
+        let step = reader.advance((cluster, route.partition), route.epoch, &answer);
+        if let (ReaderStep::Records(_), Some(failure)) = (&step, undecodable) {
+            return Err(failure);
+        }
+        self.reader = reader;
+        self.id = self.position().map(RecordPosition::partition).or(self.id);
+        match step {
+            ReaderStep::Records(_) if self.is_checked() => {
+                if let Ok(Answer::Consumed { batches, high_watermark }) = &answer {
+                    self.high_watermark = *high_watermark;
+                    if cluster.is_some() && bytes > 1 {
+                        self.fetcher.read_ahead(&self.target, &route, batches, *high_watermark);
+                    }
+                }
+                Ok(Some(decoded))
+            }
+            ReaderStep::Records(_) => Ok(Some(Vec::new())),
+            ReaderStep::Again => Ok(None),
+            ReaderStep::Refused(PartitionRequestError::Malformed(error)) => Err(ConsumeFailure::Damaged {
+                offset: consume.map(|consume| consume.from).unwrap_or_default(),
+                error,
+            }),
+            ReaderStep::Refused(error) => Err(error.into()),
+            ReaderStep::Stopped(discontinuity, reader) => {
+                self.stop((cluster, &route), answer.err(), discontinuity, reader).await.map(|()| None)
+            }
+        }
+    }
+
+    /// Decodes the new batches of an answer. It is cut before a batch that fails, unless that is the first new one.
+    fn decode<T>(
+        &self,
+        answer: &mut Result<Answer, PartitionRequestError>,
+        decode: Decode<T>,
+    ) -> (Vec<T>, Option<ConsumeFailure>) {
+        let mut all = Vec::new();
+        let (Ok(Answer::Consumed { batches, .. }), Some(from)) = (answer, self.reader.offset()) else {
+            return (all, None);
+        };
+        for place in batches.partition_point(|batch| batch.end() <= from)..batches.len() {
+            match decode(&self.target.partitions, &batches[place], from, &mut all) {
+                Ok(()) => {}
+                Err(failure) if all.is_empty() => return (all, Some(failure)),
+                Err(_) => {
+                    batches.truncate(place);
+                    break;
+                }
+            }
+        }
+        (all, None)
+    }
+
+    /// Returns the error for a discontinuity, unless it comes from a node that is no longer the leader.
+    async fn stop(
+        &mut self,
+        source: (Option<ClusterId>, &Route),
+        refusal: Option<PartitionRequestError>,
+        discontinuity: Discontinuity,
+        reader: Reader,
+    ) -> Result<(), ConsumeFailure> {
+        let failure = match discontinuity {
+            Discontinuity::Deleted { start, .. } => {
+                refusal.unwrap_or(PartitionRequestError::OutOfRange { start, end: start }).into()
+            }
+            Discontinuity::Differs { .. } | Discontinuity::Replaced if !self.is_current(source).await? => {
+                return Ok(());
+            }
+            Discontinuity::Differs { had, from } => ConsumeFailure::Differs { had, from },
+            Discontinuity::Replaced => PartitionError::TopicReplaced(self.target.topic.clone()).into(),
+        };
+        self.stopped = Some((discontinuity, reader));
+        Err(failure)
+    }
+
+    /// Checks with a quorum that a route still leads to the leader, and that an answer without a cluster ID had to lack it.
+    async fn is_current(
+        &self,
+        (cluster, route): (Option<ClusterId>, &Route),
+    ) -> Result<bool, ConsumeFailure> {
+        let partitions = &self.target.partitions;
+        partitions.refresh().await.map_err(|error| ConsumeFailure::TooLate(error.to_string()))?;
+        let is_same = |now: Route| (now.partition, now.epoch) == (route.partition, route.epoch);
+        Ok(self.target.route().is_ok_and(is_same) && (cluster.is_some() || !partitions.has_exchanges()))
+    }
+
+    /// Asks the in-sync followers for records that are corrupt on the leader's disk.
+    async fn ask_followers(&self, route: &Route, consume: Consume) -> Option<Answer> {
+        let client = self.target.partitions.client();
+        let followers: Vec<PeerName> = self.target.partitions.with_metadata(|metadata| {
+            let others =
+                metadata.partition(route.partition)?.in_sync.iter().filter(|node| **node != route.leader);
+            others.map(|node| Some(metadata.node(*node)?.address.clone())).collect::<Option<_>>()
+        })?;
+        for address in followers {
+            let ask = PartitionRequest::Consume(Consume { from_anybody: true, wait: WAIT, ..consume });
+            let request = Request::Ask { partition: route.partition, epoch: Some(route.epoch), ask };
+            let reply = client.attempt(&address, request, Instant::now() + WAIT + client.patience()).await;
+            if let Ok(Reply::Told(Ok(answer))) = reply
+                && matches!(&answer, Answer::Consumed { batches, .. } if !batches.is_empty())
+            {
+                return Some(answer);
+            }
+        }
+        None
+    }
+}
+
+fn whole_batch(
+    _: &PartitionManager,
+    batch: &Batch,
+    _: Offset,
+    all: &mut Vec<Batch>,
+) -> Result<(), ConsumeFailure> {
+    if !records::is_sound(&batch.records) {
+        return Err(ConsumeFailure::Damaged { offset: batch.first, error: RecordsError::Checksum });
+    }
+    all.push(batch.clone());
+    Ok(())
+}
+
+fn records_of(
+    partitions: &PartitionManager,
+    batch: &Batch,
+    from: Offset,
+    all: &mut Vec<Consumed>,
+) -> Result<(), ConsumeFailure> {
+    let offset = batch.first;
+    let records = match records::decode(&batch.records, batch.count) {
+        Err(RecordsError::Opaque(format)) => {
+            let decoded = decode_opaque(partitions, batch, format);
+            decoded.map_err(|reason| ConsumeFailure::Undecodable { offset, format, reason })?
+        }
+        decoded => decoded.map_err(|error| ConsumeFailure::Damaged { offset, error })?,
+    };
+    all.extend(Consumed::place(batch, records, from));
+    Ok(())
+}
+
+fn decode_opaque(
+    partitions: &PartitionManager,
+    batch: &Batch,
+    format: u8,
+) -> Result<Vec<records::Record>, String> {
+    let (decoder, opaque) = (partitions.decoder(format))
+        .zip(OpaqueBatch::decode(&batch.records).ok().flatten())
+        .ok_or("no decoder is registered for it")?;
+    let records =
+        catch_panic(|| decoder(&opaque)).map_err(|message| format!("its decoder panicked: {message}"))??;
+    if u32::try_from(records.len()) != Ok(batch.count) {
+        return Err(format!("its decoder returned {} records instead of {}", records.len(), batch.count));
+    }
+    Ok(records)
+}

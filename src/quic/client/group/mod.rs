@@ -1,0 +1,522 @@
+//! [`GroupConsumer`]: a member of a consumer group. [`Group`] makes the decisions, and a [task](member) drives it.
+
+mod lag;
+mod member;
+mod options;
+mod reader;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{Notify, broadcast};
+use tokio::task::AbortHandle;
+
+use self::lag::Lags;
+use super::consumer::ConsumeFailure;
+use super::group_positions::GroupPositions;
+use super::lease::Lease;
+use super::partition_manager::PartitionManager;
+use crate::application::kv::{OPERATIONS_MAX, Transacted, Transaction};
+use crate::base::id::Offset;
+use crate::base::machine::Machine as _;
+use crate::base::time::Instant;
+use crate::client::{
+    ClientError, Discontinuity, Group, GroupInput, GroupRecords, GroupSettings, PartitionError,
+    RecordPosition,
+};
+
+pub use self::options::GroupOptions;
+
+/// Maximum number of events that are buffered for a subscriber. A slower one misses the oldest.
+const NEWS_MAX: usize = 1024;
+
+/// The reason why a call of a [`GroupConsumer`] failed.
+///
+/// The consumer remains usable, and rejoins its group by itself if necessary.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+#[doc(alias = "GroupError")]
+pub enum GroupFailure {
+    /// The member no longer owns the partition of these records. Nothing was committed.
+    #[error("this member has lost the partition, and its next owner gets these records; nothing was changed")]
+    Lost,
+    /// The transaction exceeds the limits of [`GroupConsumer::commit_with`]. Nothing was committed.
+    #[error(
+        "a commit takes at most 127 conditions and 127 operations, and no `otherwise`; nothing was changed"
+    )]
+    #[doc(alias = "InvalidTransaction")]
+    Unfit,
+    /// A request to the key-value store failed.
+    ///
+    /// After [`ClientError::Unknown`], the records are delivered again unless the commit was applied.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// The topic does not exist, or the end offsets of its partitions cannot be read.
+    #[error(transparent)]
+    Topic(#[from] ConsumeFailure),
+    /// One partition cannot be read. The member continues to read the others.
+    #[error("partition {number}: {failure}")]
+    Partition {
+        /// Number of the partition.
+        number: u32,
+        /// Reason why it cannot be read.
+        failure: ConsumeFailure,
+    },
+    /// The [application's lookup](GroupOptions::with_positions) has failed for one partition. The member calls it again.
+    #[error("partition {number}: cannot use the application's position: {reason}")]
+    Lookup {
+        /// Number of the partition.
+        number: u32,
+        /// The error of the lookup, or what is wrong with its position.
+        reason: String,
+    },
+}
+
+impl GroupFailure {
+    /// Returns whether the failure is transient, such as an outage or a rebalance, so that you can continue to read.
+    #[must_use]
+    pub fn is_temporary(&self) -> bool {
+        use ClientError::{LeaseLost, SessionExpired, Unavailable, Unknown};
+        match self {
+            GroupFailure::Lost | GroupFailure::Lookup { .. } => true,
+            GroupFailure::Unfit => false,
+            GroupFailure::Client(error) => {
+                matches!(error, LeaseLost | SessionExpired | Unavailable(_) | Unknown(_))
+            }
+            GroupFailure::Topic(failure) | GroupFailure::Partition { failure, .. } => {
+                matches!(failure, ConsumeFailure::TooLate(_))
+            }
+        }
+    }
+}
+
+/// An event of a group member, from [`GroupConsumer::subscribe`]. Each variant contains a partition number.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum GroupEvent {
+    /// The partition was assigned to this member.
+    #[doc(alias = "Assigned")]
+    Gained(u32),
+    /// The partition was revoked, or the member's session ended. The member has stopped reading it.
+    #[doc(alias = "Revoked")]
+    Lost(u32),
+    /// The log did not continue at the position, so the member
+    /// [skipped to a valid one](crate::Consumer::skip_to_valid).
+    #[doc(alias = "Skipped")]
+    WentOn(u32, Discontinuity),
+}
+
+/// A member of a consumer group, which shares the partitions of a topic with the other members.
+///
+/// Each partition has one owner at a time. When a member joins, leaves or crashes, the group rebalances incrementally:
+/// only the partitions that move are paused. Slow processing does not evict a member, unless you set
+/// [`GroupOptions::poll_interval_max`]. The group stores its members and
+/// positions in the key-value store, so a cluster with your own state machine needs [`WithMap`](crate::kv::WithMap).
+///
+/// # Commits
+///
+/// Delivery is at least once by default. Calling [`next`](Self::next) marks the records of the previous call as
+/// processed. The member commits processed records periodically, and before a partition is revoked. The guide describes
+/// how to get [at-most-once and exactly-once processing](crate::guide::partitions#delivery-guarantees).
+///
+/// To stop, call [`finish`](Self::finish) and then [`close`](Self::close). A member that is dropped leaves without a
+/// final commit, so the next owners receive its uncommitted records again.
+///
+/// # Examples
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use rivven_cluster::client::{GroupFailure, GroupSettings};
+/// use rivven_cluster::{GroupConsumer, PartitionManager};
+///
+/// async fn bill_orders(partitions: Arc<PartitionManager>) -> Result<(), GroupFailure> {
+///     let mut member =
+///         GroupConsumer::join(partitions, "billing", "orders", GroupSettings::default())
+///             .await?;
+///     loop {
+///         match member.next().await {
+///             Ok(batch) => batch
+///                 .records
+///                 .iter()
+///                 .for_each(|read| println!("{:?}", read.record.value)),
+///             Err(failure) if failure.is_temporary() => eprintln!("{failure}"),
+///             Err(failure) => return Err(failure),
+///         }
+///     }
+/// }
+/// ```
+#[doc(alias = "ConsumerGroup")]
+pub struct GroupConsumer {
+    shared: Arc<Shared>,
+    task: AbortHandle,
+    /// Whether the last call for records has returned some.
+    has_records: bool,
+    /// The offset after them, until the application has finished or committed all.
+    unfinished: Option<Offset>,
+}
+
+/// State that the application and the task share.
+struct Shared {
+    positions: GroupPositions,
+    options: GroupOptions,
+    state: Mutex<State>,
+    wakes_task: Notify,
+    wakes_program: Notify,
+    news: broadcast::Sender<GroupEvent>,
+}
+
+struct State {
+    /// `None` between two sessions.
+    member: Option<(Group, Lease)>,
+    /// Last failure that the application has not seen.
+    failure: Option<GroupFailure>,
+    /// Result of the last commit, or the reason why the session ended before it.
+    committed: Option<Result<Transacted, GroupFailure>>,
+    is_closing: bool,
+    /// Result of leaving the group.
+    closed: Option<Result<(), GroupFailure>>,
+    /// Time at which the last call for records has ended; `None` during a call.
+    polled: Option<Instant>,
+    /// Whether processed records were lost with a session, and the application has not got any since.
+    has_uncommitted: bool,
+    /// Position after the last records that the application has got from each partition, in any session.
+    delivered: BTreeMap<u32, RecordPosition>,
+    lags: Lags,
+}
+
+/// Marks a call for records as in progress until it is dropped.
+struct Polling<'a>(&'a Shared);
+
+impl Polling<'_> {
+    fn begin(shared: &Shared) -> Polling<'_> {
+        shared.state().polled = None;
+        Polling(shared)
+    }
+}
+
+impl Drop for Polling<'_> {
+    fn drop(&mut self) {
+        self.0.state().polled = Some(self.0.now());
+        self.0.wakes_task.notify_one();
+    }
+}
+
+impl State {
+    fn has_work(&self) -> bool {
+        self.member.as_ref().is_some_and(|(group, _)| group.has_work())
+    }
+
+    /// Returns the member's protocol state, unless the lease may have expired.
+    fn group(&mut self) -> Option<&mut Group> {
+        self.member.as_mut().filter(|(_, lease)| lease.remaining().is_some()).map(|(group, _)| group)
+    }
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now(&self) -> Instant {
+        self.positions.partitions.client().now()
+    }
+
+    /// Returns the time at which the member is evicted, unless the application calls for records.
+    fn evicts_at(&self, state: &State) -> Option<Instant> {
+        Some(state.polled? + self.options.poll_interval_max?)
+    }
+
+    fn pass(&self, state: &mut State, input: GroupInput) {
+        if let Some((group, _)) = &mut state.member {
+            group.handle(self.now(), input);
+        }
+        self.wakes_task.notify_one();
+    }
+
+    fn report(&self, failure: GroupFailure) {
+        // A temporary failure must not hide one that the application has to act on.
+        let hides = |unseen: &GroupFailure| failure.is_temporary() && !unseen.is_temporary();
+        let mut state = self.state();
+        state.failure = state.failure.take().filter(hides).or(Some(failure));
+        self.wakes_program.notify_one();
+    }
+
+    async fn wait_for<T>(&self, mut find: impl FnMut(&mut State) -> Option<T>) -> T {
+        loop {
+            let found = find(&mut self.state());
+            match found {
+                Some(found) => return found,
+                None => self.wakes_program.notified().await,
+            }
+        }
+    }
+}
+
+impl GroupConsumer {
+    /// Joins a group for a topic, and creates the group if it does not exist.
+    ///
+    /// The member acquires its partitions in the background, after this has returned.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the topic does not exist, or if the cluster cannot be reached or has no key-value store.
+    pub async fn join(
+        partitions: Arc<PartitionManager>,
+        group: &str,
+        topic: impl Into<String>,
+        settings: GroupSettings,
+    ) -> Result<GroupConsumer, GroupFailure> {
+        GroupConsumer::join_with(partitions, group, topic, settings.into()).await
+    }
+
+    /// Like [`GroupConsumer::join`], with further options.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`GroupConsumer::join`].
+    pub async fn join_with(
+        partitions: Arc<PartitionManager>,
+        group: &str,
+        topic: impl Into<String>,
+        options: GroupOptions,
+    ) -> Result<GroupConsumer, GroupFailure> {
+        let positions = GroupPositions::new(partitions, group, topic);
+        positions.partitions.partitions(&positions.topic)?;
+        positions.map().must_have_map().await?;
+        if options.settings.begins_at_end {
+            positions.begin_at_end().await?;
+        }
+        let (member, failure, committed, is_closing, closed, has_uncommitted, delivered) = Default::default();
+        let (polled, lags) = (Some(positions.partitions.client().now()), Lags::new(group, &positions.topic));
+        let state = Mutex::new(State {
+            member,
+            failure,
+            committed,
+            is_closing,
+            closed,
+            polled,
+            has_uncommitted,
+            delivered,
+            lags,
+        });
+        let (wakes_task, wakes_program) = Default::default();
+        let news = broadcast::Sender::new(NEWS_MAX);
+        let shared = Arc::new(Shared { positions, options, state, wakes_task, wakes_program, news });
+        let task = tokio::spawn(member::run(Arc::clone(&shared))).abort_handle();
+        Ok(GroupConsumer { shared, task, has_records: false, unfinished: None })
+    }
+
+    /// Marks the records of the previous call as processed, and waits for the next records.
+    ///
+    /// Each call returns consecutive records of one partition, at most [`records_max`](GroupOptions::records_max). This method is cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`GroupFailure`] without skipping any record. If it [is temporary](GroupFailure::is_temporary), call
+    /// this again.
+    pub async fn next(&mut self) -> Result<GroupRecords, GroupFailure> {
+        loop {
+            if let Some(records) = self.receive(false).await? {
+                return Ok(records);
+            }
+        }
+    }
+
+    /// Like [`GroupConsumer::next`], but returns `None` when the member has reached the end of all of its partitions.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`GroupConsumer::next`].
+    pub async fn next_before_end(&mut self) -> Result<Option<GroupRecords>, GroupFailure> {
+        self.receive(true).await
+    }
+
+    async fn receive(&mut self, stops_at_end: bool) -> Result<Option<GroupRecords>, GroupFailure> {
+        if let Some((group, _)) = &mut self.shared.state().member {
+            let had_work = group.has_work();
+            group.put_back();
+            self.unfinished.take_if(|_| had_work && !group.has_work());
+        }
+        self.finish();
+        let _polling = Polling::begin(&self.shared);
+        self.shared.wakes_task.notify_one();
+        let next = self.shared.wait_for(|state| {
+            if let Some(failure) = state.failure.take() {
+                return Some(Err(failure));
+            }
+            let group = state.group()?;
+            let records = group.take_at_most(self.shared.options.records_max);
+            if records.is_none() && !(stops_at_end && group.is_at_end()) {
+                return None;
+            }
+            state.has_uncommitted = false;
+            if let Some(GroupRecords { position, .. }) = &records {
+                state.lags.note_delivered(position.partition().number, position.offset());
+                state.delivered.insert(position.partition().number, position.clone());
+            }
+            Some(Ok(records))
+        });
+        let records = next.await?;
+        (self.has_records, self.unfinished) =
+            (records.is_some(), records.as_ref().map(|it| it.position.offset()));
+        Ok(records)
+    }
+
+    /// Marks the last returned records as processed, without fetching more.
+    pub fn finish(&mut self) {
+        let mut state = self.shared.state();
+        self.has_records = false;
+        state.has_uncommitted |= self.unfinished.take().is_some() && !state.has_work();
+        self.shared.pass(&mut state, GroupInput::Finished);
+    }
+
+    /// Marks the last returned records before `offset` as processed.
+    ///
+    /// The next call of [`next`](Self::next) then returns the others again, unless you finish or commit them first.
+    #[doc(alias = "store_offset")]
+    pub fn finish_before(&mut self, offset: Offset) {
+        let mut state = self.shared.state();
+        state.has_uncommitted |= self.unfinished.is_some() && !state.has_work();
+        self.unfinished.take_if(|end| *end <= offset);
+        state.member.iter_mut().for_each(|(group, _)| group.finish_before(self.shared.now(), offset));
+        self.shared.wakes_task.notify_one();
+    }
+
+    /// Returns whether this member still reads the partition of these records.
+    ///
+    /// Check it between slow records. Once it is `false`, call [`finish_before`](Self::finish_before) and then
+    /// [`next`](Self::next): the partition's next owner gets the rest.
+    #[must_use]
+    pub fn owns(&self, records: &GroupRecords) -> bool {
+        let number = records.position.partition().number;
+        self.shared.state().group().is_some_and(|group| group.reads(number, records.token))
+    }
+
+    /// Returns the lag of each partition that the member has read: the number of committed records that it has not returned yet.
+    ///
+    /// The ends of the partitions can be a few seconds old. The metric `rivven_group_lag_records` has the sum.
+    #[must_use]
+    pub fn lag(&self) -> BTreeMap<u32, u64> {
+        self.shared.state().lags.all()
+    }
+
+    /// Commits the position after all records returned so far, including those of the last call.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`GroupConsumer::commit_with`].
+    pub async fn commit(&mut self) -> Result<(), GroupFailure> {
+        self.commit_with(Transaction::new()).await.map(drop)
+    }
+
+    /// Commits like [`GroupConsumer::commit`], and applies `changes` to the key-value store in the same transaction.
+    ///
+    /// If the conditions of `changes` are not [met](Transacted::is_met), neither the changes nor the position are
+    /// committed. Retry before you call [`next`](Self::next), which would mark the records as processed.
+    ///
+    /// `changes` can have at most 127 conditions and 127 operations, and no `otherwise` branch. If you write a key for
+    /// each record, lower [`records_max`](GroupOptions::records_max) or use [`commit_before`](Self::commit_before).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`GroupFailure::Unfit`] if `changes` exceeds these limits. After any other error, continue with `next`:
+    /// records that were not committed are delivered again.
+    pub async fn commit_with(&mut self, changes: Transaction) -> Result<Transacted, GroupFailure> {
+        self.commit_up_to(None, changes).await
+    }
+
+    /// Like [`GroupConsumer::commit_with`], but commits only the last returned records before `offset`.
+    ///
+    /// The next call of [`next`](Self::next) returns the records that are not committed again, unless you finish them first.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`GroupConsumer::commit_with`].
+    pub async fn commit_before(
+        &mut self,
+        offset: Offset,
+        changes: Transaction,
+    ) -> Result<Transacted, GroupFailure> {
+        self.commit_up_to(Some(offset), changes).await
+    }
+
+    async fn commit_up_to(
+        &mut self,
+        offset: Option<Offset>,
+        changes: Transaction,
+    ) -> Result<Transacted, GroupFailure> {
+        if !changes.otherwise.is_empty() || changes.then.len().max(changes.conditions.len()) >= OPERATIONS_MAX
+        {
+            return Err(GroupFailure::Unfit);
+        }
+        let (shared, has_records) = (&self.shared, self.has_records);
+        let namespace = &shared.positions.partitions.client().namespace;
+        let mut changes = Some(namespace.transaction(changes));
+        // A commit whose call was cancelled may still be in progress.
+        let begun = shared.wait_for(|state| match &mut state.member {
+            Some((group, _)) if group.is_committing() => None,
+            Some((group, _)) if group.has_work() == has_records => {
+                state.committed = None;
+                match offset {
+                    Some(offset) => group.commit_before(shared.now(), offset, changes.take()?),
+                    None => group.handle(shared.now(), GroupInput::Commit(changes.take()?)),
+                }
+                shared.wakes_task.notify_one();
+                Some(Ok(()))
+            }
+            Some(_) | None => Some(Err(GroupFailure::Lost)),
+        });
+        begun.await?;
+        let done = shared.wait_for(|state| state.committed.take()).await?;
+        self.unfinished.take_if(|end| done.is_met && offset.is_none_or(|offset| *end <= offset));
+        Ok(namespace.transacted(done))
+    }
+
+    /// Returns the numbers of the partitions that this member owns.
+    #[must_use]
+    pub fn partitions(&self) -> Vec<u32> {
+        self.shared.state().group().map(|group| group.partitions().collect()).unwrap_or_default()
+    }
+
+    /// Subscribes to this member's future events, such as assigned and revoked partitions.
+    ///
+    /// The channel buffers 1,024 events. A slower subscriber gets `RecvError::Lagged` and misses the oldest.
+    #[must_use]
+    pub fn subscribe(&self) -> broadcast::Receiver<GroupEvent> {
+        self.shared.news.subscribe()
+    }
+
+    /// Commits the processed records and leaves the group, so that the other members take over immediately.
+    ///
+    /// The records of the last call of `next` count as processed only if you call [`finish`](Self::finish) first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if processed records could not be committed. The next owners then receive the uncommitted records again.
+    pub async fn close(self) -> Result<(), GroupFailure> {
+        let earlier = {
+            let mut state = self.shared.state();
+            let earlier = if state.has_uncommitted { Err(GroupFailure::Lost) } else { Ok(()) };
+            if state.member.is_none() {
+                return earlier;
+            }
+            state.is_closing = true;
+            self.shared.pass(&mut state, GroupInput::Leave);
+            earlier
+        };
+        self.shared.wait_for(|state| state.closed.take()).await.and(earlier)
+    }
+}
+
+impl Drop for GroupConsumer {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl From<PartitionError> for GroupFailure {
+    fn from(error: PartitionError) -> GroupFailure {
+        GroupFailure::Topic(error.into())
+    }
+}

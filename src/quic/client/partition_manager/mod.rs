@@ -1,0 +1,662 @@
+//! [`PartitionManager`]: manages topics and partitions, and finds their leaders.
+//!
+//! The manager has its own copy of the metadata. It fetches the metadata once, then follows the commands in the log and
+//! executes them as every node does. So it knows the leader of each partition without a request. The copy may be
+//! slightly out of date. A [`Route`] therefore contains the leader epoch, by which the receiving node recognizes an
+//! outdated route.
+//!
+//! ```text
+//!   cluster ──metadata, then commands──► local copy ──► route, describe, deltas
+//!   create, drain, plan ──► planned on the local copy ──► command that names its base version ──► cluster
+//! ```
+//!
+//! The manager also plans: it selects the nodes of a new topic and the moves of a rebalance. The command contains the
+//! choice, and the cluster validates it.
+
+mod follower;
+
+use core::fmt;
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, broadcast};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
+
+use self::follower::{Copy, Follower};
+use super::exchanges::Exchanges;
+use crate::base::id::{LeaderEpoch, LogIndex, NodeId, PartitionId, PeerName, TopicId};
+use crate::base::knobs::Knob;
+use crate::client::{ClientError, PartitionError};
+use crate::partition::controller::{Explanation, schedule};
+use crate::partition::hash::partition_of;
+use crate::partition::metadata::{
+    ActivePlan, Command, Metadata, NodeState, Outcome, PLAN_PART, PlanId, PlanPart, Recovery, Refusal, Topic,
+    TopicSpec,
+};
+use crate::partition::planner::steps::{self, Schedule};
+use crate::partition::planner::{Change, Plan, PlanError, PlanNode};
+use crate::partition::records::{OpaqueBatch, Record};
+use crate::partition::replicas::exchange::EXCHANGES;
+use crate::partition::retention::Retention;
+use crate::partition::{HashRing, RingError, RingNode, planning};
+use crate::quic::Client;
+use crate::quic::signal::Signal;
+
+pub use self::follower::MetadataEvent;
+
+/// Maximum number of changes that are buffered for a slow subscriber.
+const NEWS_KEPT: usize = 1024;
+/// Maximum number of attempts for a command that is rejected because the nodes have changed in the meantime.
+const ATTEMPTS: u32 = 5;
+/// Bytes of records that all consumers of a manager may read ahead.
+const READ_AHEAD_BYTES: usize = 32 * 1024 * 1024;
+
+/// Turns an opaque batch into records.
+pub(super) type Decoder = dyn Fn(&OpaqueBatch) -> Result<Vec<Record>, String> + Send + Sync;
+
+/// The configuration of a [`PartitionManager`], including its defaults for new topics.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct PartitionSettings {
+    /// The number of virtual nodes per unit of weight on the [hash ring](PartitionManager::ring). Defaults to 128.
+    pub virtual_nodes: u32,
+    /// The number of replicas of each partition of a new topic. Defaults to 3.
+    pub replication_factor: u16,
+    /// The minimum size of the in-sync replica set (ISR) for a record to be committed.
+    ///
+    /// Defaults to `None`, which means a majority of the replicas.
+    pub min_in_sync: Option<u16>,
+}
+
+impl Default for PartitionSettings {
+    fn default() -> PartitionSettings {
+        PartitionSettings { virtual_nodes: 128, replication_factor: 3, min_in_sync: None }
+    }
+}
+
+/// The description of a topic for [`PartitionManager::create_topic`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct NewTopic {
+    /// The name: 1 to 249 characters from `a-z`, `A-Z`, `0-9`, `.`, `_` and `-`.
+    pub name: String,
+    /// Number of partitions, at least 1.
+    pub partitions: u32,
+    /// Number of replicas of each partition; `None` uses the manager's settings.
+    pub replicas: Option<u16>,
+    /// Minimum number of in-sync replicas; `None` uses the manager's settings.
+    pub min_in_sync: Option<u16>,
+    /// Whether a partition without an eligible leader waits for an operator or holds an unclean election.
+    pub recovery: Recovery,
+    /// Retention of each partition's log. The default keeps everything.
+    pub retention: Retention,
+}
+
+/// The changes for [`PartitionManager::configure_topic`]. A field that is `None` keeps its setting.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct TopicChanges {
+    /// The minimum size of the in-sync replica set (ISR) for a record to be committed.
+    pub min_in_sync: Option<u16>,
+    /// Whether a partition without an eligible leader waits for an operator or holds an unclean election.
+    pub recovery: Option<Recovery>,
+    /// Retention of each partition's log.
+    pub retention: Option<Retention>,
+}
+
+impl NewTopic {
+    /// Describes a topic with the manager's replication settings and unlimited retention.
+    #[must_use]
+    pub fn new(name: impl Into<String>, partitions: u32) -> NewTopic {
+        let (recovery, retention) = Default::default();
+        NewTopic { name: name.into(), partitions, replicas: None, min_in_sync: None, recovery, retention }
+    }
+}
+
+impl TopicChanges {
+    fn are_made(&self, spec: &TopicSpec) -> bool {
+        self.min_in_sync.is_none_or(|min_in_sync| min_in_sync == spec.min_in_sync)
+            && self.recovery.is_none_or(|recovery| recovery == spec.recovery)
+            && self.retention.is_none_or(|retention| retention == spec.retention)
+    }
+}
+
+/// Selects a partition of a topic.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum RouteBy<'a> {
+    /// The partition with this number, counted from 0.
+    Partition(u32),
+    /// The partition to which this record key hashes.
+    Key(&'a [u8]),
+}
+
+/// The leader of a partition, returned by [`PartitionManager::route`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Route {
+    /// ID of the partition.
+    pub partition: PartitionId,
+    /// ID of the leader.
+    pub leader: NodeId,
+    /// Address of the leader.
+    pub address: PeerName,
+    /// Leader epoch of the partition. A node rejects requests with another epoch.
+    pub epoch: LeaderEpoch,
+}
+
+/// Describes the settings in which a topic differs from the wanted one.
+fn difference(topic: &Topic, wanted: &TopicSpec, partitions: u32) -> String {
+    let (spec, mut all) = (&topic.spec, Vec::new());
+    let mut compare = |what: &str, is: &dyn fmt::Display, wanted: &dyn fmt::Display| {
+        let (is, wanted) = (is.to_string(), wanted.to_string());
+        if is != wanted {
+            all.push(format!("{what}: {is} instead of {wanted}"));
+        }
+    };
+    let unclean = |spec: &TopicSpec| if spec.recovery == Recovery::Unclean { "allowed" } else { "manual" };
+    compare("partitions", &topic.partitions.len(), &partitions);
+    compare("replicas", &spec.replicas, &wanted.replicas);
+    compare("minimum in-sync replicas", &spec.min_in_sync, &wanted.min_in_sync);
+    compare("unclean elections", &unclean(spec), &unclean(wanted));
+    compare("retention", &spec.retention, &wanted.retention);
+    all.join("; ")
+}
+
+/// Manages the topics of a cluster, and finds the leaders of their partitions.
+///
+/// The manager keeps a local copy of the cluster's metadata, and updates it in the background until it is dropped. Its
+/// synchronous methods, such as [`route`](Self::route), read that copy without a request, so their results can be
+/// slightly stale. Nodes detect a stale route by its leader epoch.
+///
+/// Open one manager per process, and share it in an `Arc` with each [`Producer`](crate::Producer),
+/// [`Consumer`](crate::Consumer) and [`GroupConsumer`](crate::GroupConsumer). All nodes of the cluster must have
+/// [partitioning](crate::RaftConfig::partitioning) enabled. The guide explains
+/// [replication, failover and rebalancing](crate::guide::partitions).
+///
+/// # Examples
+///
+/// Create a topic on a single node, write a record, and read it:
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use rivven_cluster::client::{NewTopic, PartitionSettings, ProducerSettings, StartAt};
+/// use rivven_cluster::proto::node::Partitioning;
+/// use rivven_cluster::proto::partition::records::Record;
+/// use rivven_cluster::{Consumer, PartitionManager, Producer, RaftConfig, RaftNode};
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let partitioning = Some(Partitioning::default());
+///     let node =
+///         RaftNode::new(RaftConfig { node_id: 7, partitioning, ..RaftConfig::default() })
+///             .await?;
+///
+///     let settings =
+///         PartitionSettings { replication_factor: 1, ..PartitionSettings::default() };
+///     let partitions =
+///         Arc::new(PartitionManager::open(node.client().clone(), settings).await?);
+///     partitions.wait_for_nodes(1).await;
+///     partitions.create_topic(NewTopic::new("orders", 8)).await?;
+///
+///     let producer =
+///         Producer::new(partitions.clone(), "orders", ProducerSettings::default());
+///     let written =
+///         producer.send(Record { key: None, value: "a bicycle".into() }).await?;
+///
+///     let mut consumer = Consumer::new(
+///         partitions,
+///         "orders",
+///         written.partition.number,
+///         StartAt::Earliest,
+///     );
+///     assert_eq!(consumer.next().await?[0].record.value, "a bicycle");
+///     Ok(node.shutdown().await?)
+/// }
+/// ```
+#[doc(alias("AdminClient", "TopicManager"))]
+pub struct PartitionManager {
+    client: Client,
+    settings: PartitionSettings,
+    copy: Arc<RwLock<Copy>>,
+    /// Log index that the copy corresponds to.
+    at: Signal<LogIndex>,
+    news: broadcast::Sender<MetadataEvent>,
+    follower: JoinHandle<()>,
+    /// Updates the copy on a refresh, concurrently with that task.
+    updates: Follower,
+    /// Time at which the last successful refresh began.
+    refreshed: tokio::sync::Mutex<Option<Instant>>,
+    exchanges: Exchanges,
+    read_ahead: Arc<Semaphore>,
+    decoders: RwLock<BTreeMap<u8, Arc<Decoder>>>,
+}
+
+impl Drop for PartitionManager {
+    fn drop(&mut self) {
+        self.follower.abort();
+    }
+}
+
+impl PartitionManager {
+    /// Fetches the cluster's metadata, and starts a task that keeps it up to date.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::metadata`].
+    pub async fn open(client: Client, settings: PartitionSettings) -> Result<PartitionManager, ClientError> {
+        let (at, metadata) = client.metadata().await?;
+        let copy = Arc::new(RwLock::new(Copy { at, metadata }));
+        let at = Signal::new(at);
+        let news = broadcast::channel(NEWS_KEPT).0;
+        let updates =
+            Follower { client: client.clone(), copy: copy.clone(), at: at.clone(), news: news.clone() };
+        let follower = tokio::spawn(updates.clone().run());
+        let (exchanges, read_ahead) =
+            (Exchanges::new(client.clone()), Arc::new(Semaphore::new(READ_AHEAD_BYTES)));
+        let (refreshed, decoders) = Default::default();
+        Ok(PartitionManager {
+            client,
+            settings,
+            copy,
+            at,
+            news,
+            follower,
+            updates,
+            refreshed,
+            exchanges,
+            read_ahead,
+            decoders,
+        })
+    }
+
+    /// Creates a topic, and places its replicas on the active nodes.
+    ///
+    /// This is idempotent: it succeeds if an identical topic exists. On a new cluster, call
+    /// [`wait_for_nodes`](Self::wait_for_nodes) first.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`PartitionError::TopicDiffers`] if the topic exists with other settings, [`PartitionError::Assign`] if
+    /// there are too few active nodes, and [`PartitionError::Refused`] if the cluster rejects the command.
+    ///
+    /// Failed requests are reported as [`PartitionError::Client`]. Nothing was changed, unless that contains
+    /// [`ClientError::Unknown`].
+    pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicId, PartitionError> {
+        let replicas = topic.replicas.unwrap_or(self.settings.replication_factor);
+        let default = self.settings.min_in_sync.unwrap_or(replicas / 2 + 1).min(replicas);
+        let min_in_sync = topic.min_in_sync.unwrap_or(default);
+        let NewTopic { name, partitions, recovery, retention, .. } = topic;
+        let spec = TopicSpec { name, replicas, min_in_sync, recovery, retention };
+        let plan = |metadata: &Metadata| {
+            let assignments = planning::assign(metadata, &spec.name, (0, partitions), replicas)?;
+            Ok(Command::CreateTopic { spec: spec.clone(), assignments })
+        };
+        let created = match self.order_planned(plan).await {
+            // The topic may exist already, even if there are too few active nodes for a new one.
+            Err(error @ (PartitionError::Assign(_) | PartitionError::Refused(Refusal::TopicExists(_)))) => {
+                return self.compare(&spec, partitions).unwrap_or(Err(error));
+            }
+            done => done?,
+        };
+        match created {
+            Outcome::Created(id) => Ok(id),
+            other @ (Outcome::Changed
+            | Outcome::Same
+            | Outcome::Registered(_)
+            | Outcome::Planned(_)
+            | Outcome::Each(_)) => Err(ClientError::unexpected(&other).into()),
+        }
+    }
+
+    /// Adds `count` partitions to a topic.
+    ///
+    /// This changes the partition to which a key hashes. Existing records are not moved.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist, and [`Refusal::PartitionCountStale`] if a
+    /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
+    pub async fn add_partitions(&self, name: &str, count: u32) -> Result<(), PartitionError> {
+        let unknown = || PartitionError::TopicUnknown(name.to_owned());
+        let length =
+            |metadata: &Metadata| metadata.topic_named(name).map(|(_, topic)| topic.partitions.len());
+        let from = self.with_metadata(length).ok_or_else(unknown)?;
+        let from = u32::try_from(from).unwrap_or(u32::MAX);
+        let plan = |metadata: &Metadata| {
+            let (topic, record) = metadata.topic_named(name).ok_or_else(unknown)?;
+            let assignments = planning::assign(metadata, name, (from, count), record.spec.replicas)?;
+            Ok(Command::AddPartitions { topic, from, assignments })
+        };
+        match self.order_planned(plan).await {
+            // The command was resent after its answer was lost, and the first copy had been executed.
+            Err(PartitionError::Refused(Refusal::PartitionCountStale { current }))
+                if current == from.saturating_add(count) =>
+            {
+                Ok(())
+            }
+            done => done.map(|_| ()),
+        }
+    }
+
+    /// Changes the configuration of a topic.
+    ///
+    /// Changing its recovery policy requires an operator certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist, and [`Refusal::TopicVersionStale`] if a
+    /// concurrent change was committed first. Otherwise fails like [`PartitionManager::create_topic`].
+    pub async fn configure_topic(&self, name: &str, changes: TopicChanges) -> Result<(), PartitionError> {
+        let found =
+            self.with_metadata(|metadata| metadata.topic_named(name).map(|(id, topic)| (id, topic.version)));
+        let (topic, version) = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
+        let TopicChanges { min_in_sync, recovery, retention } = changes;
+        let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
+        match self.order(command).await {
+            // The command was resent after its answer was lost, and the first copy had been executed.
+            Err(PartitionError::Refused(Refusal::TopicVersionStale { .. }))
+                if self.with_metadata(|metadata| {
+                    metadata.topic(topic).is_some_and(|it| changes.are_made(&it.spec))
+                }) =>
+            {
+                Ok(())
+            }
+            done => done.map(|_| ()),
+        }
+    }
+
+    /// Deletes a topic and its records.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist. Otherwise fails like
+    /// [`PartitionManager::create_topic`].
+    pub async fn delete_topic(&self, name: &str) -> Result<(), PartitionError> {
+        let found = self.with_metadata(|metadata| metadata.topic_named(name).map(|(topic, _)| topic));
+        let topic = found.ok_or_else(|| PartitionError::TopicUnknown(name.to_owned()))?;
+        match self.order(Command::DeleteTopic { topic }).await {
+            // The first copy of this command, or another command, has deleted the topic.
+            Err(PartitionError::Refused(Refusal::TopicUnknown(_))) => Ok(()),
+            done => done.map(|_| ()),
+        }
+    }
+
+    /// Computes a [rebalance plan](Self::plan), and submits it to the controller.
+    ///
+    /// Returns the ID of the plan, or `None` if no replica has to move. This does not wait for the moves;
+    /// [`progress`](Self::progress) reports them. Requires an operator certificate.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cluster cannot be reached or rejects the plan. The controller cancels a partly submitted plan.
+    #[doc(alias = "rebalance")]
+    pub async fn start_plan(&self) -> Result<Option<PlanId>, PartitionError> {
+        let changes: Vec<Change> = self.plan(Vec::new())?.changes;
+        let (mut begun, length) = (None, Knob::PlanPart.or(PLAN_PART));
+        for (number, part) in changes.chunks(length).enumerate() {
+            let from = u32::try_from(number * length).unwrap_or(u32::MAX);
+            let is_last = number * length + part.len() == changes.len();
+            let last = self.with_metadata(|metadata| metadata.last_plan());
+            let which = begun.map_or(PlanPart::First { last }, |plan| PlanPart::Further { plan, from });
+            let command = Command::SubmitPlan { part: which, changes: part.to_vec(), is_last };
+            let Outcome::Planned(plan) = self.order(command).await? else { continue };
+            begun = Some(plan);
+        }
+        Ok(begun)
+    }
+
+    /// Cancels the current rebalance plan, and returns its ID.
+    ///
+    /// The controller reverts the moves in progress where that is safe. Requires an operator certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`PartitionError::NoPlan`] if there is no plan. Otherwise fails like [`PartitionManager::create_topic`].
+    pub async fn cancel_plan(&self) -> Result<PlanId, PartitionError> {
+        let plan = self
+            .with_metadata(|metadata| metadata.plan().map(|plan| plan.id))
+            .ok_or(PartitionError::NoPlan)?;
+        self.order(Command::CancelPlan { plan }).await?;
+        Ok(plan)
+    }
+
+    /// Starts or stops draining a node, which moves its replicas to other nodes.
+    ///
+    /// Requires an operator certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`PartitionError::NodeUnknown`] if the node has never registered. Otherwise fails like
+    /// [`PartitionManager::create_topic`].
+    pub async fn set_draining(&self, node: NodeId, is_draining: bool) -> Result<(), PartitionError> {
+        for _ in 0..ATTEMPTS {
+            let seen = self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
+            let seen = seen.ok_or(PartitionError::NodeUnknown(node))?;
+            match self.order(Command::SetDraining { node, seen, is_draining }).await {
+                Err(PartitionError::Refused(Refusal::NodeRecordStale { .. })) => {}
+                done => return done.map(|_| ()),
+            }
+        }
+        let current = self.with_metadata(|metadata| metadata.node(node).map(|record| record.changed));
+        Err(Refusal::NodeRecordStale { node, current: current.unwrap_or_default() }.into())
+    }
+
+    /// Calls `read` with the local copy of the metadata, and returns its result.
+    ///
+    /// The copy is locked against updates during the call, so `read` must not block or call the manager.
+    pub fn with_metadata<T>(&self, read: impl FnOnce(&Metadata) -> T) -> T {
+        read(&self.copy.read().unwrap_or_else(PoisonError::into_inner).metadata)
+    }
+
+    /// Returns the number of partitions of a topic, according to the local copy.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`PartitionError::TopicUnknown`] if the topic does not exist.
+    pub fn partitions(&self, topic: &str) -> Result<u32, PartitionError> {
+        let count = self.with_metadata(|metadata| {
+            let (_, record) = metadata.topic_named(topic)?;
+            u32::try_from(record.partitions.len()).ok()
+        });
+        count.ok_or_else(|| PartitionError::TopicUnknown(topic.to_owned()))
+    }
+
+    /// Returns the number of the partition that `by` selects, according to the local copy.
+    ///
+    /// Unlike [`route`](Self::route), this also succeeds for a partition without a leader.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the topic or the partition does not exist.
+    pub fn partition_for(&self, topic: &str, by: RouteBy<'_>) -> Result<u32, PartitionError> {
+        let partitions = self.partitions(topic)?;
+        match by {
+            RouteBy::Key(key) => Ok(partition_of(key, partitions)),
+            RouteBy::Partition(number) if number < partitions => Ok(number),
+            RouteBy::Partition(number) => {
+                Err(PartitionError::PartitionUnknown { topic: topic.to_owned(), number, partitions })
+            }
+        }
+    }
+
+    /// Returns the leader of a partition, according to the local copy.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the topic or the partition does not exist, or if the partition has no leader.
+    pub fn route(&self, topic: &str, by: RouteBy<'_>) -> Result<Route, PartitionError> {
+        let number = self.partition_for(topic, by)?;
+        // The topic may be deleted between the two reads.
+        let unknown = || PartitionError::TopicUnknown(topic.to_owned());
+        self.with_metadata(|metadata| {
+            let (id, record) = metadata.topic_named(topic).ok_or_else(unknown)?;
+            let partition = PartitionId { topic: id, number };
+            let found = usize::try_from(number).ok().and_then(|number| record.partitions.get(number));
+            let found = found.ok_or_else(unknown)?;
+            let leader = found.leader.ok_or(PartitionError::Leaderless(partition))?;
+            let node = metadata.node(leader).ok_or(PartitionError::NodeUnknown(leader))?;
+            Ok(Route { partition, leader, address: node.address.clone(), epoch: found.leader_epoch })
+        })
+    }
+
+    /// Builds a consistent-hashing ring of the active nodes.
+    ///
+    /// Use it to map your own keys to nodes. Topics do not use it: their replica assignments are stored in the
+    /// metadata.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the ring would be too large.
+    pub fn ring(&self) -> Result<HashRing, RingError> {
+        let mut ring = HashRing::new(self.settings.virtual_nodes);
+        let nodes: Vec<RingNode> = self.with_metadata(|metadata| {
+            let active = metadata.nodes().filter(|(_, record)| record.state == NodeState::Active);
+            let node = |(id, record): (NodeId, &crate::partition::metadata::NodeRecord)| RingNode {
+                weight: record.weight,
+                rack: record.rack.clone(),
+                ..RingNode::new(&id.to_string())
+            };
+            active.map(node).collect()
+        });
+        ring.add_nodes(nodes)?;
+        Ok(ring)
+    }
+
+    /// Computes the replica moves that would rebalance the cluster, without starting them.
+    ///
+    /// The plan includes the nodes in `more` as if they had joined.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `more` contains a node that already exists.
+    pub fn plan(&self, more: Vec<PlanNode>) -> Result<Plan, PlanError> {
+        self.with_metadata(|metadata| {
+            let mut nodes = planning::nodes(metadata, |_| false);
+            nodes.extend(more);
+            planning::rebalance(metadata, &nodes)
+        })
+    }
+
+    /// Waits, without a timeout, until at least `count` nodes are active and can host replicas.
+    pub async fn wait_for_nodes(&self, count: usize) {
+        let is_active = |metadata: &Metadata| {
+            metadata.nodes().filter(|(_, record)| record.state == NodeState::Active).count() >= count
+        };
+        self.at.wait_for(|_| self.with_metadata(is_active).then_some(())).await;
+    }
+
+    /// Subscribes to changes of the metadata.
+    ///
+    /// A subscriber that falls behind gets `RecvError::Lagged`, and should [read](Self::with_metadata) the metadata
+    /// again.
+    #[must_use]
+    pub fn subscribe(&self) -> broadcast::Receiver<MetadataEvent> {
+        self.news.subscribe()
+    }
+
+    /// Returns the current rebalance plan with its progress, or `None` if there is no plan.
+    #[must_use]
+    pub fn progress(&self) -> Option<(ActivePlan, Schedule)> {
+        self.with_metadata(|metadata| {
+            let plan = metadata.plan()?;
+            Some((plan.clone(), schedule(plan, metadata, steps::Limits::default(), |_| false)))
+        })
+    }
+
+    /// Returns the controller's explanation of why a node is active or fenced.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::explain`].
+    pub async fn explain(&self, node: NodeId) -> Result<Explanation, ClientError> {
+        self.client.explain(node).await
+    }
+
+    /// Lets the consumers and groups of this manager read the [`OpaqueBatch`]es of one format as records.
+    ///
+    /// `decode` must return as many records as the batch's count. It replaces an earlier decoder of the format.
+    pub fn register_format<E: fmt::Display>(
+        &self,
+        format: u8,
+        decode: impl Fn(&OpaqueBatch) -> Result<Vec<Record>, E> + Send + Sync + 'static,
+    ) {
+        let decoder = Arc::new(move |batch: &OpaqueBatch| decode(batch).map_err(|error| error.to_string()));
+        self.decoders.write().unwrap_or_else(PoisonError::into_inner).insert(format, decoder);
+    }
+
+    pub(super) fn decoder(&self, format: u8) -> Option<Arc<Decoder>> {
+        self.decoders.read().unwrap_or_else(PoisonError::into_inner).get(&format).cloned()
+    }
+
+    pub(super) fn exchanges(&self) -> &Exchanges {
+        &self.exchanges
+    }
+
+    /// Returns whether the cluster has the feature level of exchanges.
+    pub(super) fn has_exchanges(&self) -> bool {
+        self.with_metadata(Metadata::feature_level) >= EXCHANGES
+    }
+
+    /// Reserves memory for records that are read ahead, if there is any left.
+    pub(super) fn memory_to_read_ahead(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.read_ahead).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
+    }
+
+    /// Returns the client that the manager uses.
+    pub(in crate::quic) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Makes the local copy include all changes that were acknowledged before this call. Concurrent calls share a
+    /// request.
+    pub(in crate::quic) async fn refresh(&self) -> Result<(), ClientError> {
+        let called = Instant::now();
+        let mut last = self.refreshed.lock().await;
+        if last.is_none_or(|began| began <= called) {
+            let began = Instant::now();
+            let (at, metadata) = self.client.metadata().await?;
+            self.updates.replace(at, metadata);
+            *last = Some(began);
+        }
+        Ok(())
+    }
+
+    /// Compares the existing topic of this name, if there is one, with the wanted configuration.
+    fn compare(&self, spec: &TopicSpec, partitions: u32) -> Option<Result<TopicId, PartitionError>> {
+        self.with_metadata(|metadata| {
+            let (id, topic) = metadata.topic_named(&spec.name)?;
+            let difference = difference(topic, spec, partitions);
+            Some(if difference.is_empty() {
+                Ok(id)
+            } else {
+                Err(PartitionError::TopicDiffers { topic: spec.name.clone(), difference })
+            })
+        })
+    }
+
+    /// Executes a command and waits until the local copy includes it.
+    async fn order(&self, command: Command) -> Result<Outcome, PartitionError> {
+        let deadline = Instant::now() + self.client.patience();
+        let ordered = self.client.propose_metadata(command).await?;
+        // A refusal is caused by earlier entries, so the copy must include those before the caller plans again.
+        let seen = self.at.wait_for(|at| (at >= ordered.at.index).then_some(()));
+        // After a timeout the copy is only behind. The command itself has been executed.
+        let _ = timeout_at(deadline, seen).await;
+        Ok(ordered.answer?)
+    }
+
+    /// Executes a command that is planned on the local copy. Plans again if nodes have come or gone.
+    async fn order_planned(
+        &self,
+        plan: impl Fn(&Metadata) -> Result<Command, PartitionError>,
+    ) -> Result<Outcome, PartitionError> {
+        let mut attempt = 0;
+        loop {
+            attempt += 1;
+            let command = self.with_metadata(&plan)?;
+            match self.order(command).await {
+                Err(PartitionError::Refused(Refusal::NodeIsNotActive(_) | Refusal::NodeUnknown(_)))
+                    if attempt < ATTEMPTS => {}
+                done => return done,
+            }
+        }
+    }
+}

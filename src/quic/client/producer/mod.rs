@@ -1,0 +1,199 @@
+//! [`Producer`]: an idempotent, batching writer for the partitions of a topic.
+//!
+//! ```text
+//!   send ─► partition of the key ─► queue of the partition ─► batch ─► its leader ─► acknowledged
+//!                                          ▲                    │
+//!                                          └── records that arrive meanwhile form the next batch
+//! ```
+//!
+//! The records of a partition are written in the order in which they were sent. Records that arrive while a batch is in flight
+//! form the next one. Batches leave [together](super::rounds), in one request for each node.
+//!
+//! With [`Acks::All`](crate::proto::partition::replica::io::Acks::All), a batch carries a producer ID and a sequence number. The producer retries it at the current
+//! leader until it is acknowledged, and the leader drops duplicates. If the deadline passes first, the producer reports
+//! an unknown outcome. It then continues under a new producer ID, because the old batch may still arrive.
+//!
+//! Each record has its own deadline, and either its sender or the writer of its partition [claims](Claim) it. A record
+//! that the writer has not claimed before the deadline is never written.
+
+mod queued;
+mod settings;
+mod writer;
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
+use tracing::Instrument as _;
+
+use self::queued::{Claim, Content, Queued};
+use self::writer::Writer;
+use super::leader_request::Target;
+use super::rounds::Rounds;
+use crate::base::rng::{Seed, Stream};
+use crate::client::ClientError;
+use crate::partition::records::{OpaqueBatch, Record};
+use crate::quic::{PartitionError, PartitionManager, RouteBy};
+
+pub use self::queued::{ProduceFailure, Written};
+pub use self::settings::ProducerSettings;
+
+/// Maximum number of records that wait for one partition. Beyond it, senders wait.
+const QUEUED_MAX: usize = 16 * 1024;
+
+/// Maximum of [`ProducerSettings::timeout`]. Leaders keep all records for longer, even if the topic's retention is
+/// shorter.
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+/// Maximum of [`ProducerSettings::patience`]. A longer one would overflow a deadline.
+const PATIENCE_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// Writes records to a topic.
+///
+/// [`send`](Self::send) selects the partition by the record's key, and returns when the record is acknowledged. The
+/// producer finds the leader of each partition, and retries through a failover. With the default [`Acks::All`](crate::proto::partition::replica::io::Acks::All), it is
+/// idempotent: its retries never create duplicates.
+///
+/// # Batching and ordering
+///
+/// The records that arrive while a batch is in flight form the next one. With [`Acks::All`](crate::proto::partition::replica::io::Acks::All), full batches are pipelined. For
+/// high throughput, keep many calls of `send` in flight, for example from several tasks that share the producer in an
+/// `Arc`. Records are written to a partition in the order in which they were queued, but concurrent calls can be queued
+/// in any order. When 16,384 records are queued for one partition, further calls wait.
+///
+/// Dropping the future of `send` does not withdraw a record that is already queued.
+///
+/// # Examples
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use rivven_cluster::client::{ProduceFailure, ProducerSettings};
+/// use rivven_cluster::proto::partition::records::Record;
+/// use rivven_cluster::{PartitionManager, Producer};
+///
+/// async fn place_order(partitions: Arc<PartitionManager>) -> Result<(), ProduceFailure> {
+///     let producer = Producer::new(partitions, "orders", ProducerSettings::default());
+///     let record = Record { key: Some("customer 17".into()), value: "a bicycle".into() };
+///     let written = producer.send(record).await?;
+///     println!("partition {}, offset {:?}", written.partition.number, written.offset);
+///     Ok(())
+/// }
+/// ```
+///
+/// [`PartitionManager`] shows how to create the topic.
+pub struct Producer {
+    partitions: Arc<PartitionManager>,
+    topic: String,
+    settings: ProducerSettings,
+    queues: Mutex<Queues>,
+    rounds: Arc<Rounds>,
+}
+
+struct Queues {
+    of: BTreeMap<u32, mpsc::Sender<Queued>>,
+    /// Random stream from which producer IDs are drawn.
+    names: Stream,
+    /// Partition of the last record without a key.
+    turn: u32,
+}
+
+impl Producer {
+    /// Creates a producer for a topic. It sends no request until the first record.
+    #[must_use]
+    pub fn new(
+        partitions: Arc<PartitionManager>,
+        topic: impl Into<String>,
+        settings: ProducerSettings,
+    ) -> Producer {
+        let names = partitions.client().stream("producer");
+        let queues = Mutex::new(Queues { of: BTreeMap::new(), names, turn: 0 });
+        let (timeout, patience) = (settings.timeout.min(TIMEOUT_MAX), settings.patience.min(PATIENCE_MAX));
+        let settings = ProducerSettings { timeout, patience, ..settings };
+        Producer { partitions, topic: topic.into(), settings, queues, rounds: Arc::default() }
+    }
+
+    /// Writes a record to the partition of its key, and waits for the acknowledgement.
+    ///
+    /// Records without a key are distributed round-robin.
+    ///
+    /// # Errors
+    ///
+    /// After [`ProduceFailure::Unknown`] or [`ProduceFailure::Ended`], the record may have been written. After any
+    /// other error, it was not.
+    pub async fn send(&self, record: Record) -> Result<Written, ProduceFailure> {
+        let by = match &record.key {
+            Some(key) => RouteBy::Key(key),
+            None => RouteBy::Partition(self.next_turn()?),
+        };
+        let partition = self.partitions.partition_for(&self.topic, by)?;
+        self.send_to(partition, record).await
+    }
+
+    /// Writes a record to the partition with this number, regardless of its key.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Producer::send`].
+    pub async fn send_to(&self, partition: u32, record: Record) -> Result<Written, ProduceFailure> {
+        self.write(partition, Content::Record(record)).await
+    }
+
+    /// Writes a batch in your own format to the partition with this number, and returns the offset of its first record.
+    ///
+    /// The batch is retried and deduplicated like any other, and keeps its place among the records of this producer. This needs
+    /// feature level 5. Read it with [`Consumer::next_batches`](crate::Consumer::next_batches), or
+    /// [register its format](PartitionManager::register_format).
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Producer::send`].
+    pub async fn send_batch(&self, partition: u32, batch: OpaqueBatch) -> Result<Written, ProduceFailure> {
+        if !self.partitions.has_exchanges() {
+            let error = ClientError::NotUpgraded("opaque batches need feature level 5".to_owned());
+            return Err(PartitionError::from(error).into());
+        }
+        self.write(partition, Content::Batch(batch)).await
+    }
+
+    async fn write(&self, partition: u32, content: Content) -> Result<Written, ProduceFailure> {
+        let (caller, written) = oneshot::channel();
+        let deadline = Instant::now() + self.settings.timeout + self.settings.patience;
+        let claim = Claim::default();
+        let waiting = Queued { content, deadline, claim: claim.clone(), caller };
+        let queue = self.queue(partition);
+        let queued = timeout_at(deadline, queue.send(waiting)).await;
+        let too_late = || ProduceFailure::TooLate("the record timed out in the queue".to_owned());
+        queued.map_err(|_| too_late())?.map_err(|_| ProduceFailure::Ended)?;
+        match timeout_at(deadline, written).await {
+            Ok(written) => written.map_err(|_| ProduceFailure::Ended)?,
+            Err(_) if claim.take() => Err(too_late()),
+            Err(_) => Err(ProduceFailure::Unknown("no answer in time".to_owned())),
+        }
+    }
+
+    fn next_turn(&self) -> Result<u32, PartitionError> {
+        let partitions = self.partitions.partitions(&self.topic)?;
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        queues.turn = (queues.turn + 1) % partitions.max(1);
+        Ok(queues.turn)
+    }
+
+    /// Returns the queue of a partition. Starts its writer if there is none.
+    fn queue(&self, partition: u32) -> mpsc::Sender<Queued> {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let Queues { of, names, .. } = &mut *queues;
+        let begin = || {
+            let (sender, receiver) = mpsc::channel(QUEUED_MAX);
+            let target =
+                Target { partitions: self.partitions.clone(), topic: self.topic.clone(), number: partition };
+            let names = Seed::new(names.draw()).stream("producer of a partition", 0);
+            let writer = Writer::new(target, self.settings, Arc::clone(&self.rounds), names);
+            let span = tracing::error_span!("produce", topic = self.topic, partition);
+            tokio::spawn(writer.run(receiver).instrument(span));
+            sender
+        };
+        of.entry(partition).or_insert_with(begin).clone()
+    }
+}

@@ -1,0 +1,166 @@
+//! Requests to one node: its status, its health, its state machine and its log.
+
+use std::sync::atomic::Ordering;
+
+use tokio::time::{Instant, sleep};
+
+use super::Recorded;
+use super::session::PAUSE;
+use crate::application::kv::{Answer, Query, Range, decode_answer};
+use crate::base::id::{LogIndex, PeerName};
+use crate::node::extension::{self, NodeRequest};
+use crate::node::{Health, MachineStatus, Reply, Request, Status};
+use crate::quic::{Client, ClientError};
+use crate::raft::Entry;
+
+/// # Individual nodes
+///
+/// These methods send their request to the node at the given address, and do not retry it elsewhere.
+#[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
+impl Client {
+    /// Returns the status of one node.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Unavailable`] if the node cannot be reached, [`ClientError::Unknown`] if it does not
+    /// answer before the timeout, and [`ClientError::Rejected`] if it rejects the request.
+    pub async fn status(&self, address: &PeerName) -> Result<Status, ClientError> {
+        match self.request(address, Request::Status).await? {
+            Reply::Status(status) => Ok(*status),
+            Reply::Rejected(rejection) => Err(rejection.into()),
+            other => Err(ClientError::unexpected(&other)),
+        }
+    }
+
+    /// Returns whether one node is [ready](Health::ready), or `None` if it runs a release before 0.1.3.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::status`].
+    pub async fn health(&self, address: &PeerName) -> Result<Option<Health>, ClientError> {
+        let reply = self.request(address, NodeRequest::Machine.into()).await?;
+        match Health::of_reply(&reply) {
+            Some(health) => Ok(Some(health)),
+            None => machine_in(reply).map(|_| None),
+        }
+    }
+
+    /// Returns the name and versions of one node's state machine, and whether it has diverged from the leader's.
+    ///
+    /// Returns `None` if the node runs a release before 0.1.2.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Client::status`].
+    pub async fn state_machine_status(
+        &self,
+        address: &PeerName,
+    ) -> Result<Option<MachineStatus>, ClientError> {
+        machine_in(self.request(address, NodeRequest::Machine.into()).await?)
+    }
+
+    /// Asks one node to take a snapshot, waits until it is durable, and returns its log index.
+    ///
+    /// Requires an operator or node certificate. The client's timeout applies to each poll of the node, not to the
+    /// whole wait.
+    ///
+    /// Nodes also take snapshots automatically, according to
+    /// [`Limits::snapshot_bytes`](crate::node::Limits::snapshot_bytes) and
+    /// [`Limits::snapshot_entries`](crate::node::Limits::snapshot_entries).
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::NotUpgraded`] if the node runs a release before 0.1.2, and
+    /// [`ClientError::StateUnreadable`] if its state machine cannot decode the snapshot. Otherwise fails like
+    /// [`Client::status`].
+    pub async fn snapshot(&self, address: &PeerName) -> Result<LogIndex, ClientError> {
+        let outdated =
+            || ClientError::NotUpgraded(format!("{address} does not support snapshot requests; upgrade it"));
+        let (mut request, mut wanted) = (NodeRequest::Snapshot, None);
+        loop {
+            let reply = self.request(address, request.into()).await?;
+            let unreadable = Health::of_reply(&reply).and_then(|health| health.unreadable_state);
+            let status = machine_in(reply)?.ok_or_else(outdated)?;
+            let wanted = *wanted.get_or_insert(status.applied);
+            if status.snapshot >= wanted {
+                return Ok(status.snapshot);
+            }
+            if let Some(index) = unreadable.filter(|index| *index >= wanted) {
+                return Err(ClientError::StateUnreadable(index));
+            }
+            sleep(PAUSE).await;
+            request = NodeRequest::Machine;
+        }
+    }
+
+    /// Reads up to `limit` committed Raft log entries from one node, starting at index `from`.
+    ///
+    /// Requires an operator or node certificate.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Rejected`] for a client certificate. Otherwise fails like [`Client::status`].
+    pub async fn entries(
+        &self,
+        address: &PeerName,
+        from: LogIndex,
+        limit: u32,
+    ) -> Result<Vec<Entry>, ClientError> {
+        match self.request(address, Request::Entries { from, limit }).await? {
+            Reply::Entries(entries) => Ok(entries),
+            Reply::Rejected(rejection) => Err(rejection.into()),
+            other => Err(ClientError::unexpected(&other)),
+        }
+    }
+
+    /// Asks one node to write a [flight recording](crate::flight) of its recent inputs to its own disk.
+    ///
+    /// Requires an operator certificate, or the certificate of that node.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Rejected`] if the node has no flight recorder or cannot write the file. Otherwise fails
+    /// like [`Client::status`].
+    pub async fn write_flight(&self, address: &PeerName) -> Result<Recorded, ClientError> {
+        match self.request(address, Request::Record).await? {
+            Reply::Recorded { path, steps, bytes } => Ok(Recorded { path, steps, bytes }),
+            Reply::Rejected(rejection) => Err(rejection.into()),
+            other => Err(ClientError::unexpected(&other)),
+        }
+    }
+
+    /// Sends a raw request to one node, and returns its raw reply.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ClientError::Unavailable`] if the request was not sent, and [`ClientError::Unknown`] if no reply
+    /// arrived. A rejection is returned as a reply, not as an error.
+    pub async fn request(&self, address: &PeerName, request: Request) -> Result<Reply, ClientError> {
+        Ok(self.attempt(address, request, Instant::now() + self.patience()).await?)
+    }
+
+    /// Checks that the cluster has the key-value store, so that its commands never reach another state machine.
+    pub(super) async fn must_have_map(&self) -> Result<(), ClientError> {
+        if self.shared.has_map.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let answer = self.query(Query::Count(Range::key("")).encode()).await?.answer;
+        // The store of 0.1.0 interprets the query as a key.
+        let is_map = decode_answer::<u64>(&answer).is_ok()
+            || matches!(Answer::decode(&answer), Ok(Answer::Value(_) | Answer::Malformed));
+        if !is_map {
+            return Err(ClientError::NoMap);
+        }
+        self.shared.has_map.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "a reply of any other kind is equally wrong")]
+fn machine_in(reply: Reply) -> Result<Option<MachineStatus>, ClientError> {
+    match reply {
+        Reply::Answer { answer, .. } => Ok(extension::decode(&answer)),
+        Reply::Rejected(rejection) => Err(rejection.into()),
+        other => Err(ClientError::unexpected(&other)),
+    }
+}

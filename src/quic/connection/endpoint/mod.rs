@@ -1,0 +1,641 @@
+//! A QUIC endpoint, and the environment below it that a simulation replaces.
+//!
+//! Endpoints use TLS 1.3 only, with certificates on both sides, and no 0-RTT, so that no data can be replayed. Nodes
+//! and clients keep their connections, so they get no session tickets. Members that gossip contact another member in
+//! each period, and resume their sessions.
+//!
+//! quinn draws random values from the operating system. Those that affect timing or packet sizes are derived from one
+//! seed instead, so that a simulation is reproducible.
+
+pub(in crate::quic) mod joining;
+
+use core::sync::atomic::{AtomicU64, Ordering};
+use core::time::Duration;
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quinn::{AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, Runtime, VarInt};
+use ring::{hkdf, hmac};
+use rustls::RootCertStore;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier as _;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::ServerName;
+use rustls::server::{ServerSessionMemoryCache, StoresServerSessions, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::time_provider::{DefaultTimeProvider, TimeProvider};
+use socket2::{SockRef, Type};
+
+use super::congestion::Congestion;
+use super::names::{Names, Resolver, SystemResolver};
+use super::trust::{Trust, verify};
+use super::udp::Udp;
+use crate::application::access::{Principal, Sender};
+use crate::base::rng::{Seed, Stream};
+use crate::node::Caller;
+use crate::quic::{Credentials, CredentialsError, Identity};
+
+/// Purpose of an endpoint.
+#[derive(Clone)]
+pub(in crate::quic) enum Use {
+    /// Dials nodes.
+    Client,
+    /// Dials nodes, and accepts connections from nodes and clients.
+    Node,
+    /// Dials and accepts members for short exchanges. Contains the counter of resumed sessions.
+    Gossip(Arc<AtomicU64>),
+}
+
+impl Use {
+    /// Returns the ALPN protocol name, with its version. Both sides must use the same.
+    fn protocol(&self) -> &'static [u8] {
+        match self {
+            Use::Client | Use::Node => b"rivven-cluster/1",
+            Use::Gossip(_) => b"rivven-swim/1",
+        }
+    }
+}
+
+/// Idle time after which a gossip connection is closed.
+const GOSSIP_IDLE: Duration = Duration::from_secs(30);
+/// Maximum number of received bytes in datagrams that wait to be read.
+const DATAGRAM_BYTES: usize = 256 * 1024;
+/// Maximum number of bytes in datagrams that wait to be sent. A probe that waits behind many others is useless.
+const DATAGRAM_SEND_BYTES: usize = 8 * 1024;
+/// Maximum number of open streams per member, and of bytes in flight on each of them.
+const GOSSIP_STREAMS: u32 = 8;
+const GOSSIP_WINDOW_BYTES: u32 = 1024 * 1024;
+/// Maximum number of stored TLS sessions with other members.
+const SESSIONS_MAX: usize = 1024;
+/// Number of session tickets per handshake. Each one allows two members to resume once before the next handshake.
+const TICKETS: usize = 2;
+
+/// Idle time after which a connection is considered lost.
+pub(in crate::quic) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between keep-alive packets on an idle connection.
+pub(in crate::quic) const KEEP_ALIVE: Duration = Duration::from_millis(500);
+/// Assumed round-trip time before it is measured. It determines how soon an unanswered first packet is repeated.
+/// Clusters have shorter round trips than the internet, for which quinn assumes 333 ms.
+const INITIAL_RTT: Duration = Duration::from_millis(100);
+/// Maximum number of bytes that a peer may have in flight on one stream.
+pub(in crate::quic) const STREAM_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+/// Maximum number of bytes that a peer may have in flight on one connection. No lane can take the share of another.
+pub(in crate::quic) const CONNECTION_WINDOW_BYTES: u32 = LANES * STREAM_WINDOW_BYTES;
+/// Maximum number of bytes in flight per connection and direction, for a peer that is not known to be a node. It grows for
+/// a distant client that moves records.
+pub(in crate::quic) const CALLER_WINDOW_BYTES: u32 = 1024 * 1024;
+/// Maximum number of a peer's unidirectional streams: one for each lane.
+const LANES: u32 = 4;
+/// Maximum number of a peer's request streams. Incomplete frames wait in memory, so this also limits that memory.
+const STREAMS_MAX: u32 = 6;
+/// Largest UDP payload that a path is probed for, in bytes. Fewer and larger packets take less CPU time where the
+/// network allows them: on a loopback interface, and with jumbo frames. quinn passes up to ten packets to the system in
+/// one call, which accepts at most 65,507 bytes.
+const DATAGRAM_BYTES_MAX: u16 = 6500;
+/// Length of a connection ID in bytes.
+const CONNECTION_ID_BYTES: usize = 8;
+
+/// The socket, runtime, DNS resolver, cryptography, clock and entropy of a QUIC endpoint.
+///
+/// Use [`for_client`](Self::for_client) for a [`Client`](crate::Client), and [`system`](Self::system) to listen on a
+/// given address. Call both inside a tokio runtime. A simulation sets the fields to deterministic implementations.
+///
+/// Each client and each node needs its own environment, and clones share one socket. Two endpoints on one socket would
+/// receive each other's datagrams, and lose their connections.
+#[derive(Clone)]
+pub struct Environment {
+    /// Socket that sends and receives datagrams.
+    pub socket: Arc<dyn AsyncUdpSocket>,
+    /// Runtime that spawns quinn's tasks and provides their clock.
+    pub runtime: Arc<dyn Runtime>,
+    /// DNS resolver for the names of peers.
+    pub resolver: Arc<dyn Resolver>,
+    /// Cryptographic primitives of TLS. They can be replaced because they draw random numbers.
+    pub crypto: Arc<CryptoProvider>,
+    /// Wall clock of TLS, which decides whether certificates and sessions have expired.
+    pub wall: Arc<dyn TimeProvider>,
+    /// Seed of all other random values of this endpoint.
+    pub entropy: Seed,
+}
+
+/// Size of the socket's receive buffer in bytes. Records arrive in bursts of several hundred packets, and packets are
+/// lost when the buffer is full. With Linux's default of 208 KiB, a busy cluster loses heartbeats, and then its leader.
+const RECEIVE_BUFFER_BYTES: usize = 4 * 1024 * 1024;
+
+/// Number of packets after which an acknowledgement is sent at once. Until then it can wait for its maximum delay,
+/// and is usually sent along with an answer.
+const ACK_THRESHOLD: VarInt = VarInt::from_u32(10);
+
+impl Environment {
+    /// Creates a production environment with a UDP socket bound to `bind`.
+    ///
+    /// It uses tokio, `ring`, and the operating system's resolver, clock and entropy. `[::]` means IPv4 and, if the
+    /// host has it, IPv6.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the address cannot be bound, or if the system provides no entropy.
+    pub fn system(bind: SocketAddr) -> io::Result<Environment> {
+        Self::on(super::socket::bind(bind, Type::DGRAM)?.into())
+    }
+
+    /// Creates a production environment for a client, on an ephemeral port.
+    ///
+    /// The socket is dual-stack if the host supports IPv6, and IPv4 otherwise.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no port is free, or if the system provides no entropy.
+    pub fn for_client() -> io::Result<Environment> {
+        Self::system((Ipv6Addr::UNSPECIFIED, 0).into())
+    }
+
+    /// Replaces the DNS resolver.
+    #[must_use]
+    pub fn with_resolver(self, resolver: impl Resolver + 'static) -> Environment {
+        Environment { resolver: Arc::new(resolver), ..self }
+    }
+
+    /// Derives all random values of the endpoint from this seed, except those of TLS.
+    #[must_use]
+    pub fn with_entropy(self, entropy: Seed) -> Environment {
+        Environment { entropy, ..self }
+    }
+
+    /// Creates a production environment on a socket that is already bound, for example by socket activation.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket cannot be used, or if the system provides no entropy.
+    pub fn on(socket: UdpSocket) -> io::Result<Environment> {
+        // The system may provide a smaller buffer. Then more packets are lost and sent again.
+        let _ = SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER_BYTES);
+        let runtime = Arc::new(quinn::TokioRuntime);
+        let socket = Arc::new(Udp::new(socket)?);
+        let crypto = crypto_provider();
+        let (resolver, wall) = (Arc::new(SystemResolver), Arc::new(DefaultTimeProvider));
+        Ok(Environment { socket, runtime, resolver, crypto, wall, entropy: system_entropy()? })
+    }
+}
+
+/// Draws a random seed from the operating system.
+///
+/// # Errors
+///
+/// Fails if the system provides no entropy.
+pub fn system_entropy() -> io::Result<Seed> {
+    let mut bytes = [0; 8];
+    getrandom::fill(&mut bytes)?;
+    Ok(Seed::new(u64::from_le_bytes(bytes)))
+}
+
+/// Everything except the credentials from which TLS is configured.
+#[derive(Clone)]
+struct TlsSettings {
+    crypto: Arc<CryptoProvider>,
+    wall: Arc<dyn TimeProvider>,
+    entropy: Seed,
+    purpose: Use,
+    /// Number of times that the credentials were replaced.
+    renewals: u64,
+}
+
+/// A handle to an endpoint. All handles dial with the same credentials, also after these were replaced, and share the
+/// names that were looked up.
+///
+/// In quinn 0.11, each handle has a client configuration of its own, and `set_default_client_config` replaces no other.
+#[derive(Clone)]
+pub(in crate::quic) struct Endpoint {
+    quinn: quinn::Endpoint,
+    client: Arc<Mutex<quinn::ClientConfig>>,
+    names: Arc<Names>,
+    /// What the present configurations were made of.
+    source: Arc<Mutex<(TlsSettings, Credentials)>>,
+    pub(in crate::quic) trust: Arc<Trust>,
+}
+
+impl core::ops::Deref for Endpoint {
+    type Target = quinn::Endpoint;
+
+    fn deref(&self) -> &quinn::Endpoint {
+        &self.quinn
+    }
+}
+
+impl Endpoint {
+    /// Returns the names that were looked up for this endpoint.
+    pub(in crate::quic) fn names(&self) -> &Arc<Names> {
+        &self.names
+    }
+
+    /// Returns the name and the ID of the current certificate.
+    pub(in crate::quic) fn sender(&self) -> Sender {
+        self.source.lock().unwrap_or_else(PoisonError::into_inner).1.sender()
+    }
+
+    /// Dials with the current credentials.
+    pub(in crate::quic) fn connect(
+        &self,
+        address: SocketAddr,
+        server_name: &str,
+    ) -> Result<quinn::Connecting, quinn::ConnectError> {
+        let config = self.client.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        self.quinn.connect_with(config, address, server_name)
+    }
+}
+
+/// An endpoint whose credentials can be replaced. It holds a handle to the endpoint, but none to the socket.
+pub(in crate::quic) struct Renewable {
+    endpoint: Endpoint,
+    identity: Identity,
+    tls_settings: TlsSettings,
+}
+
+impl Renewable {
+    pub(in crate::quic) fn identity(&self) -> &Identity {
+        &self.identity
+    }
+
+    pub(in crate::quic) fn principal(&self) -> Principal {
+        self.endpoint.sender().principal
+    }
+
+    /// Uses these credentials for new connections, both to authenticate and to verify peers.
+    pub(in crate::quic) fn renew(&mut self, credentials: &Credentials) -> Result<(), EndpointError> {
+        let mut tls_settings = self.tls_settings.clone();
+        tls_settings.renewals += 1;
+        check_chain(&tls_settings.crypto, &*tls_settings.wall, credentials)?;
+        let (server, client) =
+            (server_config(&tls_settings, credentials)?, client_config(&tls_settings, credentials)?);
+        self.endpoint.set_server_config(server);
+        *self.endpoint.client.lock().unwrap_or_else(PoisonError::into_inner) = client;
+        self.endpoint.source.lock().unwrap_or_else(PoisonError::into_inner).1 = credentials.clone();
+        self.endpoint.trust.set_authorities(&credentials.authorities);
+        self.tls_settings = tls_settings;
+        export_expiry(&self.tls_settings.purpose, credentials);
+        Ok(())
+    }
+}
+
+/// Derives the seed of quinn's random values, and the key of address validation tokens.
+fn secrets(entropy: Seed) -> ([u8; 32], hkdf::Prk) {
+    let mut secrets = entropy.stream("quic endpoint", 0);
+    let mut key = || {
+        let mut bytes = [0; 32];
+        secrets.fill(&mut bytes);
+        bytes
+    };
+    (key(), hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&key()))
+}
+
+/// Opens an endpoint, and returns it with the handle that replaces its credentials.
+///
+/// All endpoints can dial. Those of nodes and of gossip also accept connections.
+///
+/// # Errors
+///
+/// [`EndpointError`] if TLS does not accept the credentials or the socket fails.
+pub(in crate::quic) fn open(
+    environment: &Environment,
+    credentials: &Credentials,
+    purpose: &Use,
+) -> Result<(Endpoint, Renewable), EndpointError> {
+    let tls_settings = TlsSettings {
+        crypto: Arc::clone(&environment.crypto),
+        wall: Arc::clone(&environment.wall),
+        entropy: environment.entropy,
+        purpose: purpose.clone(),
+        renewals: 0,
+    };
+    let mut config = endpoint_config(credentials.key.secret_der(), environment.entropy);
+    if !matches!(purpose, Use::Gossip(_)) {
+        config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("between 1,200 and 65,527 bytes");
+    }
+    let server = server_config(&tls_settings, credentials)?;
+    let (socket, runtime) = (Arc::clone(&environment.socket), Arc::clone(&environment.runtime));
+    let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
+    let client = Arc::new(Mutex::new(client_config(&tls_settings, credentials)?));
+    let names = Arc::new(Names::new(Arc::clone(&environment.resolver)));
+    let source = Arc::new(Mutex::new((tls_settings.clone(), credentials.clone())));
+    let trust =
+        Trust::new(Arc::clone(&environment.crypto), Arc::clone(&environment.wall), &credentials.authorities);
+    let endpoint = Endpoint { quinn, client, names, source, trust };
+    let identity = credentials.identity().clone();
+    export_expiry(purpose, credentials);
+    Ok((endpoint.clone(), Renewable { endpoint, identity, tls_settings }))
+}
+
+/// Shows in the metrics how long a node can use its certificate.
+fn export_expiry(purpose: &Use, credentials: &Credentials) {
+    if let (Use::Node, Some(expires)) = (purpose, credentials.expires()) {
+        // Exact until the year 2106.
+        let expires = f64::from(u32::try_from(expires).unwrap_or(u32::MAX));
+        metrics::gauge!("rivven_certificate_expires_timestamp_seconds").set(expires);
+    }
+}
+
+/// Returns the key for stateless resets, which depends only on the private key. So a node that restarts with the
+/// same one can notify its peers at once that their connections are lost.
+fn reset_key_of(secret: &[u8]) -> hmac::Key {
+    let salt = hmac::Key::new(hmac::HMAC_SHA256, b"rivven-cluster stateless reset");
+    let derived = hmac::sign(&salt, secret);
+    hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref())
+}
+
+/// The reason why a QUIC endpoint could not be opened.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum EndpointError {
+    /// TLS does not accept the credentials.
+    #[error(transparent)]
+    Credentials(#[from] CredentialsError),
+    /// The list of addresses is empty; a client needs at least one.
+    #[error("a client needs the address of at least one node")]
+    NoAddress,
+    /// The socket failed.
+    #[error("the socket failed: {0}")]
+    Socket(#[from] io::Error),
+}
+
+/// Checks that peers with the same authorities would accept this certificate in every use: when they are dialled, and
+/// when they dial a node. It fails, for example, if only the authority's file was replaced.
+fn check_chain(
+    crypto: &Arc<CryptoProvider>,
+    wall: &dyn TimeProvider,
+    credentials: &Credentials,
+) -> Result<(), CredentialsError> {
+    let (roots, chain) = (roots(credentials)?, credentials.chain.clone());
+    CertifiedKey::from_der(chain, credentials.key.clone_key(), crypto).map_err(in_tls)?;
+    let in_verifier = |error: rustls::server::VerifierBuilderError| CredentialsError::Tls(error.to_string());
+    let now =
+        wall.current_time().ok_or_else(|| CredentialsError::Tls("the system has no time".to_owned()))?;
+    let (own, authorities) = (&credentials.chain[0], &credentials.chain[1..]);
+    verify(crypto, &credentials.authorities, &credentials.chain, now).map_err(CredentialsError::Tls)?;
+    let identity = credentials.identity();
+    if matches!(identity.caller, Caller::Node(_)) {
+        let dials = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(crypto));
+        let dials = dials.build().map_err(in_verifier)?;
+        for name in identity.names() {
+            let name =
+                ServerName::try_from(name).map_err(|error| CredentialsError::Tls(error.to_string()))?;
+            dials.verify_server_cert(own, authorities, &name, &[], now).map_err(in_tls)?;
+        }
+    }
+    Ok(())
+}
+
+impl Credentials {
+    /// Verifies that a peer that trusts the same CAs would accept this certificate at the current time.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`CredentialsError::Tls`] with the reason why a peer would reject it.
+    pub fn verify(&self) -> Result<(), CredentialsError> {
+        check_chain(&crypto_provider(), &DefaultTimeProvider, self)
+    }
+
+    /// Makes new credentials trust exactly the CAs that `others` trust, and verifies that those accept the certificate.
+    ///
+    /// If an intermediate CA has issued it, that CA's certificate joins the chain.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`verify`](Self::verify).
+    pub fn trusted_by(mut self, others: &Credentials) -> Result<Credentials, CredentialsError> {
+        let issuers = core::mem::replace(&mut self.authorities, others.authorities.clone());
+        self.chain.extend(issuers.into_iter().filter(|issuer| !others.authorities.contains(issuer)));
+        self.verify().map(|()| self)
+    }
+}
+
+/// Returns how the endpoint accepts connections. Those of clients accept none.
+fn server_config(
+    tls_settings: &TlsSettings,
+    credentials: &Credentials,
+) -> Result<Option<quinn::ServerConfig>, CredentialsError> {
+    let TlsSettings { crypto, wall, entropy, purpose, .. } = tls_settings;
+    if matches!(purpose, Use::Client) {
+        return Ok(None);
+    }
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots(credentials)?, Arc::clone(crypto))
+        .build()
+        .map_err(|error| CredentialsError::Tls(error.to_string()))?;
+    let mut tls = rustls::ServerConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall))
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(in_tls)?
+        .with_client_cert_verifier(verifier)
+        .with_single_cert(credentials.chain.clone(), credentials.key.clone_key())
+        .map_err(in_tls)?;
+    tls.alpn_protocols = vec![purpose.protocol().to_vec()];
+    tls.send_tls13_tickets = 0;
+    if let Use::Gossip(resumed) = purpose {
+        let (kept, resumed) = (ServerSessionMemoryCache::new(SESSIONS_MAX), Arc::clone(resumed));
+        tls.session_storage = Arc::new(Sessions { kept, resumed });
+        tls.send_tls13_tickets = TICKETS;
+    }
+    let crypto = QuicServerConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
+    let mut config = quinn::ServerConfig::new(Arc::new(crypto), Arc::new(secrets(*entropy).1));
+    let mut transport = transport_config(purpose);
+    if matches!(purpose, Use::Node) {
+        transport.receive_window(VarInt::from_u32(CALLER_WINDOW_BYTES));
+    }
+    config.transport_config(Arc::new(transport)).migration(false);
+    let mut tokens = quinn::ValidationTokenConfig::default();
+    tokens.sent(0);
+    config.validation_token_config(tokens);
+    Ok(Some(config))
+}
+
+fn client_config(
+    tls_settings: &TlsSettings,
+    credentials: &Credentials,
+) -> Result<quinn::ClientConfig, CredentialsError> {
+    let TlsSettings { crypto, wall, entropy, purpose, renewals } = tls_settings;
+    let mut tls = rustls::ClientConfig::builder_with_details(Arc::clone(crypto), Arc::clone(wall))
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(in_tls)?
+        .with_root_certificates(roots(credentials)?)
+        .with_client_auth_cert(credentials.chain.clone(), credentials.key.clone_key())
+        .map_err(in_tls)?;
+    tls.alpn_protocols = vec![purpose.protocol().to_vec()];
+    tls.resumption = match purpose {
+        Use::Client | Use::Node => rustls::client::Resumption::disabled(),
+        Use::Gossip(_) => rustls::client::Resumption::in_memory_sessions(SESSIONS_MAX),
+    };
+    let crypto = QuicClientConfig::try_from(tls).map_err(|error| CredentialsError::Tls(error.to_string()))?;
+    let mut config = quinn::ClientConfig::new(Arc::new(crypto));
+    config.transport_config(Arc::new(transport_config(purpose)));
+    let ids = Mutex::new(SeededConnectionIds(entropy.stream("quic initial ids", *renewals)));
+    config.initial_dst_cid_provider(Arc::new(move || {
+        ids.lock().unwrap_or_else(PoisonError::into_inner).generate_cid()
+    }));
+    Ok(config)
+}
+
+fn transport_config(purpose: &Use) -> quinn::TransportConfig {
+    let mut config = quinn::TransportConfig::default();
+    let mut acknowledgements = quinn::AckFrequencyConfig::default();
+    acknowledgements.ack_eliciting_threshold(ACK_THRESHOLD);
+    let idle = quinn::IdleTimeout::try_from(IDLE_TIMEOUT).expect("two seconds fit");
+    let mut path_search = quinn::MtuDiscoveryConfig::default();
+    path_search.upper_bound(DATAGRAM_BYTES_MAX);
+    config
+        .congestion_controller_factory(Arc::new(Congestion))
+        .mtu_discovery_config(Some(path_search))
+        .max_idle_timeout(Some(idle))
+        .keep_alive_interval(Some(KEEP_ALIVE))
+        .ack_frequency_config(Some(acknowledgements))
+        .initial_rtt(INITIAL_RTT)
+        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
+        .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
+        .send_window(u64::from(CONNECTION_WINDOW_BYTES))
+        .max_concurrent_uni_streams(VarInt::from_u32(LANES))
+        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
+        .datagram_receive_buffer_size(None);
+    if matches!(purpose, Use::Gossip(_)) {
+        config
+            .max_idle_timeout(Some(quinn::IdleTimeout::try_from(GOSSIP_IDLE).expect("half a minute fits")))
+            .keep_alive_interval(None)
+            .mtu_discovery_config(Some(quinn::MtuDiscoveryConfig::default()))
+            .datagram_receive_buffer_size(Some(DATAGRAM_BYTES))
+            .datagram_send_buffer_size(DATAGRAM_SEND_BYTES)
+            .max_concurrent_bidi_streams(VarInt::from_u32(GOSSIP_STREAMS))
+            .max_concurrent_uni_streams(VarInt::from_u32(0))
+            .stream_receive_window(VarInt::from_u32(GOSSIP_WINDOW_BYTES))
+            .receive_window(VarInt::from_u32(GOSSIP_WINDOW_BYTES * 2));
+    }
+    config
+}
+
+/// TLS sessions that other members can resume, and the number of resumed ones.
+#[derive(Debug)]
+struct Sessions {
+    kept: Arc<ServerSessionMemoryCache>,
+    resumed: Arc<AtomicU64>,
+}
+
+impl StoresServerSessions for Sessions {
+    fn put(&self, key: Vec<u8>, value: Vec<u8>) -> bool {
+        self.kept.put(key, value)
+    }
+
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        self.kept.get(key)
+    }
+
+    /// TLS 1.3 removes a session when it is resumed, so no ticket works twice.
+    fn take(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let session = self.kept.take(key);
+        self.resumed.fetch_add(u64::from(session.is_some()), Ordering::Relaxed);
+        session
+    }
+
+    fn can_cache(&self) -> bool {
+        self.kept.can_cache()
+    }
+}
+
+fn roots(credentials: &Credentials) -> Result<Arc<RootCertStore>, CredentialsError> {
+    let mut roots = RootCertStore::empty();
+    for authority in &credentials.authorities {
+        roots.add(authority.clone()).map_err(in_tls)?;
+    }
+    Ok(Arc::new(roots))
+}
+
+fn in_tls(error: rustls::Error) -> CredentialsError {
+    CredentialsError::Tls(error.to_string())
+}
+
+/// Returns the configuration of an endpoint that takes all its randomness from `entropy`.
+fn endpoint_config(secret: &[u8], entropy: Seed) -> quinn::EndpointConfig {
+    let mut config = quinn::EndpointConfig::new(Arc::new(reset_key_of(secret)));
+    let ids = entropy.stream("quic connection ids", 0);
+    config.rng_seed(Some(secrets(entropy).0)).grease_quic_bit(false);
+    config.cid_generator(move || Box::new(SeededConnectionIds(ids.clone())));
+    config
+}
+
+/// Generates connection IDs of fixed length from a seeded random stream.
+struct SeededConnectionIds(Stream);
+
+impl ConnectionIdGenerator for SeededConnectionIds {
+    fn generate_cid(&mut self) -> ConnectionId {
+        ConnectionId::new(&self.0.draw().to_le_bytes())
+    }
+
+    fn cid_len(&self) -> usize {
+        CONNECTION_ID_BYTES
+    }
+
+    fn cid_lifetime(&self) -> Option<Duration> {
+        None
+    }
+}
+
+// `expect` would warn with earlier versions of rustls, including the one in Cargo.lock.
+#[allow(
+    deprecated,
+    reason = "rustls deprecates this from 0.23.48 on, because ring has no post-quantum key exchange"
+)]
+fn crypto_provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{sleep, timeout};
+
+    use super::*;
+    use crate::base::id::NodeId;
+    use crate::quic::Authority;
+    use crate::quic::tls::identity::server_name;
+
+    /// Connects one node to another one, which reads everything.
+    async fn connect() -> quinn::Connection {
+        let authority = Authority::generate("demo").unwrap();
+        let endpoint = |id| {
+            let caller = Caller::Node(NodeId::new(id).unwrap());
+            let credentials = authority.issue(Identity { caller, cluster: "demo".parse().unwrap() }).unwrap();
+            let environment = Environment::system("127.0.0.1:0".parse().unwrap()).unwrap();
+            open(&environment, &credentials, &Use::Node).unwrap().0
+        };
+        let (server, client) = (endpoint(1), endpoint(2));
+        let address = server.local_addr().unwrap();
+        tokio::spawn(async move {
+            let connection = server.accept().await.unwrap().await.unwrap();
+            while let Ok(mut stream) = connection.accept_uni().await {
+                while let Ok(Some(_)) = stream.read_chunk(usize::MAX, true).await {}
+            }
+        });
+        let connecting = client.connect(address, &server_name(&"demo".parse().unwrap())).unwrap();
+        connecting.await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn initial_congestion_window_fits_a_large_message() {
+        let connection = connect().await;
+        let window = connection.stats().path.cwnd;
+        assert!(
+            window >= super::super::congestion::INITIAL_WINDOW_BYTES,
+            "only {window} bytes may be in flight"
+        );
+    }
+
+    #[tokio::test]
+    async fn mtu_discovery_raises_the_packet_size() {
+        let connection = connect().await;
+        let mut stream = connection.open_uni().await.unwrap();
+        let search = async {
+            while connection.stats().path.current_mtu < DATAGRAM_BYTES_MAX - 100 {
+                stream.write_all(&[0; 1000]).await.unwrap();
+                sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(Duration::from_secs(10), search)
+            .await
+            .expect("the loopback interface has room for larger packets");
+    }
+}

@@ -1,0 +1,466 @@
+//! The members of a group, and how to change them without creating two disjoint quorums.
+//!
+//! # The problem
+//!
+//! A quorum of the old voters need not intersect a quorum of the new ones. If some nodes count votes by the old
+//! configuration while others use the new one, two leaders can be elected in one term, and committed entries are lost.
+//!
+//! # The idea (Raft §6; Raft thesis §4)
+//!
+//! The membership is part of the log. A [`Change`] of **one** voter is always safe, because a majority of n nodes and a
+//! majority of n ± 1 intersect. A change of several members uses *joint consensus*, in which every decision needs a
+//! majority of both the old and the new voters. Once the joint configuration is committed, the leader leaves it.
+//!
+//! ```text
+//!   {1 2 3} ──promote 4──────────────────────────────────► {1 2 3 4}
+//!   {1 2 3} ──promote 4, remove 1──► {2 3 4} and {1 2 3} ──leave──► {2 3 4}
+//! ```
+//!
+//! A *learner* receives the log but does not vote, so a joining node that lags far behind does not reduce availability
+//! (thesis §4.2.1).
+//!
+//! # When a change takes effect
+//!
+//! Differs from Raft §6, as raft-rs does: a change takes effect when it is *applied*, not when it is appended. This is
+//! safe for two reasons. A leader appends no change until it has applied the previous one, so the batch that stores a
+//! change on a node also records that the previous change is committed. And no node campaigns while it has a committed
+//! change that it has not applied.
+//!
+//! # Removed and suspended members
+//!
+//! The ID of a *removed* member is never reused, because other nodes may still rely on its acknowledgments. A member
+//! whose disk was damaged is *suspended* instead. It can rejoin as a learner, but only in a later term, so that the
+//! messages that it sent before the damage carry an earlier term and are ignored.
+//!
+//! `node/membership/changes/mod.rs` decides *which* changes to make.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::{NodeId, Term};
+
+/// Maximum number of members of a group, learners included.
+pub const MEMBERS_MAX: usize = 64;
+/// Maximum number of steps in one change.
+pub const STEPS_MAX: usize = 16;
+/// Length of an encoded step, in bytes: its kind and the ID of the node.
+const STEP_BYTES: usize = 9;
+
+/// The members of a Raft group at one position in its log. The Raft paper calls this a configuration.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[doc(alias("Configuration", "ConfState"))]
+pub struct Membership(Box<Parts>);
+
+/// Fields of a [`Membership`], in a box because other types that are moved often contain a membership.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+struct Parts {
+    /// Members that vote. During a joint membership, the new voters.
+    voters: BTreeSet<NodeId>,
+    /// Old voters during a joint membership. Every decision needs their majority, too.
+    outgoing: BTreeSet<NodeId>,
+    /// Members that receive the log but do not vote.
+    learners: BTreeSet<NodeId>,
+    /// Outgoing voters that become learners when the joint membership ends.
+    learners_next: BTreeSet<NodeId>,
+    /// Former members whose IDs are never used again.
+    removed: BTreeSet<NodeId>,
+    /// Suspended members, each with the term of its suspension. They can come back as learners in a later term.
+    suspended: BTreeMap<NodeId, Term>,
+}
+
+/// The part of a membership [`Change`] that concerns one node.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub enum Step {
+    /// Adds a node as a learner, which receives the log but does not vote.
+    AddLearner(NodeId),
+    /// Promotes a learner to voter.
+    Promote(NodeId),
+    /// Demotes a voter to learner.
+    Demote(NodeId),
+    /// Removes a member permanently. Its ID cannot be reused.
+    Remove(NodeId),
+    /// Removes a member with a damaged disk. It can rejoin as a learner in a later term.
+    Suspend(NodeId),
+}
+
+/// A membership change, as stored in a log entry.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[doc(alias = "ConfChange")]
+pub enum Change {
+    /// Applies these steps atomically. More than one step enters joint consensus.
+    Steps(Vec<Step>),
+    /// Leaves joint consensus.
+    Leave,
+}
+
+/// The reason why a membership change was rejected. The membership is unchanged.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChangeError {
+    /// Another change is in progress, or the leader has not committed an entry in its term yet. Retry later.
+    #[error("another membership change is in progress: retry when it is complete")]
+    #[doc(alias = "InProgress")]
+    UnderWay,
+    /// [`Change::Leave`] was requested outside joint consensus.
+    #[error("cannot leave joint consensus: no joint membership change is in progress")]
+    NotJoint,
+    /// The change has no steps, has more than 16, or names a node twice.
+    #[error("a change must name 1 to {STEPS_MAX} nodes, each only once")]
+    Steps,
+    /// The ID belongs to a removed member. Give the new node an unused ID.
+    #[error("node {0} was removed, and its id is never used again: give the node a new id")]
+    Removed(NodeId),
+    /// The node is already a member.
+    #[error("node {0} is already a member")]
+    Member(NodeId),
+    /// Only a member can be suspended. Only a member or a suspended member can be removed.
+    #[error("node {0} is not a member")]
+    NotAMember(NodeId),
+    /// Only a learner can be promoted.
+    #[error("node {0} is not a learner")]
+    NotALearner(NodeId),
+    /// Only a voter can be demoted.
+    #[error("node {0} is not a voter")]
+    NotAVoter(NodeId),
+    /// The node was suspended in the current term. Add it again in a later term.
+    #[error("node {0} was suspended in this term: add it again in a later term")]
+    TooSoon(NodeId),
+    /// The change would leave the group without voters.
+    #[error("the cluster must keep at least one voter")]
+    NoVoters,
+    /// The change would exceed [`MEMBERS_MAX`]. Remove a member first.
+    #[error("a cluster has at most {MEMBERS_MAX} members: remove one first")]
+    TooMany,
+}
+
+impl Step {
+    /// Returns the node that the step concerns.
+    #[must_use]
+    pub fn node(self) -> NodeId {
+        let (Step::AddLearner(node)
+        | Step::Promote(node)
+        | Step::Demote(node)
+        | Step::Remove(node)
+        | Step::Suspend(node)) = self;
+        node
+    }
+}
+
+impl Membership {
+    /// Creates a membership with these voters and no learners.
+    #[must_use]
+    pub fn of_voters(voters: impl IntoIterator<Item = NodeId>) -> Membership {
+        Membership(Box::new(Parts { voters: voters.into_iter().collect(), ..Parts::default() }))
+    }
+
+    /// Returns the membership after a forced recovery.
+    ///
+    /// `survivor` is the only voter, and all other members are removed.
+    #[must_use]
+    pub fn of_survivor(&self, survivor: NodeId) -> Membership {
+        let mut removed = self.0.removed.clone();
+        removed
+            .extend(self.members().chain(self.0.suspended.keys().copied()).filter(|node| *node != survivor));
+        // If the removal of the survivor itself was in progress, undo it.
+        removed.remove(&survivor);
+        let voters = BTreeSet::from([survivor]);
+        Membership(Box::new(Parts { voters, removed, ..Parts::default() }))
+    }
+
+    /// Adds the removed members of `other` to this membership's removed members.
+    #[must_use]
+    pub fn with_removed(mut self, other: &Membership) -> Membership {
+        self.0.removed.extend(other.0.removed.iter().copied());
+        self
+    }
+
+    /// Returns the voters. During joint consensus, these are the voters of the new configuration.
+    #[must_use]
+    pub fn voters(&self) -> &BTreeSet<NodeId> {
+        &self.0.voters
+    }
+
+    /// Returns the voters of the old configuration during joint consensus. Otherwise the set is empty.
+    #[must_use]
+    pub fn outgoing(&self) -> &BTreeSet<NodeId> {
+        &self.0.outgoing
+    }
+
+    /// Returns the members that receive the log but do not vote.
+    #[must_use]
+    pub fn learners(&self) -> &BTreeSet<NodeId> {
+        &self.0.learners
+    }
+
+    /// Returns the former members whose IDs are never used again.
+    #[must_use]
+    pub fn removed(&self) -> &BTreeSet<NodeId> {
+        &self.0.removed
+    }
+
+    /// Returns the suspended members, which can rejoin as learners, each with the term of its suspension.
+    #[must_use]
+    pub fn suspended(&self) -> &BTreeMap<NodeId, Term> {
+        &self.0.suspended
+    }
+
+    /// Returns all members, in ascending order.
+    pub fn members(&self) -> impl Iterator<Item = NodeId> {
+        let all: BTreeSet<NodeId> =
+            self.0.voters.iter().chain(&self.0.outgoing).chain(&self.0.learners).copied().collect();
+        all.into_iter()
+    }
+
+    /// Returns whether `node` is a voter or a learner.
+    #[must_use]
+    pub fn contains(&self, node: NodeId) -> bool {
+        [&self.0.voters, &self.0.outgoing, &self.0.learners].into_iter().any(|part| part.contains(&node))
+    }
+
+    /// Returns whether `node` is or was a member.
+    ///
+    /// A removed or suspended node can keep running until it learns of its removal.
+    #[must_use]
+    pub fn has_known(&self, node: NodeId) -> bool {
+        self.contains(node) || self.0.removed.contains(&node) || self.0.suspended.contains_key(&node)
+    }
+
+    /// Returns whether `node` is a voter in the old or the new configuration.
+    #[must_use]
+    pub fn is_voter(&self, node: NodeId) -> bool {
+        self.0.voters.contains(&node) || self.0.outgoing.contains(&node)
+    }
+
+    /// Returns whether the group is in joint consensus.
+    #[must_use]
+    pub fn is_joint(&self) -> bool {
+        !self.0.outgoing.is_empty()
+    }
+
+    /// Returns whether `nodes` contain a majority of the voters, and of the outgoing voters if there are any.
+    #[must_use]
+    pub fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let holds = |part: &BTreeSet<NodeId>| part.intersection(nodes).count() * 2 > part.len();
+        holds(&self.0.voters) && (self.0.outgoing.is_empty() || holds(&self.0.outgoing))
+    }
+
+    /// Returns whether the sets of voters, learners and former members are consistent with each other.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        let decides = |node: &NodeId| self.0.voters.contains(node) || self.0.outgoing.contains(node);
+        let gone = |node: &NodeId| self.0.removed.contains(node) || self.0.suspended.contains_key(node);
+        let stay = self.0.voters.iter().chain(&self.0.learners).chain(&self.0.learners_next);
+        !self.0.voters.is_empty()
+            && self.0.learners.iter().all(|node| !decides(node))
+            && self.0.learners_next.iter().all(|node| self.0.outgoing.contains(node))
+            && self.0.learners_next.is_disjoint(&self.0.voters)
+            && !stay.into_iter().any(gone)
+            && self.members().count() <= MEMBERS_MAX
+    }
+
+    /// Returns the membership that results from applying `change` from a log entry of `term`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the change is invalid. Validation is deterministic, so every node ignores such a change.
+    pub fn after(&self, change: &Change, term: Term) -> Result<Membership, ChangeError> {
+        let mut next = self.clone();
+        let steps = match change {
+            Change::Leave if self.is_joint() => {
+                next.0.outgoing.clear();
+                next.0.learners.append(&mut next.0.learners_next);
+                return Ok(next);
+            }
+            Change::Leave => return Err(ChangeError::NotJoint),
+            Change::Steps(_) if self.is_joint() => return Err(ChangeError::UnderWay),
+            Change::Steps(steps) => steps,
+        };
+        let nodes: BTreeSet<NodeId> = steps.iter().map(|step| step.node()).collect();
+        if steps.is_empty() || steps.len() > STEPS_MAX || nodes.len() != steps.len() {
+            return Err(ChangeError::Steps);
+        }
+        if steps.len() > 1 {
+            next.0.outgoing.clone_from(&self.0.voters);
+        }
+        for step in steps {
+            next.take(*step, term)?;
+        }
+        if next.0.voters.is_empty() {
+            return Err(ChangeError::NoVoters);
+        }
+        if next.members().count() > MEMBERS_MAX {
+            return Err(ChangeError::TooMany);
+        }
+        assert!(next.is_sound(), "a sound membership stays one: {next:?}");
+        Ok(next)
+    }
+
+    fn take(&mut self, step: Step, term: Term) -> Result<(), ChangeError> {
+        match step {
+            Step::AddLearner(node) => {
+                if self.0.removed.contains(&node) {
+                    return Err(ChangeError::Removed(node));
+                }
+                if self.contains(node) {
+                    return Err(ChangeError::Member(node));
+                }
+                if self.0.suspended.get(&node).is_some_and(|since| term <= *since) {
+                    return Err(ChangeError::TooSoon(node));
+                }
+                self.0.suspended.remove(&node);
+                self.0.learners.insert(node);
+            }
+            Step::Promote(node) => {
+                if !self.0.learners.remove(&node) {
+                    return Err(ChangeError::NotALearner(node));
+                }
+                self.0.voters.insert(node);
+            }
+            Step::Demote(node) => {
+                if !self.0.voters.remove(&node) {
+                    return Err(ChangeError::NotAVoter(node));
+                }
+                let held_back = self.0.outgoing.contains(&node);
+                let learners = if held_back { &mut self.0.learners_next } else { &mut self.0.learners };
+                learners.insert(node);
+            }
+            Step::Remove(node) => {
+                let was_suspended = self.0.suspended.remove(&node).is_some();
+                if !self.drop(node) && !was_suspended {
+                    return Err(ChangeError::NotAMember(node));
+                }
+                self.0.removed.insert(node);
+            }
+            Step::Suspend(node) => {
+                if !self.drop(node) {
+                    return Err(ChangeError::NotAMember(node));
+                }
+                self.0.suspended.insert(node, term);
+            }
+        }
+        Ok(())
+    }
+
+    fn drop(&mut self, node: NodeId) -> bool {
+        let was_voter = self.0.voters.remove(&node);
+        self.0.learners.remove(&node) || was_voter
+    }
+
+    /// Converts the membership into the configuration of raft-rs, with sorted lists.
+    pub(super) fn to_raft(&self) -> ConfState {
+        let list = |part: &BTreeSet<NodeId>| part.iter().map(|node| node.value()).collect();
+        ConfState {
+            voters: list(&self.0.voters),
+            voters_outgoing: list(&self.0.outgoing),
+            learners: list(&self.0.learners),
+            learners_next: list(&self.0.learners_next),
+            ..ConfState::default()
+        }
+    }
+}
+
+impl Change {
+    /// Creates a change that consists of one step.
+    #[must_use]
+    pub fn one(step: Step) -> Change {
+        Change::Steps(vec![step])
+    }
+
+    /// Returns the nodes that the change removes or suspends.
+    pub fn leavers(&self) -> impl Iterator<Item = NodeId> {
+        self.steps().iter().filter_map(|step| match step {
+            Step::Remove(node) | Step::Suspend(node) => Some(*node),
+            Step::AddLearner(_) | Step::Promote(_) | Step::Demote(_) => None,
+        })
+    }
+
+    /// Returns the learners that the change promotes.
+    pub fn promoted(&self) -> impl Iterator<Item = NodeId> {
+        self.steps().iter().filter_map(|step| match step {
+            Step::Promote(node) => Some(*node),
+            Step::AddLearner(_) | Step::Demote(_) | Step::Remove(_) | Step::Suspend(_) => None,
+        })
+    }
+
+    /// Returns the voters that the change demotes.
+    pub fn demoted(&self) -> impl Iterator<Item = NodeId> {
+        self.steps().iter().filter_map(|step| match step {
+            Step::Demote(node) => Some(*node),
+            Step::AddLearner(_) | Step::Promote(_) | Step::Remove(_) | Step::Suspend(_) => None,
+        })
+    }
+
+    fn steps(&self) -> &[Step] {
+        match self {
+            Change::Steps(steps) => steps,
+            Change::Leave => &[],
+        }
+    }
+
+    /// Converts the change for raft-rs, where an empty change ends a joint membership.
+    pub(super) fn to_raft(&self) -> ConfChangeV2 {
+        let mut converted = ConfChangeV2::default();
+        let Change::Steps(steps) = self else { return converted };
+        let single = |step: &Step| {
+            let kind = match step {
+                Step::AddLearner(_) | Step::Demote(_) => ConfChangeType::AddLearnerNode,
+                Step::Promote(_) => ConfChangeType::AddNode,
+                Step::Remove(_) | Step::Suspend(_) => ConfChangeType::RemoveNode,
+            };
+            let mut single = ConfChangeSingle { node_id: step.node().value(), ..ConfChangeSingle::default() };
+            single.set_change_type(kind);
+            single
+        };
+        if steps.len() > 1 {
+            converted.set_transition(ConfChangeTransition::Explicit);
+        }
+        converted.set_changes(steps.iter().map(single).collect());
+        converted
+    }
+
+    /// Encodes the change for the log in memory. raft-rs stores bytes, and its own format cannot express every
+    /// step.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let Change::Steps(steps) = self else { return vec![0] };
+        let mut bytes = Vec::with_capacity(steps.len() * STEP_BYTES);
+        for step in steps {
+            bytes.push(match step {
+                Step::AddLearner(_) => 1,
+                Step::Promote(_) => 2,
+                Step::Demote(_) => 3,
+                Step::Remove(_) => 4,
+                Step::Suspend(_) => 5,
+            });
+            bytes.extend(step.node().value().to_le_bytes());
+        }
+        bytes
+    }
+
+    /// Decodes the result of [`Change::encode`]. Returns `None` for any other bytes.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Change> {
+        if bytes == [0] {
+            return Some(Change::Leave);
+        }
+        let (steps, rest) = bytes.as_chunks::<STEP_BYTES>();
+        let step = |[kind, node @ ..]: &[u8; STEP_BYTES]| {
+            let node = NodeId::new(u64::from_le_bytes(*node))?;
+            Some(match kind {
+                1 => Step::AddLearner(node),
+                2 => Step::Promote(node),
+                3 => Step::Demote(node),
+                4 => Step::Remove(node),
+                5 => Step::Suspend(node),
+                _ => return None,
+            })
+        };
+        if !rest.is_empty() {
+            return None;
+        }
+        steps.iter().map(step).collect::<Option<Vec<Step>>>().map(Change::Steps)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,254 @@
+//! Backup files and restore directories, written so that an incomplete one is never mistaken for a complete one.
+//!
+//! A backup file is renamed into place only when it is durable. A directory contains a marker file for the whole
+//! duration of a restore:
+//!
+//! ```text
+//!   restore.begun      written first, removed last: no node starts here, and the next restore starts over
+//!   log-… snapshot-…   what has been restored so far
+//! ```
+//!
+//! A backup can therefore be restored directly into any directory, including a mount point, a symbolic link, or a new
+//! volume with its `lost+found`.
+
+use std::io::{self, BufWriter, Read, Write};
+use std::path::Path;
+
+use super::{Backup, BackupError, Contents, OnGap, back_up_with};
+use crate::application::state_machine::StateMachine;
+use crate::storage::folder::{Bytes, Folder, SystemFolder, failed};
+use crate::storage::segments::{SegmentStorage, is_of_store};
+use crate::storage::{Owner, Storage, StorageError};
+
+/// Name of the marker file in a directory to which a backup is being restored.
+const BEGUN: &str = "restore.begun";
+/// Files that an empty directory may contain: the lock of a node that has not started, the marker of `init` and `join`, and a
+/// directory of new file systems.
+const NOTHING: [&str; 3] = ["lock", "enrolled", "lost+found"];
+/// Size of the write buffer, in bytes.
+const BUFFER_BYTES: usize = 1024 * 1024;
+
+/// Writes a backup of `storage` to a file at `path`, as [`back_up_to`] does.
+///
+/// # Errors
+///
+/// The same as for [`back_up_to`].
+pub fn write_file(storage: &mut impl Storage, owner: &Owner, path: &Path) -> Result<Contents, BackupError> {
+    let (folder, name) = place_of(path)?;
+    back_up_to(storage, owner, &folder, name)
+}
+
+/// Returns the directory and the name of a new backup. No other backup can use the name while the directory is open.
+pub(crate) fn place_of(path: &Path) -> Result<(SystemFolder, &str), BackupError> {
+    let named = path.file_name().and_then(|name| Some((path.parent()?, name.to_str()?)));
+    let (folder, name) = named.ok_or(io::Error::from(io::ErrorKind::InvalidFilename))?;
+    if path.exists() {
+        return Err(BackupError::Exists(path.display().to_string()));
+    }
+    let folder = SystemFolder::of_others(folder).locking(&unfinished(name))?;
+    Ok((folder.ok_or_else(|| BackupError::InProgress(path.display().to_string()))?, name))
+}
+
+/// Writes a backup of `storage` to a new file in `folder`. The file gets its final name only when it is durable.
+///
+/// # Errors
+///
+/// [`BackupError`] if the file already exists, or if reading or writing fails.
+pub fn back_up_to(
+    storage: &mut impl Storage,
+    owner: &Owner,
+    folder: &impl Folder,
+    name: &str,
+) -> Result<Contents, BackupError> {
+    write_in(storage, None, owner, folder, name)
+}
+
+/// Like [`back_up_to`], but includes the database of a [state on disk](crate::state_machine::Stored).
+///
+/// Pass the state machine with which the node would start.
+///
+/// # Errors
+///
+/// Those of [`back_up_to`], and [`BackupError::Database`] if the database does not have the node's state.
+pub fn back_up_with_database(
+    storage: &mut impl Storage,
+    machine: &mut dyn StateMachine,
+    owner: &Owner,
+    folder: &impl Folder,
+    name: &str,
+) -> Result<Contents, BackupError> {
+    write_in(storage, Some(machine), owner, folder, name)
+}
+
+fn write_in(
+    storage: &mut impl Storage,
+    machine: Option<&mut dyn StateMachine>,
+    owner: &Owner,
+    folder: &impl Folder,
+    name: &str,
+) -> Result<Contents, BackupError> {
+    let mut file = BackupFile::create_in(folder.share(), name)?;
+    let report = back_up_with(storage, machine, owner, OnGap::Fail, &mut file)?;
+    file.finish()?;
+    Ok(report.contents)
+}
+
+/// A new file for a backup. It gets its name only when it is durable, and is removed if it is dropped before.
+pub struct BackupFile<F: Folder = SystemFolder> {
+    folder: F,
+    name: String,
+    out: BufWriter<FileWriter<F::File>>,
+}
+
+impl BackupFile {
+    /// Creates the file under a temporary name.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if `path` already exists or another backup is writing it, or if the file cannot be created.
+    pub fn create(path: &Path) -> Result<BackupFile, BackupError> {
+        let (folder, name) = place_of(path)?;
+        BackupFile::create_in(folder, name)
+    }
+}
+
+impl<F: Folder> BackupFile<F> {
+    fn create_in(folder: F, name: &str) -> Result<BackupFile<F>, BackupError> {
+        if !folder.open(name).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return Err(BackupError::Exists(format!("{}/{name}", folder.place())));
+        }
+        let out = FileWriter { file: folder.create(&unfinished(name))?, end: 0 };
+        Ok(BackupFile { folder, name: name.to_owned(), out: BufWriter::with_capacity(BUFFER_BYTES, out) })
+    }
+
+    /// Makes the file durable, and gives it its name.
+    ///
+    /// # Errors
+    ///
+    /// The error of the file system.
+    pub fn finish(mut self) -> io::Result<()> {
+        self.out.flush()?;
+        self.out.get_mut().file.sync()?;
+        self.folder.rename(&unfinished(&self.name), &self.name)?;
+        self.folder.sync()?;
+        self.folder.sync_name()
+    }
+}
+
+impl<F: Folder> Write for BackupFile<F> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+impl<F: Folder> Drop for BackupFile<F> {
+    fn drop(&mut self) {
+        // A leftover has another name, and is never taken for a backup.
+        let _ = self.folder.remove(&unfinished(&self.name));
+    }
+}
+
+fn unfinished(name: &str) -> String {
+    format!("{name}.unfinished")
+}
+
+/// Writes to a file, from its beginning on.
+struct FileWriter<B> {
+    file: B,
+    end: u64,
+}
+
+impl<B: Bytes> Write for FileWriter<B> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write(self.end, bytes)?;
+        self.end += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Checks that a backup can be restored into `folder`.
+///
+/// The directory must be empty, except for a lock file, `lost+found` and the files of an incomplete restore.
+///
+/// # Errors
+///
+/// [`BackupError::NotEmpty`]. Nothing was changed.
+pub fn check_vacant<F: Folder>(folder: &F) -> Result<(), BackupError> {
+    let names = folder.list().map_err(|error| failed(folder, &error))?;
+    let has_begun = names.iter().any(|name| name == BEGUN);
+    let is_left = |name: &str| has_begun && (name == BEGUN || is_of_store(name));
+    match names.into_iter().find(|name| !NOTHING.contains(&name.as_str()) && !is_left(name)) {
+        None => Ok(()),
+        Some(name) => Err(BackupError::NotEmpty { place: folder.place(), name }),
+    }
+}
+
+/// Checks that `folder` contains no incomplete restore.
+///
+/// # Errors
+///
+/// [`StorageError::Unfinished`] if it does, and [`StorageError::Failed`] if the directory cannot be read.
+pub fn check_restored<F: Folder>(folder: &F) -> Result<(), StorageError> {
+    let names = folder.list().map_err(|error| failed(folder, &error))?;
+    let is_unfinished = names.iter().any(|name| name == BEGUN);
+    if is_unfinished { Err(StorageError::Unfinished { place: folder.place() }) } else { Ok(()) }
+}
+
+impl<R: Read> Backup<R> {
+    /// Restores the backup into a data directory. `open` opens the segment log in it.
+    ///
+    /// The node becomes the only voter of its cluster. The restored data is durable when this returns.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if the restore fails. The partial data is then removed. If that also fails, a marker file
+    /// remains, which prevents a node from starting in the directory.
+    pub fn restore_to<F: Folder>(
+        self,
+        folder: &F,
+        open: impl FnOnce(F) -> Result<SegmentStorage<F>, StorageError>,
+    ) -> Result<Contents, BackupError> {
+        self.check_database()?;
+        check_vacant(folder)?;
+        begin(folder).map_err(|error| failed(folder, &error))?;
+        let restored = open(folder.share())
+            .map_err(BackupError::from)
+            .and_then(|mut storage| self.restore(&mut storage));
+        let ended = if restored.is_ok() { end(folder) } else { clear(folder).and_then(|()| end(folder)) };
+        let contents = restored?;
+        ended.map_err(|error| failed(folder, &error))?;
+        Ok(contents)
+    }
+}
+
+/// Marks the restored data in a directory as incomplete, so that the next restore replaces it.
+#[cfg(feature = "config")]
+pub(crate) fn abandon_restore<F: Folder>(folder: &F) -> Result<(), StorageError> {
+    begin(folder).map_err(|error| failed(folder, &error))
+}
+
+fn begin<F: Folder>(folder: &F) -> io::Result<()> {
+    folder.create(BEGUN)?.sync()?;
+    folder.sync()?;
+    clear(folder)
+}
+
+/// Removes the files of an incomplete restore.
+fn clear<F: Folder>(folder: &F) -> io::Result<()> {
+    folder.list()?.iter().filter(|name| is_of_store(name)).try_for_each(|name| folder.remove(name))
+}
+
+fn end<F: Folder>(folder: &F) -> io::Result<()> {
+    // The files that were removed must not reappear after a crash, when the marker file is gone.
+    folder.sync()?;
+    folder.remove(BEGUN)?;
+    folder.sync()
+}

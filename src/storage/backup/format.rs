@@ -1,0 +1,213 @@
+//! The file format of a backup.
+//!
+//! ```text
+//!   magic:8  format:4  │ length:8 checksum:8 piece │ length:8 checksum:8 piece │ …
+//!
+//!   of a node:      Head  Part …  Database …  End
+//!   of a cluster:   OfCluster  Snapshot …  Entries …  Head  Database …  Part …  Copied  End
+//! ```
+//!
+//! The checksum of each piece also covers the previous piece, so a missing, repeated or reordered piece is detected.
+//! The last piece marks the end, so truncation is detected too.
+//!
+//! Formats 1 and 2 are backups of a node in which one partition log follows another. In formats 3 and 4, the logs are
+//! interleaved, and the backup may be of a cluster. Formats 2 and 4 have a [state on disk](crate::state_machine::Stored).
+
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::error::{BackupError, Gap};
+use crate::base::codec;
+use crate::base::id::TopicId;
+use crate::formation::FormationState;
+use crate::partition::log::{Change, What};
+use crate::raft::{Entry, HardState, Snapshot};
+use crate::storage::Owner;
+
+const MAGIC: [u8; 8] = *b"rivvenbk";
+/// Version of the first backup format, which every release can restore.
+pub const BACKUP_FORMAT: u32 = 1;
+/// Approximate size of the records in a part, in bytes.
+const PART_BYTES: usize = 1024 * 1024;
+/// Approximate memory for a change without its records, in bytes.
+const CHANGE_BYTES: usize = 128;
+/// Maximum size of a piece, in bytes. A larger value means that the file is damaged.
+const PIECE_BYTES_MAX: u64 = 1 << 36;
+
+/// The properties that the number of a format stands for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Format {
+    pub(crate) has_database: bool,
+    pub(crate) is_interleaved: bool,
+}
+
+impl Format {
+    fn number(self) -> u32 {
+        BACKUP_FORMAT + u32::from(self.has_database) + 2 * u32::from(self.is_interleaved)
+    }
+
+    /// Returns the value with which the checksums begin, so that they cover the format.
+    fn seed(self) -> u64 {
+        (self.number() - BACKUP_FORMAT).into()
+    }
+}
+
+/// Identity and Raft state of the node.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(crate) struct Head {
+    pub(crate) owner: Owner,
+    pub(crate) snapshot: Snapshot,
+    pub(crate) entries: Vec<Entry>,
+    pub(crate) hard_state: HardState,
+    pub(crate) standing: FormationState,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+pub(crate) enum Piece {
+    Head(Box<Head>),
+    /// Changes that rebuild the logs of partitions.
+    Part(Vec<Change>),
+    /// The end of the backup, with the number of parts before it.
+    End(u64),
+    /// A part of the database of a state on disk.
+    Database(Bytes),
+    /// The backup has the records of all partitions. The snapshot and the entries of its head come before that head.
+    OfCluster,
+    Snapshot(Bytes),
+    Entries(Vec<Entry>),
+    /// The topics that still existed when their records were copied, and the records that could not be copied.
+    Copied(BTreeSet<TopicId>, Vec<Gap>),
+}
+
+/// Writes the pieces of a backup, and collects changes into parts.
+pub(crate) struct Writer<W> {
+    pub(crate) out: W,
+    checksum: u64,
+    part: Vec<Change>,
+    part_bytes: usize,
+    parts: u64,
+    /// Size of all records so far, in bytes.
+    pub(crate) record_bytes: u64,
+}
+
+impl<W: Write> Writer<W> {
+    pub(crate) fn begin(mut out: W, format: Format) -> io::Result<Writer<W>> {
+        out.write_all(&MAGIC)?;
+        out.write_all(&format.number().to_le_bytes())?;
+        Ok(Writer {
+            out,
+            checksum: format.seed(),
+            part: Vec::new(),
+            part_bytes: 0,
+            parts: 0,
+            record_bytes: 0,
+        })
+    }
+
+    pub(crate) fn change(&mut self, change: Change) -> io::Result<()> {
+        let bytes = record_bytes(&change);
+        self.record_bytes += u64::try_from(bytes).unwrap_or(u64::MAX);
+        self.part_bytes += bytes + CHANGE_BYTES;
+        self.part.push(change);
+        if self.part_bytes >= PART_BYTES { self.end_part() } else { Ok(()) }
+    }
+
+    pub(crate) fn put(&mut self, piece: &Piece) -> io::Result<()> {
+        self.end_part()?;
+        let bytes = codec::encode(piece);
+        self.checksum = xxh3_64_with_seed(&bytes, self.checksum);
+        let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        self.out.write_all(&length.to_le_bytes())?;
+        self.out.write_all(&self.checksum.to_le_bytes())?;
+        self.out.write_all(&bytes)
+    }
+
+    pub(crate) fn end(&mut self) -> io::Result<()> {
+        self.end_part()?;
+        self.put(&Piece::End(self.parts))?;
+        self.out.flush()
+    }
+
+    fn end_part(&mut self) -> io::Result<()> {
+        if self.part.is_empty() {
+            return Ok(());
+        }
+        let part = Piece::Part(core::mem::take(&mut self.part));
+        (self.parts, self.part_bytes) = (self.parts + 1, 0);
+        self.put(&part)
+    }
+}
+
+/// Returns the size of the records that a change appends, in bytes.
+pub(super) fn record_bytes(change: &Change) -> usize {
+    if let What::Append(batch) = &change.what { batch.records.len() } else { 0 }
+}
+
+/// Reads the pieces of a backup, and checks their checksums.
+pub(super) struct Reader<R> {
+    input: R,
+    checksum: u64,
+    pub(super) format: Format,
+}
+
+impl<R: Read> Reader<R> {
+    pub(super) fn begin(mut input: R) -> Result<Reader<R>, BackupError> {
+        let mut begin = [0; MAGIC.len() + 4];
+        input.read_exact(&mut begin).map_err(|_| BackupError::NoBackup)?;
+        let (magic, format) = begin.split_at(MAGIC.len());
+        if magic != MAGIC {
+            return Err(BackupError::NoBackup);
+        }
+        let found = format.iter().rev().fold(0, |number, byte| number << 8 | u32::from(*byte));
+        let format = Format { has_database: found.is_multiple_of(2), is_interleaved: found > 2 };
+        if format.number() != found {
+            return Err(BackupError::Format { found });
+        }
+        Ok(Reader { input, checksum: format.seed(), format })
+    }
+
+    /// Reads the head. Also returns whether the backup is of a cluster.
+    pub(super) fn head(&mut self) -> Result<(Head, bool), BackupError> {
+        let (mut state, mut entries, mut is_of_cluster) = (Vec::new(), Vec::new(), false);
+        loop {
+            match self.piece()? {
+                Piece::Head(head) if !is_of_cluster => return Ok((*head, false)),
+                Piece::Head(head) => {
+                    let snapshot = Snapshot { state: state.into(), ..head.snapshot };
+                    return Ok((Head { snapshot, entries, ..*head }, true));
+                }
+                Piece::OfCluster => is_of_cluster = true,
+                Piece::Snapshot(bytes) => state.extend_from_slice(&bytes),
+                Piece::Entries(more) => entries.extend(more),
+                Piece::Part(_) | Piece::End(_) | Piece::Database(_) | Piece::Copied(..) => {
+                    return Err(BackupError::Damaged("it does not begin with a header".to_owned()));
+                }
+            }
+        }
+    }
+
+    pub(super) fn piece(&mut self) -> Result<Piece, BackupError> {
+        let torn = |_| BackupError::Damaged("it is truncated".to_owned());
+        let (mut length, mut expected) = ([0; 8], [0; 8]);
+        self.input.read_exact(&mut length).map_err(torn)?;
+        self.input.read_exact(&mut expected).map_err(torn)?;
+        let length = u64::from_le_bytes(length);
+        if length > PIECE_BYTES_MAX {
+            return Err(BackupError::Damaged(format!("a piece has an impossible length of {length} bytes")));
+        }
+        let mut bytes = Vec::new();
+        let read = self.input.by_ref().take(length).read_to_end(&mut bytes)?;
+        if u64::try_from(read).ok() != Some(length) {
+            return Err(BackupError::Damaged("it is truncated".to_owned()));
+        }
+        self.checksum = xxh3_64_with_seed(&bytes, self.checksum);
+        if self.checksum != u64::from_le_bytes(expected) {
+            return Err(BackupError::Damaged("the checksum of a piece does not match".to_owned()));
+        }
+        codec::decode_state(&bytes).map_err(|error| BackupError::Damaged(error.to_string()))
+    }
+}

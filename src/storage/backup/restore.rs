@@ -1,0 +1,270 @@
+//! Restores a backup into an empty store.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+
+use super::error::{BackupError, Gap};
+use super::format::{Head, Piece, Reader, record_bytes};
+use super::summary::Contents;
+use crate::application::state_machine::stored::Replica;
+use crate::application::state_machine::{DatabaseError, Stored};
+use crate::base::id::{Offset, PartitionId, PeerName, TopicId, WriteId};
+use crate::base::time::WallSeconds;
+use crate::node::{Durable, ForcedRecovery, StartError, WriteBatch};
+use crate::partition::log::{Change, What};
+use crate::partition::metadata::{Copies, Metadata};
+use crate::storage::{Owner, Storage, system_time};
+
+/// An open backup whose header has been validated.
+pub struct Backup<R> {
+    reader: Reader<R>,
+    head: Head,
+    is_of_cluster: bool,
+    wall: WallSeconds,
+    replica: Option<Replica>,
+}
+
+impl<R: Read> Backup<R> {
+    /// Reads the header of a backup, and checks that the backup was taken from `owner`.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if the input is not a readable backup of that node. Nothing was changed.
+    pub fn open(input: R, owner: &Owner) -> Result<Backup<R>, BackupError> {
+        let backup = Backup::read(input)?;
+        if backup.head.owner != *owner {
+            return Err(BackupError::OtherOwner { found: backup.head.owner, expected: owner.clone() });
+        }
+        Ok(backup)
+    }
+
+    /// Reads the header of a backup of any node.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if the input is not a readable backup. Nothing was changed.
+    pub fn read(input: R) -> Result<Backup<R>, BackupError> {
+        let mut reader = Reader::begin(input)?;
+        let (head, is_of_cluster) = reader.head()?;
+        Ok(Backup { reader, head, is_of_cluster, wall: system_time(), replica: None })
+    }
+
+    /// Returns the node as which the backup is restored.
+    #[must_use]
+    pub fn owner(&self) -> &Owner {
+        &self.head.owner
+    }
+
+    /// Returns the address at which the other members reached that node, if the backup has it.
+    #[must_use]
+    pub fn address(&self) -> Option<PeerName> {
+        self.durable().address_of(self.head.owner.node)
+    }
+
+    /// Sets the database into which a state on disk is restored. The restore replaces everything in it.
+    #[must_use]
+    pub fn with_database(self, stored: &Stored) -> Backup<R> {
+        Backup { replica: Some(stored.replica().clone()), ..self }
+    }
+
+    /// Reads the whole backup, and checks its checksums.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if it is damaged or cannot be read.
+    pub fn verify(mut self) -> Result<(), BackupError> {
+        while !matches!(self.reader.piece()?, Piece::End(_)) {}
+        Ok(())
+    }
+
+    /// Checks that a backup of a state on disk has a database to go to.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::NeedsDatabase`] if [`with_database`](Backup::with_database) is missing.
+    pub fn check_database(&self) -> Result<(), BackupError> {
+        let lacks_database = self.reader.format.has_database && self.replica.is_none();
+        if lacks_database { Err(BackupError::NeedsDatabase) } else { Ok(()) }
+    }
+
+    /// Sets the wall-clock time from which the new index and term are derived. The default is the system time.
+    #[must_use]
+    pub fn at(self, wall: WallSeconds) -> Backup<R> {
+        Backup { wall, ..self }
+    }
+
+    /// Returns the forced recovery that a restore would perform, without changing anything.
+    ///
+    /// The backup of a cluster lists its gaps at its end, so all of its partitions count as complete here.
+    /// [`preview`](Self::preview) knows them.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError`] if the backup was not taken from a cluster member.
+    pub fn survivor(&self) -> Result<ForcedRecovery, StartError> {
+        self.survivor_with(self.is_of_cluster.then(|| Copies::complete(self.head.owner.node)))
+    }
+
+    /// Reads and checks the whole backup. Returns the recovery that a restore would perform, and the gaps that the backup of a
+    /// cluster lists.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if the backup is damaged or incomplete, or was not taken from a cluster member.
+    pub fn preview(mut self) -> Result<(ForcedRecovery, Vec<Gap>), BackupError> {
+        let (logs, copies) = self.read_rest(|_| Ok(()), |_| Ok(()))?;
+        Ok((self.survivor_with(copies)?, logs.gaps))
+    }
+
+    fn survivor_with(&self, copies: Option<Copies>) -> Result<ForcedRecovery, StartError> {
+        let recovery = self.durable().survive_at(self.head.owner.node, self.wall)?;
+        Ok(copies.iter().fold(recovery, ForcedRecovery::with_copies))
+    }
+
+    fn durable(&self) -> Durable {
+        let Head { snapshot, entries, hard_state, standing, .. } = self.head.clone();
+        Durable { standing, snapshot: Some(snapshot), entries, hard_state, ..Durable::default() }
+    }
+
+    /// Restores the backup into an empty storage. The node becomes the only voter of its cluster.
+    ///
+    /// If this fails, discard the storage.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError`] if the backup is damaged or incomplete, or the storage fails.
+    pub fn restore(mut self, storage: &mut impl Storage) -> Result<Contents, BackupError> {
+        self.survivor()?;
+        self.check_database()?;
+        storage.recover()?;
+        let replica = self.replica.clone();
+        if let Some(replica) = replica.as_ref().filter(|_| !self.reader.format.has_database) {
+            replica.reset().map_err(DatabaseError::Failed)?;
+        }
+        let import = |part: &[u8]| {
+            let replica = replica.as_ref().ok_or(BackupError::NeedsDatabase)?;
+            Ok(replica.import(part).map_err(DatabaseError::Failed)?)
+        };
+        let (logs, copies) = self.read_rest(|batch| Ok(storage.write(batch)?), import)?;
+        logs.gaps.iter().for_each(|gap| tracing::warn!("the backup lacks {gap}"));
+        let ForcedRecovery { batch, last, .. } = self.survivor_with(copies)?;
+        if let Some(snapshot) = &batch.snapshot {
+            storage.save(snapshot)?;
+        }
+        let standing = Some(self.head.standing.clone());
+        storage.write(&WriteBatch { id: WriteId::new(logs.parts + 1), standing, ..batch })?;
+        Ok(Contents {
+            owner: self.head.owner,
+            last,
+            partitions: logs.ends.len(),
+            record_bytes: logs.record_bytes,
+        })
+    }
+
+    /// Reads to the end of the backup, and passes on its records and the parts of its database.
+    fn read_rest(
+        &mut self,
+        mut write: impl FnMut(&WriteBatch) -> Result<(), BackupError>,
+        mut import: impl FnMut(&[u8]) -> Result<(), BackupError>,
+    ) -> Result<(RestoredLogs, Option<Copies>), BackupError> {
+        let metadata = self.is_of_cluster.then(|| self.durable().metadata()).transpose()?;
+        let (mut logs, mut copies) = (RestoredLogs::default(), None);
+        loop {
+            match (self.reader.piece()?, &metadata) {
+                (Piece::Part(changes), _) => write(&logs.continue_with(changes, metadata.as_ref())?)?,
+                (Piece::Database(part), _) => import(&part)?,
+                (Piece::Copied(topics, gaps), Some(metadata)) => {
+                    logs.gaps = gaps;
+                    copies = Some(logs.copies(&self.head.owner, metadata, &topics));
+                }
+                (Piece::End(count), _) if count == logs.parts && copies.is_some() == self.is_of_cluster => {
+                    return Ok((logs, copies));
+                }
+                (Piece::End(_), _) => {
+                    return Err(BackupError::Damaged("some of its parts are missing".to_owned()));
+                }
+                (
+                    Piece::Head(_)
+                    | Piece::OfCluster
+                    | Piece::Snapshot(_)
+                    | Piece::Entries(_)
+                    | Piece::Copied(..),
+                    _,
+                ) => {
+                    return Err(BackupError::Damaged("its pieces are in the wrong order".to_owned()));
+                }
+            }
+        }
+    }
+}
+
+/// The partition logs that were restored so far.
+#[derive(Default)]
+struct RestoredLogs {
+    ends: BTreeMap<PartitionId, Offset>,
+    parts: u64,
+    record_bytes: u64,
+    gaps: Vec<Gap>,
+}
+
+impl RestoredLogs {
+    /// Returns the write for a part. With `metadata`, it leaves out partitions that were created after the state was taken.
+    fn continue_with(
+        &mut self,
+        mut logs: Vec<Change>,
+        metadata: Option<&Metadata>,
+    ) -> Result<WriteBatch, BackupError> {
+        logs.retain(|change| metadata.is_none_or(|metadata| metadata.partition(change.partition).is_some()));
+        include_first_batch(&mut logs);
+        for change in &logs {
+            self.check(change)?;
+            self.record_bytes += u64::try_from(record_bytes(change)).unwrap_or(u64::MAX);
+        }
+        self.parts += 1;
+        Ok(WriteBatch { id: WriteId::new(self.parts), logs, ..WriteBatch::default() })
+    }
+
+    /// Checks that a change continues its log. A store would accept a log with a gap, and then refuse to open.
+    fn check(&mut self, Change { partition, what }: &Change) -> Result<(), BackupError> {
+        let end = self.ends.remove(partition);
+        let next = match what {
+            What::Remove => return Ok(()),
+            What::Restart(start) => Some(*start),
+            What::Append(batch) if end == Some(batch.first) && batch.count > 0 => {
+                batch.first.value().checked_add(batch.count.into()).map(Offset::new)
+            }
+            What::Trim(start) => end.filter(|end| start <= end),
+            What::Committed(_) => end,
+            What::Append(_) | What::Truncate(_) => None,
+        };
+        let gap =
+            || BackupError::Damaged(format!("the records of partition {partition} are not consecutive"));
+        self.ends.insert(*partition, next.ok_or_else(gap)?);
+        Ok(())
+    }
+
+    /// Returns what the restored node has of the partitions of its cluster.
+    fn copies(&self, owner: &Owner, metadata: &Metadata, topics: &BTreeSet<TopicId>) -> Copies {
+        let all = metadata.all_partitions().map(|(partition, _)| partition);
+        Copies {
+            node: owner.node,
+            deleted: metadata.topics().map(|(id, _)| id).filter(|id| !topics.contains(id)).collect(),
+            partial: self.gaps.iter().filter(|gap| gap.end.is_none()).map(|gap| gap.partition).collect(),
+            missing: all.filter(|partition| !self.ends.contains_key(partition)).collect(),
+        }
+    }
+}
+
+/// Lets a log begin with its first batch if that one is partly trimmed. Earlier releases may name only the start.
+fn include_first_batch(part: &mut [Change]) {
+    if let [
+        Change { partition, what: What::Restart(start) },
+        Change { partition: next, what: What::Append(batch) },
+        ..,
+    ] = part
+        && partition == next
+        && start.value().checked_sub(batch.first.value()).is_some_and(|trimmed| trimmed < batch.count.into())
+    {
+        *start = batch.first;
+    }
+}

@@ -1,0 +1,105 @@
+//! Writes the backup of a stopped node, in the order in which its store has the records.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+
+use super::database;
+use super::error::{BackupError, Gap, OnGap};
+use super::format::{Format, Head, Piece, Writer};
+use super::summary::{Contents, Report};
+use crate::application::state_machine::StateMachine;
+use crate::base::id::PartitionId;
+use crate::node::{Durable, StartError};
+use crate::partition::log::{Change, Logs, What};
+use crate::partition::metadata::Metadata;
+use crate::partition::replica::io::Batch;
+use crate::storage::{Owner, Storage};
+
+/// Writes a backup of `storage` to `out`, without changing the storage.
+///
+/// This calls [`Storage::recover`], so the caller must not have called it before.
+///
+/// # Errors
+///
+/// [`BackupError`] if reading or writing fails. The output is then not a valid backup.
+pub fn back_up(
+    storage: &mut impl Storage,
+    owner: &Owner,
+    out: &mut impl Write,
+) -> Result<Contents, BackupError> {
+    Ok(back_up_with(storage, None, owner, OnGap::Fail, out)?.contents)
+}
+
+/// Like [`back_up`], but can include a [state on disk](crate::state_machine::Stored), and continue past damaged records.
+///
+/// For a state on disk, pass the state machine with which the node would start.
+///
+/// # Errors
+///
+/// Those of [`back_up`], and [`BackupError::Database`] if the database does not have the node's state.
+pub fn back_up_with(
+    storage: &mut impl Storage,
+    machine: Option<&mut dyn StateMachine>,
+    owner: &Owner,
+    on_gap: OnGap,
+    out: &mut impl Write,
+) -> Result<Report, BackupError> {
+    let durable = storage.recover()?;
+    if durable.standing.cluster().is_none() {
+        return Err(StartError::NoMember.into());
+    }
+    durable.check(owner.node)?;
+    let replica = database::open(&durable, machine)?;
+    // It only supplies the names of topics.
+    let metadata = durable.metadata().unwrap_or_default();
+    let Durable { standing, snapshot, entries, hard_state, logs, .. } = durable;
+    let snapshot = snapshot.ok_or(StartError::SnapshotMissing)?;
+    let (last, partitions) =
+        (entries.last().map_or(snapshot.at, |entry| entry.at).index, logs.iter().count());
+    let mut writer =
+        Writer::begin(out, Format { has_database: replica.is_some(), is_interleaved: partitions > 1 })?;
+    writer.put(&Piece::Head(Box::new(Head {
+        owner: owner.clone(),
+        snapshot,
+        entries,
+        hard_state,
+        standing,
+    })))?;
+    let gaps = write_logs(storage, (&logs, &metadata), on_gap, &mut writer)?;
+    if let Some(replica) = replica {
+        database::export(&replica, |part| writer.put(&Piece::Database(part)))?;
+    }
+    writer.end()?;
+    let contents = Contents { owner: owner.clone(), last, partitions, record_bytes: writer.record_bytes };
+    Ok(Report { contents, gaps, deleted_topics: Vec::new() })
+}
+
+fn write_logs(
+    storage: &mut impl Storage,
+    (logs, metadata): (&Logs<()>, &Metadata),
+    on_gap: OnGap,
+    writer: &mut Writer<impl Write>,
+) -> Result<Vec<Gap>, BackupError> {
+    let (mut begun, mut gaps, mut written) = (BTreeSet::new(), Vec::new(), Ok(()));
+    let mut write = |partition: PartitionId, batch: Batch| -> Result<(), BackupError> {
+        if batch.records.is_empty() {
+            on_gap.note(&mut gaps, Gap::damaged(metadata, partition, batch.first..batch.end()))?;
+        }
+        // The first batch may be partly trimmed.
+        if begun.insert(partition) {
+            writer.change(Change { partition, what: What::Restart(batch.first) })?;
+        }
+        Ok(writer.change(Change { partition, what: What::Append(batch) })?)
+    };
+    storage.read_all(logs, &mut |partition, batch| {
+        written = write(partition, batch);
+        written.is_ok()
+    })?;
+    written?;
+    for (partition, log) in logs.iter() {
+        let restart = (!begun.contains(&partition)).then_some(What::Restart(log.start()));
+        let extent = [What::Trim(log.start()), What::Committed(log.high_watermark())];
+        restart.into_iter().chain(extent).try_for_each(|what| writer.change(Change { partition, what }))?;
+    }
+    Ok(gaps)
+}

@@ -1,0 +1,298 @@
+//! The interface between the segment log and the file system: a flat directory, with only the operations that the log
+//! needs.
+//!
+//! Production uses a real directory. The simulator has its own implementation, in which unsynced data can be lost, torn
+//! or kept, independently for each file and each directory entry.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::{StorageError, dsync};
+
+/// A flat directory of files, in which [`SegmentStorage`](super::segments::SegmentStorage) keeps its log.
+///
+/// Creating, renaming and removing a file is durable once [`Folder::sync`] returns. The content of a file is durable
+/// once [`Bytes::sync`] returns. Methods return the operating system's errors unchanged.
+pub trait Folder: Send + 'static {
+    /// An open file.
+    type File: Bytes;
+
+    /// Returns the names of all files.
+    fn list(&self) -> io::Result<Vec<String>>;
+
+    /// Opens an existing file.
+    fn open(&self, name: &str) -> io::Result<Self::File>;
+
+    /// Creates an empty file, replacing any existing file with that name.
+    fn create(&self, name: &str) -> io::Result<Self::File>;
+
+    /// Renames a file atomically, replacing any existing file with the new name.
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+
+    /// Removes a file.
+    fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Syncs the directory, which makes all earlier creations, renames and removals durable.
+    fn sync(&self) -> io::Result<()>;
+
+    /// Makes the directory's own entry durable, by syncing its ancestors.
+    ///
+    /// Called whenever a store is opened, because the process that created the directory may have crashed before it
+    /// synced them. The default implementation does nothing, which is correct for a directory that has always existed.
+    fn sync_name(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Writes `bytes` at `offset` of a file that has no unsynced writes, and makes them durable.
+    ///
+    /// The default implementation calls [`Bytes::write`] and [`Bytes::sync`].
+    fn write_synced(&self, file: &mut Self::File, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        file.write(offset, bytes).and_then(|()| file.sync())
+    }
+
+    /// Runs a slow job, concurrently with the caller if possible. The default implementation runs it inline.
+    ///
+    /// A job that cannot be started is dropped, so correctness must not depend on it.
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        job();
+    }
+
+    /// Finishes the jobs of [`Folder::run`], in an implementation that does not run them by itself.
+    ///
+    /// The default implementation does nothing.
+    fn wait_for_jobs(&self) {}
+
+    /// Returns the location of the directory, for error messages.
+    fn place(&self) -> String;
+
+    /// Returns another handle to the same directory, for use on another thread.
+    fn share(&self) -> Self
+    where
+        Self: Sized;
+}
+
+/// An open file in a [`Folder`].
+pub trait Bytes: Send + 'static {
+    /// Returns the length in bytes.
+    fn length(&self) -> io::Result<u64>;
+
+    /// Reads exactly `buffer.len()` bytes at `offset`.
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
+
+    /// Writes all of `bytes` at `offset`.
+    fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
+
+    /// Makes the written content durable.
+    fn sync(&mut self) -> io::Result<()>;
+}
+
+/// Checks whether the disk reports that it has lost a part of a file, for example in a bad sector.
+///
+/// Reading the part again does not help. File systems report EIO, and some of them ENODATA, EBADMSG, EILSEQ or EUCLEAN.
+pub(super) fn is_lost(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(5 | 61 | 74 | 84 | 117))
+}
+
+/// Converts an error of a directory.
+pub(super) fn failed<F: Folder>(folder: &F, error: &io::Error) -> StorageError {
+    StorageError::Failed { place: folder.place(), reason: error.to_string() }
+}
+
+/// Name of the lock file, which a process locks while it uses the directory.
+const LOCK: &str = "lock";
+
+/// A [`Folder`] in the real file system, locked against other processes.
+#[derive(Clone, Debug)]
+#[expect(clippy::disallowed_types, reason = "the file is locked as long as anybody holds it")]
+pub struct SystemFolder {
+    path: PathBuf,
+    /// `None` if the directory is opened only to read it and has no lock file, or if it comes from `of_others`.
+    _lock: Option<Arc<fs::File>>,
+    is_writable: bool,
+    /// Whether the file system can write and sync in one call.
+    has_dsync: bool,
+}
+
+impl SystemFolder {
+    /// Locks a directory exclusively, and creates it if it does not exist.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError::InUse`] if it is already locked, and [`StorageError::Open`] if it cannot be created or opened.
+    #[expect(
+        clippy::disallowed_methods,
+        clippy::disallowed_types,
+        reason = "this is the folder of the system"
+    )]
+    pub fn claim(path: &Path) -> Result<SystemFolder, StorageError> {
+        let opened = fs::create_dir_all(path).and_then(|()| {
+            fs::File::options().write(true).create(true).truncate(false).open(path.join(LOCK))
+        });
+        let lock = opened.map_err(|error| cannot_open(path, &error))?;
+        is_free(path, lock.try_lock())?;
+        // The process ID is only for the error messages of other processes. The lock works without it, as on a full
+        // disk.
+        let _ = lock.set_len(0).and_then(|()| (&lock).write_all(std::process::id().to_string().as_bytes()));
+        Ok(SystemFolder {
+            path: path.to_owned(),
+            _lock: Some(Arc::new(lock)),
+            is_writable: true,
+            has_dsync: dsync::is_supported(path),
+        })
+    }
+
+    /// Opens the directory for [`SystemFolder::look`].
+    #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
+    pub(super) fn open_to_read(path: &Path) -> Result<SystemFolder, StorageError> {
+        fs::read_dir(path).map_err(|error| cannot_open(path, &error))?;
+        let lock = match fs::File::open(path.join(LOCK)) {
+            Ok(lock) => {
+                is_free(path, lock.try_lock_shared())?;
+                Some(Arc::new(lock))
+            }
+            // The directory is a copy without the lock file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => return Err(cannot_open(path, &error)),
+        };
+        Ok(SystemFolder { path: path.to_owned(), _lock: lock, is_writable: false, has_dsync: false })
+    }
+
+    /// Returns a directory that is neither created nor locked, such as one for backups or one that holds a redb file.
+    pub(super) fn of_others(path: &Path) -> SystemFolder {
+        let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
+        SystemFolder { path: path.to_owned(), _lock: None, is_writable: true, has_dsync: false }
+    }
+
+    /// Creates and locks one file instead of the directory. Returns `None` if another handle has locked it.
+    #[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
+    pub(super) fn locking(self, name: &str) -> io::Result<Option<SystemFolder>> {
+        let path = self.path.join(name);
+        let file = fs::File::options().write(true).create(true).truncate(false).open(&path)?;
+        // A file system without locks, such as a mounted bucket, can still store the file.
+        let is_free = !matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
+        // Its last holder may have renamed or removed it in the meantime.
+        let inode = file.metadata()?.ino();
+        let is_there = fs::metadata(&path).is_ok_and(|found| found.ino() == inode);
+        Ok((is_free && is_there).then(|| SystemFolder { _lock: Some(Arc::new(file)), ..self }))
+    }
+}
+
+fn cannot_open(path: &Path, error: &io::Error) -> StorageError {
+    StorageError::Open { place: path.display().to_string(), reason: error.to_string() }
+}
+
+#[expect(clippy::disallowed_methods, reason = "this is the folder of the system")]
+fn is_free(path: &Path, locked: Result<(), fs::TryLockError>) -> Result<(), StorageError> {
+    match locked {
+        Ok(()) => Ok(()),
+        Err(fs::TryLockError::WouldBlock) => {
+            let holder = fs::read_to_string(path.join(LOCK)).unwrap_or_default();
+            let holder = match holder.parse::<u32>() {
+                Ok(holder) if holder == std::process::id() => " (locked by this process)".to_owned(),
+                Ok(holder) => format!(" (locked by process {holder})"),
+                Err(_) => String::new(),
+            };
+            Err(StorageError::InUse { place: format!("{}{holder}", path.display()) })
+        }
+        Err(fs::TryLockError::Error(error)) => Err(cannot_open(path, &error)),
+    }
+}
+
+/// Returns whether a failed sync of a parent directory can be ignored, because it is unsupported or not permitted. In
+/// either case, this process did not create that directory.
+fn needs_no_sync(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+    matches!(error.kind(), InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported)
+}
+
+#[expect(clippy::disallowed_types, reason = "this is the folder of the system")]
+impl Folder for SystemFolder {
+    type File = fs::File;
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        let names =
+            fs::read_dir(&self.path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        names.collect()
+    }
+
+    fn open(&self, name: &str) -> io::Result<fs::File> {
+        fs::File::options().read(true).write(self.is_writable).open(self.path.join(name))
+    }
+
+    fn create(&self, name: &str) -> io::Result<fs::File> {
+        let mut options = fs::File::options();
+        options.read(true).write(true).create(true).truncate(true).open(self.path.join(name))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.path.join(from), self.path.join(to))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.path.join(name))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        fs::File::open(&self.path)?.sync_all()
+    }
+
+    fn sync_name(&self) -> io::Result<()> {
+        let path = self.path.canonicalize()?;
+        let device = path.metadata()?.dev();
+        for above in path.ancestors().skip(1) {
+            // At the boundary of another file system, there are no more directories that were created with this one.
+            let synced = fs::File::open(above).and_then(|folder| {
+                let is_same = folder.metadata()?.dev() == device;
+                if is_same { folder.sync_all().map(|()| true) } else { Ok(false) }
+            });
+            match synced {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) if needs_no_sync(&error) => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn write_synced(&self, file: &mut fs::File, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if self.has_dsync && dsync::write(&*file, offset, bytes)? {
+            return Ok(());
+        }
+        file.write_all_at(bytes, offset).and_then(|()| file.sync_data())
+    }
+
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        let _ = std::thread::Builder::new().name("rivven files".to_owned()).spawn(job);
+    }
+
+    fn place(&self) -> String {
+        self.path.display().to_string()
+    }
+
+    fn share(&self) -> SystemFolder {
+        self.clone()
+    }
+}
+
+#[expect(clippy::disallowed_types, reason = "this is the file of the system")]
+impl Bytes for fs::File {
+    fn length(&self) -> io::Result<u64> {
+        Ok(self.metadata()?.len())
+    }
+
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.read_exact_at(buffer, offset)
+    }
+
+    fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write_all_at(bytes, offset)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.sync_data()
+    }
+}

@@ -1,0 +1,135 @@
+//! Quarantine: the files of a damaged store are renamed, and the node restarts without its votes and log.
+//!
+//! # The problem
+//!
+//! A disk can lose or corrupt synced data. A node that continued with the remainder could vote twice in a term, or
+//! count a copy that is gone. With an *empty* store, it could even bootstrap a new cluster with other nodes that have
+//! lost theirs.
+//!
+//! # The idea
+//!
+//! Nothing is deleted: the files are renamed, so that an operator can examine them. The new store is marked as
+//! [`FormationState::Damaged`] instead of fresh. Such a node does not bootstrap a cluster, vote or acknowledge entries
+//! until its cluster has readmitted it (see `node/membership/join/mod.rs`).
+//!
+//! ```text
+//!   quarantine.begun   written first: from here on all files are quarantined, even after a crash
+//!   damaged.<n>.<name> the renamed files
+//!   quarantined        replaces quarantine.begun at the end: a fresh store beside it counts as damaged
+//! ```
+//!
+//! The order matters: if only half of the files were renamed, the other half could look like an earlier state of the
+//! store.
+
+use std::io;
+
+use super::backup::check_restored;
+use super::folder::{Bytes as _, Folder, failed};
+use super::segments::{SegmentStorage, is_of_store};
+use super::{Storage as _, StorageError};
+use crate::formation::FormationState;
+use crate::node::Durable;
+
+/// Marker file that exists while the files are being renamed.
+const BEGUN: &str = "quarantine.begun";
+/// Marker file that exists after all files were renamed.
+const DONE: &str = "quarantined";
+
+/// Opens and recovers the segment log in `folder`, and quarantines it if it is damaged.
+///
+/// `open` opens the log, for example with [`SegmentStorage::resume`]. If it reports damage, this function logs the
+/// error, [quarantines](quarantine_store) the files and calls `open` again. The returned state is then
+/// [`FormationState::Damaged`], so the node does not vote until its cluster has readmitted it.
+///
+/// # Errors
+///
+/// [`StorageError`] if the directory belongs to another node, has an unsupported format, contains an incomplete
+/// restore, or cannot be accessed.
+pub fn open_or_quarantine<F: Folder>(
+    folder: &F,
+    open: impl Fn(F) -> Result<SegmentStorage<F>, StorageError>,
+) -> Result<(SegmentStorage<F>, Durable), StorageError> {
+    check_restored(folder)?;
+    let names = || folder.list().map_err(|error| failed(folder, &error));
+    if names()?.iter().any(|name| name == BEGUN) {
+        quarantine_store(folder)?;
+    }
+    let mut storage = match open(folder.share()) {
+        Err(error @ StorageError::Damaged { .. }) => {
+            tracing::error!(
+                "{error}; this node renames the files to damaged.* and asks its cluster to add it again"
+            );
+            quarantine_store(folder)?;
+            open(folder.share())?
+        }
+        opened => opened?,
+    };
+    let mut durable = storage.recover()?;
+    if durable.standing == FormationState::Fresh && names()?.iter().any(|name| name == DONE) {
+        durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
+    }
+    Ok((storage, durable))
+}
+
+/// Returns whether a quarantine was interrupted, so that only some of the files may have been renamed.
+///
+/// # Errors
+///
+/// [`StorageError::Failed`] if the directory cannot be listed.
+pub fn is_being_quarantined<F: Folder>(folder: &F) -> Result<bool, StorageError> {
+    let names = folder.list().map_err(|error| failed(folder, &error))?;
+    Ok(names.iter().any(|name| name == BEGUN))
+}
+
+/// Quarantines a store by renaming its files to `damaged.<n>.<name>`, or finishes an interrupted quarantine.
+///
+/// # Errors
+///
+/// [`StorageError::Failed`] if a file operation fails. Once the quarantine has begun, the next call of
+/// [`open_or_quarantine`] finishes it.
+pub fn quarantine_store<F: Folder>(folder: &F) -> Result<(), StorageError> {
+    rename_all(folder).map_err(|error| failed(folder, &error))
+}
+
+fn rename_all<F: Folder>(folder: &F) -> io::Result<()> {
+    let is_new = !folder.list()?.iter().any(|name| name == BEGUN);
+    let marked = folder.create(BEGUN).and_then(|mut file| file.sync()).and_then(|()| folder.sync());
+    if let Err(error) = marked {
+        // The failure may be transient, and the store intact. A leftover marker must not quarantine it later.
+        if is_new {
+            let _ = folder.remove(BEGUN);
+        }
+        return Err(error);
+    }
+    let names = folder.list()?;
+    let number =
+        names.iter().filter_map(|name| name.strip_prefix("damaged.")?.split('.').next()?.parse().ok());
+    let number = number.max().unwrap_or(0_u64) + 1;
+    for name in names.iter().filter(|name| is_of_store(name)) {
+        folder.rename(name, &format!("damaged.{number}.{name}"))?;
+    }
+    folder.sync()?;
+    folder.rename(BEGUN, DONE)?;
+    folder.sync()
+}
+
+/// Renamed to [`open_or_quarantine`].
+#[deprecated(since = "0.1.3", note = "renamed to `open_or_quarantine`")]
+pub fn open_or_set_aside<F: Folder>(
+    folder: &F,
+    open: impl Fn(F) -> Result<SegmentStorage<F>, StorageError>,
+) -> Result<(SegmentStorage<F>, Durable), StorageError> {
+    open_or_quarantine(folder, open)
+}
+
+/// Renamed to [`is_being_quarantined`].
+#[deprecated(since = "0.1.3", note = "renamed to `is_being_quarantined`")]
+pub fn is_being_set_aside<F: Folder>(folder: &F) -> Result<bool, StorageError> {
+    is_being_quarantined(folder)
+}
+
+/// Renamed to [`quarantine_store`].
+#[deprecated(since = "0.1.3", note = "renamed to `quarantine_store`")]
+pub fn set_aside<F: Folder>(folder: &F) -> Result<(), StorageError> {
+    quarantine_store(folder)
+}

@@ -1,0 +1,97 @@
+//! A read-only view of a directory.
+//!
+//! Offline tools read a log with the same code that a node runs at startup. That code must not be able to change the
+//! log, whatever it finds there.
+
+use std::io;
+use std::path::Path;
+
+use super::StorageError;
+use super::folder::{Bytes, Folder, SystemFolder};
+
+/// A [`Folder`] wrapper that rejects every change.
+#[derive(Clone, Debug)]
+pub struct ReadOnly<F>(pub F);
+
+/// A file in a [`ReadOnly`] directory.
+#[derive(Debug)]
+pub struct ReadOnlyFile<B>(B);
+
+fn refused() -> io::Error {
+    io::Error::new(
+        io::ErrorKind::ReadOnlyFilesystem,
+        "a write is necessary, but the directory is open read-only",
+    )
+}
+
+impl<F: Folder> Folder for ReadOnly<F> {
+    type File = ReadOnlyFile<F::File>;
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.0.list()
+    }
+
+    fn open(&self, name: &str) -> io::Result<Self::File> {
+        self.0.open(name).map(ReadOnlyFile)
+    }
+
+    fn create(&self, _name: &str) -> io::Result<Self::File> {
+        Err(refused())
+    }
+
+    fn rename(&self, _from: &str, _to: &str) -> io::Result<()> {
+        Err(refused())
+    }
+
+    fn remove(&self, _name: &str) -> io::Result<()> {
+        Err(refused())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Err(refused())
+    }
+
+    fn sync_name(&self) -> io::Result<()> {
+        Err(refused())
+    }
+
+    fn place(&self) -> String {
+        self.0.place()
+    }
+
+    fn share(&self) -> ReadOnly<F> {
+        ReadOnly(self.0.share())
+    }
+}
+
+impl<B: Bytes> Bytes for ReadOnlyFile<B> {
+    fn length(&self) -> io::Result<u64> {
+        self.0.length()
+    }
+
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.0.read(offset, buffer)
+    }
+
+    fn write(&mut self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
+        Err(refused())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        Err(refused())
+    }
+}
+
+impl SystemFolder {
+    /// Opens a directory read-only.
+    ///
+    /// Nothing is written, not even a lock file, so the directory can be on a read-only file system. Several processes
+    /// can read it concurrently, but not while a node is running in it.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`SystemFolder::claim`].
+    pub fn look(path: &Path) -> Result<ReadOnly<SystemFolder>, StorageError> {
+        SystemFolder::open_to_read(path).map(ReadOnly)
+    }
+}

@@ -1,0 +1,501 @@
+//! Storage in an embedded redb database.
+//!
+//! ```text
+//!   table "meta":  format │ owner │ boot │ standing │ snapshot │ hard state
+//!   table "log":   index ──► entry
+//!   table "snapshots":  index, term, part ──► bytes
+//!   table "partition logs":     topic, partition ──► extent
+//!   table "partition batches":  topic, partition, first offset ──► batch
+//! ```
+//!
+//! Each value, except the parts of snapshots, is a record: a checksum (XXH3-64) of its key and its body, then
+//! the body. Since the checksum covers the key, an intact record in the wrong place is detected, too. A write
+//! batch is one redb transaction, which is atomic, and durable when the commit returns.
+
+mod logs;
+mod settled;
+
+use core::ops::{Deref, DerefMut};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+
+use bytes::BytesMut;
+use redb::backends::FileBackend;
+use redb::{
+    Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
+    WriteTransaction,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+use self::settled::Settled;
+use super::folder::{Folder as _, SystemFolder, failed};
+use super::{Owner, Storage, StorageError};
+use crate::base::codec;
+use crate::base::id::LogIndex;
+use crate::node::{Durable, WriteBatch};
+use crate::partition::log::Read;
+use crate::partition::replica::io::Batch;
+use crate::partition::upkeep::{Upkeep, UpkeepResult};
+use crate::raft::{Entry, Membership, Position, Snapshot};
+
+/// Format that this build writes and reads.
+const FORMAT: u32 = 5;
+/// Maximum size of redb's cache, in bytes. The Raft log is in memory anyway, so little is needed.
+const CACHE_BYTES: usize = 8 * 1024 * 1024;
+
+const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
+const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
+const SNAPSHOTS: TableDefinition<'_, (u64, u64, u64), &[u8]> = TableDefinition::new("snapshots");
+/// Size of one part of a snapshot's state, in bytes.
+const PART_BYTES: usize = 256 * 1024;
+
+/// Record that names the current snapshot. The state of the snapshot is in another table.
+#[derive(serde::Deserialize, serde::Serialize)]
+struct Named {
+    at: Position,
+    membership: Membership,
+    length: u64,
+    checksum: u64,
+}
+
+impl Named {
+    fn of(snapshot: &Snapshot) -> Named {
+        let length = u64::try_from(snapshot.state.len()).unwrap_or(u64::MAX);
+        let checksum = xxh3_64(&snapshot.state);
+        Named { at: snapshot.at, membership: snapshot.membership.clone(), length, checksum }
+    }
+}
+
+type SnapshotTable<'a> = redb::Table<'a, (u64, u64, u64), &'static [u8]>;
+
+/// Returns the range of keys of all parts of a snapshot.
+fn parts_of(at: Position) -> core::ops::RangeInclusive<(u64, u64, u64)> {
+    let (index, term) = (at.index.value(), at.term.value());
+    (index, term, 0)..=(index, term, u64::MAX)
+}
+
+/// A [`Storage`] in a single redb database file. Each write batch is one transaction.
+pub struct RedbStorage {
+    database: PanicSafeDatabase,
+    place: String,
+}
+
+/// A database that closes without a panic, even if its file is damaged.
+struct PanicSafeDatabase(Option<Database>);
+
+impl Deref for PanicSafeDatabase {
+    type Target = Database;
+
+    fn deref(&self) -> &Database {
+        self.0.as_ref().expect("it is closed only when it is dropped")
+    }
+}
+
+impl DerefMut for PanicSafeDatabase {
+    fn deref_mut(&mut self) -> &mut Database {
+        self.0.as_mut().expect("it is closed only when it is dropped")
+    }
+}
+
+impl Drop for PanicSafeDatabase {
+    fn drop(&mut self) {
+        let database = self.0.take();
+        if catch_unwind(AssertUnwindSafe(|| drop(database))).is_err() {
+            tracing::error!("the store is damaged and could not be closed cleanly");
+        }
+    }
+}
+
+impl RedbStorage {
+    /// Opens the store at `path`, or creates one if there is none.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError`] if it is in use, is damaged, belongs to another node, or has another format.
+    pub fn open(path: &Path, owner: &Owner) -> Result<RedbStorage, StorageError> {
+        let place = path.display().to_string();
+        if !path.exists() {
+            Self::make(path, owner)?;
+        }
+        // Make the name of the file durable, too: the process that created it may have ended before that.
+        let folder = SystemFolder::of_others(path.parent().unwrap_or(Path::new("")));
+        folder.sync().and_then(|()| folder.sync_name()).map_err(|error| failed(&folder, &error))?;
+        Self::open_file(place, owner, path)
+    }
+
+    #[expect(clippy::disallowed_types, reason = "this is the file of the store")]
+    fn open_file(place: String, owner: &Owner, path: &Path) -> Result<RedbStorage, StorageError> {
+        let file = std::fs::File::options().read(true).write(true).create(true).truncate(false).open(path);
+        let backend = file.map_err(DatabaseError::from).and_then(FileBackend::new);
+        match backend {
+            Ok(backend) => Self::open_with(place, owner, backend),
+            Err(error) => Err(StorageError::Open { place, reason: error.to_string() }),
+        }
+    }
+
+    /// Creates a store under another name and renames it to `path`.
+    ///
+    /// If the process crashed while redb creates its file, redb could never open that file again.
+    fn make(path: &Path, owner: &Owner) -> Result<(), StorageError> {
+        let beside = path.with_extension("new");
+        let place = beside.display().to_string();
+        let create = || Self::open_file(place.clone(), owner, &beside);
+        let failed =
+            |error: std::io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
+        match create() {
+            Ok(made) => drop(made),
+            Err(in_use @ StorageError::InUse { .. }) => return Err(in_use),
+            Err(_) if beside.exists() => {
+                // This is the leftover of a crash. Nothing in it was ever acknowledged.
+                std::fs::remove_file(&beside).map_err(failed)?;
+                drop(create()?);
+            }
+            Err(error) => return Err(error),
+        }
+        std::fs::rename(&beside, path).map_err(failed)
+    }
+
+    /// Opens the store on a custom storage backend. `place` names it in errors.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`RedbStorage::open`].
+    pub fn open_backend(
+        backend: impl StorageBackend,
+        place: &str,
+        owner: &Owner,
+    ) -> Result<RedbStorage, StorageError> {
+        Self::open_with(place.to_owned(), owner, backend)
+    }
+
+    fn open_with(
+        place: String,
+        owner: &Owner,
+        backend: impl StorageBackend,
+    ) -> Result<RedbStorage, StorageError> {
+        let mut builder = Database::builder();
+        builder.set_cache_size(CACHE_BYTES);
+        let create = || builder.create_with_backend(Settled::new(backend));
+        let opened = catch_unwind(AssertUnwindSafe(create));
+        let database = match opened {
+            Ok(Ok(database)) => database,
+            Ok(Err(DatabaseError::DatabaseAlreadyOpen)) => return Err(StorageError::InUse { place }),
+            Ok(Err(DatabaseError::Storage(redb::StorageError::Corrupted(reason)))) => {
+                return Err(damaged(&place, "the file", &reason));
+            }
+            Ok(Err(error)) => return Err(StorageError::Open { place, reason: error.to_string() }),
+            Err(_) => return Err(damaged(&place, "the file", "its structure cannot be read")),
+        };
+        let mut store = RedbStorage { database: PanicSafeDatabase(Some(database)), place };
+        store.check_pages()?;
+        store.catch_panic(|| store.check_owner(owner))?;
+        Ok(store)
+    }
+
+    /// Checks every page against its checksum.
+    ///
+    /// redb itself does so only after a crash. A damaged page can look like a table with fewer records, which
+    /// the checksums of the records would not reveal.
+    fn check_pages(&mut self) -> Result<(), StorageError> {
+        let RedbStorage { database, place } = self;
+        let checked = catch_unwind(AssertUnwindSafe(|| database.check_integrity()));
+        match checked {
+            Ok(Ok(true)) => Ok(()),
+            Ok(Ok(false)) => Err(damaged(place, "the file", "the checksum of a page does not match")),
+            Ok(Err(DatabaseError::Storage(redb::StorageError::Io(error)))) => {
+                Err(StorageError::Failed { place: place.clone(), reason: error.to_string() })
+            }
+            Ok(Err(error)) => Err(damaged(place, "the file", &error.to_string())),
+            Err(_) => Err(damaged(place, "the file", "its structure cannot be read")),
+        }
+    }
+
+    /// Writes the owner to a new store, or checks the owner of an existing one.
+    fn check_owner(&self, owner: &Owner) -> Result<(), StorageError> {
+        let transaction = self.begin_write()?;
+        {
+            let mut meta = transaction.open_table(META).map_err(|error| self.failed(error))?;
+            transaction.open_table(LOG).map_err(|error| self.failed(error))?;
+            transaction.open_table(SNAPSHOTS).map_err(|error| self.failed(error))?;
+            self.create_log_tables(&transaction)?;
+            match self.read_meta::<u32>(&meta, "format")? {
+                None => {
+                    self.put_meta(&mut meta, "format", &FORMAT)?;
+                    self.put_meta(&mut meta, "owner", owner)?;
+                }
+                Some(FORMAT) => {}
+                Some(found) => {
+                    return Err(StorageError::Format { place: self.place.clone(), found, supported: FORMAT });
+                }
+            }
+            let found: Option<Owner> = self.read_meta(&meta, "owner")?;
+            let found = found.ok_or_else(|| damaged(&self.place, "owner", "it is missing"))?;
+            if found != *owner {
+                let (place, expected) = (self.place.clone(), owner.clone());
+                return Err(StorageError::OtherOwner { place, found, expected });
+            }
+        }
+        transaction.commit().map_err(|error| self.failed(error))
+    }
+
+    fn read_durable(&self) -> Result<Durable, StorageError> {
+        let transaction = self.database.begin_read().map_err(|error| self.failed(error))?;
+        let meta = transaction.open_table(META).map_err(|error| self.failed(error))?;
+        let log = transaction.open_table(LOG).map_err(|error| self.failed(error))?;
+        let mut entries = Vec::new();
+        for record in log.iter().map_err(|error| self.failed(error))? {
+            let (key, value) = record.map_err(|error| self.failed(error))?;
+            let name = format!("log entry {}", key.value());
+            let entry: Entry = self.open_record(&name, &key.value().to_le_bytes(), value.value())?;
+            if entry.at.index != LogIndex::new(key.value()) {
+                return Err(damaged(&self.place, &name, &format!("it holds entry {}", entry.at.index)));
+            }
+            entries.push(entry);
+        }
+        let snapshot = match self.read_meta::<Named>(&meta, "snapshot")? {
+            Some(named) => Some(self.read_snapshot(&transaction, named)?),
+            None => None,
+        };
+        Ok(Durable {
+            boot: self.read_meta(&meta, "boot")?.unwrap_or_default(),
+            standing: self.read_meta(&meta, "standing")?.unwrap_or_default(),
+            snapshot,
+            entries,
+            hard_state: self.read_meta(&meta, "hard state")?.unwrap_or_default(),
+            logs: self.read_logs(&transaction)?,
+        })
+    }
+
+    /// Begins a transaction that is durable, and known to be so, when its commit returns.
+    ///
+    /// With a one-phase commit, redb syncs once and uses checksums to decide whether the last commit is complete. After
+    /// a crash, it would mistake a corrupt commit for an unfinished one and roll it back, so the node would forget an
+    /// acknowledged vote or entry.
+    fn begin_write(&self) -> Result<WriteTransaction, StorageError> {
+        let mut transaction = self.database.begin_write().map_err(|error| self.failed(error))?;
+        transaction.set_two_phase_commit(true);
+        Ok(transaction)
+    }
+
+    /// Writes a batch in one transaction. Each table that is opened costs time, so only those that change are.
+    fn write_batch(&self, batch: &WriteBatch) -> Result<(), StorageError> {
+        let transaction = self.begin_write()?;
+        self.write_meta(&transaction, batch)?;
+        self.write_entries(&transaction, batch)?;
+        self.change_logs(&transaction, &batch.logs)?;
+        transaction.commit().map_err(|error| self.failed(error))
+    }
+
+    fn write_meta(&self, transaction: &WriteTransaction, batch: &WriteBatch) -> Result<(), StorageError> {
+        let WriteBatch { boot, standing, hard_state, snapshot, compact, .. } = batch;
+        let has_snapshot = snapshot.is_some() || compact.is_some();
+        if boot.is_none() && standing.is_none() && hard_state.is_none() && !has_snapshot {
+            return Ok(());
+        }
+        let mut meta = transaction.open_table(META).map_err(|error| self.failed(error))?;
+        if let Some(boot) = boot {
+            self.put_meta(&mut meta, "boot", boot)?;
+        }
+        if let Some(standing) = standing {
+            self.put_meta(&mut meta, "standing", standing)?;
+        }
+        if has_snapshot {
+            let mut snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.failed(error))?;
+            for snapshot in snapshot.iter().chain(compact) {
+                self.name(&mut meta, &mut snapshots, snapshot)?;
+            }
+        }
+        if let Some(hard_state) = hard_state {
+            self.put_meta(&mut meta, "hard state", hard_state)?;
+        }
+        Ok(())
+    }
+
+    fn write_entries(&self, transaction: &WriteTransaction, batch: &WriteBatch) -> Result<(), StorageError> {
+        let WriteBatch { snapshot, compact, entries, .. } = batch;
+        if snapshot.is_none() && compact.is_none() && entries.is_empty() {
+            return Ok(());
+        }
+        let mut log = transaction.open_table(LOG).map_err(|error| self.failed(error))?;
+        if snapshot.is_some() {
+            log.retain_in::<u64, _>(.., |_, _| false).map_err(|error| self.failed(error))?;
+        }
+        if let Some(snapshot) = compact {
+            let covered = ..=snapshot.at.index.value();
+            log.retain_in(covered, |_, _| false).map_err(|error| self.failed(error))?;
+        }
+        if let Some(first) = entries.first() {
+            let replaced = first.at.index.value()..;
+            log.retain_in(replaced, |_, _| false).map_err(|error| self.failed(error))?;
+        }
+        for entry in entries {
+            let index = entry.at.index.value();
+            let record = seal_record(&index.to_le_bytes(), entry);
+            log.insert(index, record.as_slice()).map_err(|error| self.failed(error))?;
+        }
+        Ok(())
+    }
+
+    /// Makes a snapshot the current one. The first snapshot of a new cluster was not saved before, so it is
+    /// saved here.
+    fn name(
+        &self,
+        meta: &mut redb::Table<'_, &'static str, &'static [u8]>,
+        snapshots: &mut SnapshotTable<'_>,
+        snapshot: &Snapshot,
+    ) -> Result<(), StorageError> {
+        let mut parts = snapshots.range(parts_of(snapshot.at)).map_err(|error| self.failed(error))?;
+        let is_saved = parts.next().is_some();
+        drop(parts);
+        if !is_saved {
+            self.put_parts(snapshots, snapshot)?;
+        }
+        self.put_meta(meta, "snapshot", &Named::of(snapshot))
+    }
+
+    /// Writes the state of a snapshot in parts. An empty state is one empty part.
+    fn put_parts(&self, snapshots: &mut SnapshotTable<'_>, snapshot: &Snapshot) -> Result<(), StorageError> {
+        let at = snapshot.at;
+        let parts = snapshot.state.chunks(PART_BYTES).chain(snapshot.state.is_empty().then_some(&[][..]));
+        for (number, part) in (0..).zip(parts) {
+            let key = (at.index.value(), at.term.value(), number);
+            snapshots.insert(key, part).map_err(|error| self.failed(error))?;
+        }
+        Ok(())
+    }
+
+    fn save_snapshot(&self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        let transaction = self.begin_write()?;
+        {
+            let meta = transaction.open_table(META).map_err(|error| self.failed(error))?;
+            let named = self.read_meta::<Named>(&meta, "snapshot")?.map(|named| named.at);
+            let mut snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.failed(error))?;
+            let is_named = |key: (u64, u64, u64)| {
+                named.is_some_and(|at| (at.index.value(), at.term.value()) == (key.0, key.1))
+            };
+            snapshots
+                .retain_in::<(u64, u64, u64), _>(.., |key, _| is_named(key))
+                .map_err(|error| self.failed(error))?;
+            if named != Some(snapshot.at) {
+                self.put_parts(&mut snapshots, snapshot)?;
+            }
+        }
+        transaction.commit().map_err(|error| self.failed(error))
+    }
+
+    fn read_snapshot(
+        &self,
+        transaction: &redb::ReadTransaction,
+        named: Named,
+    ) -> Result<Snapshot, StorageError> {
+        let snapshots = transaction.open_table(SNAPSHOTS).map_err(|error| self.failed(error))?;
+        let mut state = BytesMut::new();
+        for part in snapshots.range(parts_of(named.at)).map_err(|error| self.failed(error))? {
+            let (_, part) = part.map_err(|error| self.failed(error))?;
+            state.extend_from_slice(part.value());
+        }
+        let snapshot = Snapshot { at: named.at, membership: named.membership.clone(), state: state.freeze() };
+        let found = Named::of(&snapshot);
+        if (found.length, found.checksum) != (named.length, named.checksum) {
+            let reason = format!(
+                "it has {} bytes with checksum {:016x}, not {} with {:016x}",
+                found.length, found.checksum, named.length, named.checksum
+            );
+            return Err(damaged(&self.place, &format!("the snapshot at {}", named.at.index), &reason));
+        }
+        Ok(snapshot)
+    }
+
+    fn read_meta<T: DeserializeOwned>(
+        &self,
+        meta: &impl ReadableTable<&'static str, &'static [u8]>,
+        key: &str,
+    ) -> Result<Option<T>, StorageError> {
+        let record = meta.get(key).map_err(|error| self.failed(error))?;
+        record.map(|record| self.open_record(key, key.as_bytes(), record.value())).transpose()
+    }
+
+    fn put_meta<T: Serialize>(
+        &self,
+        meta: &mut redb::Table<'_, &'static str, &'static [u8]>,
+        key: &str,
+        value: &T,
+    ) -> Result<(), StorageError> {
+        let record = seal_record(key.as_bytes(), value);
+        meta.insert(key, record.as_slice()).map_err(|error| self.failed(error))?;
+        Ok(())
+    }
+
+    fn open_record<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        key: &[u8],
+        record: &[u8],
+    ) -> Result<T, StorageError> {
+        let Some((expected, body)) = record.split_first_chunk::<8>() else {
+            return Err(damaged(&self.place, name, "it is shorter than its checksum"));
+        };
+        let (expected, found) = (u64::from_le_bytes(*expected), checksum(key, body));
+        if found != expected {
+            let reason = format!("its checksum is {found:016x}, not {expected:016x}");
+            return Err(damaged(&self.place, name, &reason));
+        }
+        codec::decode(body).map_err(|error| damaged(&self.place, name, &error.to_string()))
+    }
+
+    fn failed(&self, error: impl Into<redb::Error>) -> StorageError {
+        StorageError::Failed { place: self.place.clone(), reason: error.into().to_string() }
+    }
+
+    /// Runs `work`, and returns an error if redb panics because the structure of the file is damaged.
+    fn catch_panic<T>(&self, work: impl FnOnce() -> Result<T, StorageError>) -> Result<T, StorageError> {
+        catch_unwind(AssertUnwindSafe(work))
+            .unwrap_or_else(|_| Err(damaged(&self.place, "the file", "its structure cannot be read")))
+    }
+}
+
+impl Storage for RedbStorage {
+    fn recover(&mut self) -> Result<Durable, StorageError> {
+        self.catch_panic(|| self.read_durable())
+    }
+
+    fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        self.catch_panic(|| self.write_batch(batch))
+    }
+
+    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
+        self.catch_panic(|| self.read_batches(read))
+    }
+
+    fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
+        match task {
+            Upkeep::Scrub => Ok(UpkeepResult::Declined),
+            Upkeep::Repair { partition, batches } => self.catch_panic(|| self.repair(*partition, batches)),
+        }
+    }
+
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        self.catch_panic(|| self.save_snapshot(snapshot))
+    }
+}
+
+fn seal_record<T: Serialize>(key: &[u8], value: &T) -> Vec<u8> {
+    let body = codec::encode(value);
+    let mut record = checksum(key, &body).to_le_bytes().to_vec();
+    record.extend_from_slice(&body);
+    record
+}
+
+fn checksum(key: &[u8], body: &[u8]) -> u64 {
+    let mut hasher = Xxh3::new();
+    hasher.update(&u64::try_from(key.len()).unwrap_or(u64::MAX).to_le_bytes());
+    hasher.update(key);
+    hasher.update(body);
+    hasher.digest()
+}
+
+fn damaged(place: &str, record: &str, reason: &str) -> StorageError {
+    StorageError::Damaged { place: place.to_owned(), record: record.to_owned(), reason: reason.to_owned() }
+}

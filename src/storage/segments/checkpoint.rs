@@ -1,0 +1,153 @@
+//! The checkpoint: the cached result of replaying a prefix of the segments, so that startup reads only the rest.
+//!
+//! ```text
+//!   checkpoint:   XXH3-64 of the rest, seeded with the format 8 │ a `Replay`
+//! ```
+//!
+//! The checkpoint holds nothing that the segments lack, and is valid only if the next segment continues after its last
+//! record. A checkpoint that is missing, damaged, stale or in another format is ignored. It therefore need not be
+//! durable, and versions without checkpoints can use the same directory.
+//!
+//! A background job advances it by replaying the newly filled segments. No write waits for that job.
+
+use std::io;
+use std::sync::mpsc::{self, TryRecvError};
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::content::{Content, position, read_file};
+use super::current::Full;
+use super::gap::Gap;
+use super::replay::{Next, Replay};
+use super::spares::segment_name;
+use crate::base::codec;
+use crate::storage::folder::{Bytes as FileBytes, Folder};
+
+pub(super) const NAME: &str = "checkpoint";
+const UNFINISHED: &str = "checkpoint.new";
+/// Format of the file. Raise it when a type inside of `Replay` changes.
+const FORMAT: u64 = 1;
+/// Minimum number of segments between two checkpoints.
+pub(super) const INTERVAL_MIN: u64 = 2;
+/// Minimum ratio of the bytes of segments between two checkpoints to those of a checkpoint.
+const BYTES_PER_BYTE: u64 = 8;
+/// Maximum number of intervals that one job replays, because a store that is closed waits for it.
+const INTERVALS_PER_JOB: u64 = 16;
+
+/// Reads the checkpoint, if it belongs to a log that consists of the segments `numbers`.
+pub(super) fn load<F: Folder>(folder: &F, owner: u64, numbers: &[u64]) -> Option<Replay> {
+    let bytes = read_file(folder, NAME, FileBytes::read).ok()?;
+    let (checksum, body) = bytes.split_first_chunk()?;
+    let is_sound = u64::from_le_bytes(*checksum) == xxh3_64_with_seed(body, FORMAT);
+    let mut replay: Replay = is_sound.then(|| codec::decode_state(body))?.ok()?;
+    let (first, last) = (*numbers.first()?, *replay.full.back()?);
+    while let Some(released) = replay.full.pop_front_if(|full| full.number < first) {
+        replay.before = replay.before.max(released.highest);
+    }
+    let expected: Vec<u64> = replay.full.iter().map(|full| full.number).chain([last.number + 1]).collect();
+    if !numbers.starts_with(&expected) {
+        return None;
+    }
+    let continues = match Next::after(folder, last.number, owner)? {
+        Next::Record(first) => replay.continues_with(first.header),
+        Next::Gap(gap) => gap.previous_end == last.end,
+    };
+    continues.then_some(replay)
+}
+
+/// Replaces the checkpoint. Returns its length in bytes, or `None` if it cannot be written.
+pub(super) fn save<F: Folder>(folder: &F, replay: &Replay) -> Option<u64> {
+    let mut bytes = vec![0; 8];
+    codec::encode_into(replay, &mut bytes);
+    let checksum = xxh3_64_with_seed(&bytes[8..], FORMAT);
+    bytes[..8].copy_from_slice(&checksum.to_le_bytes());
+    let write = || -> io::Result<()> {
+        let mut file = folder.create(UNFINISHED)?;
+        file.write(0, &bytes)?;
+        file.sync()?;
+        folder.rename(UNFINISHED, NAME)
+    };
+    if let Err(error) = write() {
+        tracing::debug!(%error, "cannot write a checkpoint");
+        let _ = folder.remove(UNFINISHED);
+        return None;
+    }
+    u64::try_from(bytes.len()).ok()
+}
+
+/// Replays up to `most` of the `full` segments after the checkpoint, and saves the result. Returns its length in bytes.
+///
+/// It gives up if a segment is released meanwhile, or has damage outside of payloads.
+fn advance<F: Folder>(folder: &F, owner: u64, full: &[Full], most: u64) -> Option<u64> {
+    let numbers: Vec<u64> = full.iter().map(|full| full.number).collect();
+    let mut replay = load(folder, owner, &numbers).unwrap_or_default();
+    for (read, written) in full.iter().skip(replay.full.len()).enumerate() {
+        let number = written.number;
+        // Only the last record ties a checkpoint to its log, so it cannot end with a gap.
+        if read >= position(most) && replay.serial > 0 {
+            break;
+        }
+        if written.is_gap() {
+            replay.pass(number, &Gap::load(folder, "", number, owner).ok()??);
+            continue;
+        }
+        let mut content = Content::load_readable(folder, &segment_name(number), number, owner).ok()?;
+        let found = replay.run(&mut content, || Next::after(folder, number, owner)).ok()?.full;
+        if found.end != written.end {
+            return None;
+        }
+        replay.full.push_back(found);
+        replay.entries.clear();
+    }
+    (replay.serial > 0).then(|| save(folder, &replay))?
+}
+
+/// Runs the jobs that bring the checkpoint forward, one at a time.
+pub(super) struct Checkpoints<F: Folder> {
+    folder: F,
+    /// Receives the length of the checkpoint when the running job has released the directory.
+    job: Option<mpsc::Receiver<Option<u64>>>,
+    /// Number of the segment that was the current one when the last job began.
+    begun_in: u64,
+    /// Length of the last checkpoint, in bytes.
+    length: u64,
+}
+
+impl<F: Folder> Checkpoints<F> {
+    pub(super) fn new(folder: F, segment: u64) -> Checkpoints<F> {
+        Checkpoints { folder, job: None, begun_in: segment, length: 0 }
+    }
+
+    /// Starts a job if enough segments were filled since the last one, and that has ended.
+    pub(super) fn begin_if_due(&mut self, owner: u64, full: &[Full]) {
+        match self.job.as_ref().map(mpsc::Receiver::try_recv) {
+            Some(Err(TryRecvError::Empty)) => return,
+            Some(Ok(Some(length))) => self.length = length,
+            Some(Ok(None) | Err(TryRecvError::Disconnected)) | None => {}
+        }
+        self.job = None;
+        let Some(last) = full.last().filter(|last| !last.is_gap()) else { return };
+        let interval = INTERVAL_MIN.max(self.length * BYTES_PER_BYTE / last.length);
+        if last.number + 1 < self.begun_in + interval {
+            return;
+        }
+        let (result, job) = mpsc::channel();
+        (self.job, self.begun_in) = (Some(job), last.number + 1);
+        let (folder, full) = (self.folder.share(), full.to_vec());
+        self.folder.run(Box::new(move || {
+            let length = advance(&folder, owner, &full, interval * INTERVALS_PER_JOB);
+            drop(folder);
+            let _ = result.send(length);
+        }));
+    }
+}
+
+/// Releases the directory, so that it can be opened again at once.
+impl<F: Folder> Drop for Checkpoints<F> {
+    fn drop(&mut self) {
+        if let Some(job) = self.job.take() {
+            self.folder.wait_for_jobs();
+            let _ = job.recv();
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! A segment in memory, and the records that are valid in it.
+//!
+//! A single flipped bit in a payload is corrected. The CRC of the record locates it, and the payload's own checksum confirms
+//! the result. Other parts of a record are never corrected.
+
+use std::io;
+
+use super::format::Record;
+use super::logs::{self, Found, PayloadLocation};
+use super::record::{
+    ALIGNMENT, HEADER_BYTES, Header, HeaderError, Offsets, RECORD_HEADER_BYTES, Segment, record_bytes,
+};
+use super::spares::segment_name;
+use crate::base::codec;
+use crate::partition::log::{Entry, What};
+use crate::partition::records;
+use crate::storage::StorageError;
+use crate::storage::folder::{Bytes as FileBytes, Folder, is_lost};
+
+/// Number of bytes that are given up together when the disk cannot read one of them.
+const BLOCK_BYTES: usize = 4096;
+
+/// A segment in memory.
+pub(super) struct Content {
+    pub(super) segment: Segment,
+    pub(super) bytes: Vec<u8>,
+    /// Offsets and right values of the bytes that were corrected. The file still has the wrong ones.
+    pub(super) corrections: Vec<(u64, u8)>,
+}
+
+/// A decoded record.
+pub(super) struct Decoded {
+    pub(super) header: Header,
+    pub(super) record: Record<'static>,
+    /// Number of the segment, and offset of the first payload in it.
+    segment: u64,
+    payloads_at: u64,
+    pub(super) payload_bytes: u64,
+    /// Offsets of the payloads that are damaged.
+    pub(super) damaged: Vec<u64>,
+    /// Whether a checksum confirms the rest of the record.
+    pub(super) is_confirmed: bool,
+}
+
+impl Decoded {
+    /// Returns its changes of partition logs.
+    pub(super) fn changes(&self) -> impl Iterator<Item = Found<'_>> {
+        logs::found(self.record.logs(), self.segment, self.payloads_at)
+    }
+
+    /// Returns whether a batch of this record has no usable payload: it is damaged, or the batch is a placeholder.
+    pub(super) fn has_lost(&self, entry: &Entry<PayloadLocation>) -> bool {
+        entry.length == 0 || self.damaged.binary_search(&entry.records.at).is_ok()
+    }
+}
+
+/// Reason why one segment cannot be read.
+pub(super) enum Fault {
+    System(io::Error),
+    Owner,
+    Header(HeaderError),
+    Body(String),
+}
+
+impl Fault {
+    pub(super) fn at(self, place: &str, number: u64) -> StorageError {
+        let (place, record) = (place.to_owned(), segment_name(number));
+        match self {
+            Fault::System(error) if is_lost(&error) => {
+                StorageError::Damaged { place, record, reason: format!("the disk cannot read it: {error}") }
+            }
+            Fault::System(error) => StorageError::Failed { place, reason: error.to_string() },
+            Fault::Owner => StorageError::Foreign { place },
+            Fault::Header(HeaderError::Format(found)) => {
+                StorageError::Format { place, found, supported: super::record::FORMAT }
+            }
+            Fault::Header(HeaderError::Torn) => {
+                let reason = "its header is invalid".to_owned();
+                StorageError::Damaged { place, record, reason }
+            }
+            Fault::Body(reason) => StorageError::Damaged { place, record, reason },
+        }
+    }
+}
+
+impl Content {
+    /// Reads a whole segment.
+    pub(super) fn load<F: Folder>(folder: &F, number: u64, owner: u64) -> Result<Content, Fault> {
+        let bytes = read_file(folder, &segment_name(number), FileBytes::read).map_err(Fault::System)?;
+        Content::of(bytes, number, owner)
+    }
+
+    /// Reads a segment from the file `name`, with zeros for the blocks that the disk has lost.
+    pub(super) fn load_readable<F: Folder>(
+        folder: &F,
+        name: &str,
+        number: u64,
+        owner: u64,
+    ) -> Result<Content, Fault> {
+        Content::of(read_file(folder, name, read_readable).map_err(Fault::System)?, number, owner)
+    }
+
+    fn of(bytes: Vec<u8>, number: u64, owner: u64) -> Result<Content, Fault> {
+        let segment = Segment::decode(&bytes).map_err(Fault::Header)?;
+        if segment.owner != owner {
+            return Err(Fault::Owner);
+        }
+        if segment.number != number {
+            return Err(Fault::Body(format!("its header belongs to segment {}", segment.number)));
+        }
+        Ok(Content { segment, bytes, corrections: Vec::new() })
+    }
+
+    pub(super) fn length(&self) -> u64 {
+        in_file(self.bytes.len())
+    }
+
+    /// Returns the header of the record at `offset`, if the whole record is valid.
+    pub(super) fn record(&mut self, offset: u64) -> Option<Header> {
+        let header = self.header(offset)?;
+        let is_valid =
+            self.segment.holds(offset, header, self.body(offset, header)) || self.correct(offset, header);
+        is_valid.then_some(header)
+    }
+
+    /// Returns the header at `offset` if it is valid, whatever the state of its body.
+    pub(super) fn header(&self, offset: u64) -> Option<Header> {
+        Header::decode(self.bytes.get(position(offset)..)?)
+            .filter(|header| self.segment.begins(offset, *header))
+    }
+
+    /// Decodes the invalid record at `offset`, if a damaged payload explains why it is invalid.
+    ///
+    /// Without a seal, no checksum confirms the rest of the body. But damage that extends from there into the first payload
+    /// changes the length of the last batch, and then the lengths do not add up. Only high watermarks may follow that length:
+    /// do not use them.
+    pub(super) fn with_damaged_payload(&self, offset: u64) -> Option<Decoded> {
+        let header = self.header(offset)?;
+        let decoded = self.decode(offset, header).ok()?;
+        let payloads = decoded.changes().filter_map(|found| Some(found.batch()?.1.records));
+        let is_damaged = |payload: &PayloadLocation| {
+            payload.length > 0 && !records::is_sound(&self.bytes[payload.range()])
+        };
+        let damaged: Vec<u64> = payloads.filter(is_damaged).map(|payload| payload.at).collect();
+        if logs::has_seal(decoded.record.logs()) {
+            let head = &self.bytes[position(offset) + RECORD_HEADER_BYTES..position(decoded.payloads_at)];
+            return logs::is_sealed(head, header.serial).then_some(Decoded { damaged, ..decoded });
+        }
+        let changes =
+            decoded.changes().filter(|found| !matches!(found, Found::Changed(_, What::Committed(_))));
+        let ends_with_length = changes.last()?.batch().is_some();
+        let is_plausible = *damaged.first()? > decoded.payloads_at || ends_with_length;
+        is_plausible.then_some(Decoded { damaged, is_confirmed: false, ..decoded })
+    }
+
+    /// Decodes the record at `offset` if it is valid, or if only its payloads may be damaged.
+    pub(super) fn passable(&mut self, offset: u64) -> Option<Decoded> {
+        match self.record(offset) {
+            Some(header) => self.decode(offset, header).ok(),
+            None => self.with_damaged_payload(offset),
+        }
+    }
+
+    fn body(&self, offset: u64, header: Header) -> &[u8] {
+        &self.bytes[position(offset) + RECORD_HEADER_BYTES..][..header.length]
+    }
+
+    pub(super) fn decode(&self, offset: u64, header: Header) -> Result<Decoded, Fault> {
+        let (record, used): (Record<'_>, usize) = codec::decode_prefix(self.body(offset, header))
+            .map_err(|error| Fault::Body(error.to_string()))?;
+        let payload_bytes = in_file(header.length - used);
+        if payload_bytes != logs::payload_bytes(record.logs()) {
+            let reason =
+                format!("a record has {payload_bytes} bytes of payload, which is not the expected length");
+            return Err(Fault::Body(reason));
+        }
+        let (segment, payloads_at) = (self.segment.number, offset + in_file(RECORD_HEADER_BYTES + used));
+        Ok(Decoded {
+            header,
+            record,
+            segment,
+            payloads_at,
+            payload_bytes,
+            damaged: Vec::new(),
+            is_confirmed: true,
+        })
+    }
+
+    /// Corrects a record in which one bit of a payload has flipped. Returns whether it was such a record.
+    fn correct(&mut self, offset: u64, header: Header) -> bool {
+        let Some(bit) = self.segment.flipped_bit(offset, header, self.body(offset, header)) else {
+            return false;
+        };
+        let (byte, mask) = (position(offset) + RECORD_HEADER_BYTES + bit / 8, 1 << (bit % 8));
+        self.bytes[byte] ^= mask;
+        let confirms = |found: Found<'_>| {
+            let Some(payload) = found.batch().map(|(_, entry)| entry.records.range()) else { return false };
+            payload.contains(&byte) && records::is_sound(&self.bytes[payload])
+        };
+        if !self.decode(offset, header).is_ok_and(|decoded| decoded.changes().any(confirms)) {
+            self.bytes[byte] ^= mask;
+            return false;
+        }
+        let name = segment_name(self.segment.number);
+        tracing::warn!("a bit has flipped at byte {byte} of {name}; it is corrected, but check the disk");
+        metrics::counter!("rivven_damage_found_total").increment(1);
+        self.corrections.push((in_file(byte), self.bytes[byte]));
+        true
+    }
+
+    /// Passes each confirmed record before `end` to `visit`. Returns the first offset at which there is none, if that is before
+    /// `end`.
+    pub(super) fn scan(&mut self, end: u64, mut visit: impl FnMut(Decoded)) -> Option<u64> {
+        let (mut offset, mut gap) = (HEADER_BYTES, None);
+        while offset < end {
+            if let Some(decoded) = self.passable(offset).filter(|decoded| decoded.is_confirmed) {
+                offset += record_bytes(decoded.header.length);
+                visit(decoded);
+            } else {
+                gap.get_or_insert(offset);
+                offset += ALIGNMENT;
+            }
+        }
+        gap
+    }
+}
+
+/// Reads the first record of a segment, if it is valid.
+pub(super) fn first_record<F: Folder>(folder: &F, number: u64, owner: u64) -> Option<Decoded> {
+    let mut content = Content::load_readable(folder, &segment_name(number), number, owner).ok()?;
+    let header = content.record(HEADER_BYTES)?;
+    content.decode(HEADER_BYTES, header).ok()
+}
+
+/// Returns whether a valid record with a serial number above `serial` lies at `offset` or later, even at a wrong place.
+///
+/// A write that the disk has misdirected may have replaced the last records before it, too. Then no record is left behind
+/// them at its own place.
+pub(super) fn has_record_behind(content: &Content, offset: u64, serial: u64) -> bool {
+    let length = content.length();
+    let aligned = usize::try_from(ALIGNMENT).unwrap_or(1);
+    let offsets = Offsets::of(&content.segment);
+    let is_later = |at: u64| {
+        let bytes = &content.bytes[position(at)..];
+        let Some(header) = Header::decode(bytes).filter(|header| header.serial > serial) else {
+            return false;
+        };
+        let written_for = offsets.find(&header);
+        // Few other bytes get this far, so that few bodies are read in vain.
+        let is_possible = written_for < length && written_for.is_multiple_of(ALIGNMENT);
+        let body = &bytes[RECORD_HEADER_BYTES..][..header.length];
+        is_possible && content.segment.holds(written_for, header, body)
+    };
+    (offset..length).step_by(aligned).any(is_later)
+}
+
+/// Reads a whole file with `read`.
+pub(super) fn read_file<F: Folder>(
+    folder: &F,
+    name: &str,
+    read: impl FnOnce(&F::File, u64, &mut [u8]) -> io::Result<()>,
+) -> io::Result<Vec<u8>> {
+    let file = folder.open(name)?;
+    let mut bytes = vec![0; position(file.length()?)];
+    read(&file, 0, &mut bytes)?;
+    Ok(bytes)
+}
+
+/// Fills `buffer` from a file, with zeros for the blocks that the disk has lost.
+pub(super) fn read_readable(file: &impl FileBytes, mut offset: u64, mut buffer: &mut [u8]) -> io::Result<()> {
+    match file.read(offset, buffer) {
+        Err(error) if is_lost(&error) => {}
+        read => return read,
+    }
+    while !buffer.is_empty() {
+        let length = (BLOCK_BYTES - position(offset) % BLOCK_BYTES).min(buffer.len());
+        let (block, rest) = buffer.split_at_mut(length);
+        match file.read(offset, block) {
+            Err(error) if is_lost(&error) => block.fill(0),
+            read => read?,
+        }
+        (offset, buffer) = (offset + in_file(length), rest);
+    }
+    Ok(())
+}
+
+/// Converts an offset in a file to one in memory.
+pub(super) fn position(offset: u64) -> usize {
+    usize::try_from(offset).unwrap_or(usize::MAX)
+}
+
+fn in_file(bytes: usize) -> u64 {
+    u64::try_from(bytes).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,85 @@
+//! Gaps: segments that were released out of order, because they were damaged.
+//!
+//! A replay cannot pass a *hole*, which is damage outside of payloads: the lost records may have changed anything. But the
+//! running store knows their effect. It moves the live batches out of such a segment, and replaces the file by a small one:
+//!
+//! ```text
+//!   log-…3   log-…4.gap   log-…5   log-…6
+//!                │           └─ its state has the state of Raft, and the extent of each log
+//!                └─ XXH3-64 of the rest 8 │ a `Gap`: how much of each log in the earlier segments still counts
+//! ```
+//!
+//! As for any released segment, a snapshot covers the entries up to the gap, and the batches are found where they were moved.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::content::{Fault, read_file};
+use super::spares::{GAP_SUFFIX, segment_name};
+use crate::base::codec;
+use crate::base::id::{Offset, PartitionId};
+use crate::partition::log::What;
+use crate::storage::folder::{Bytes as FileBytes, Folder};
+
+const UNFINISHED: &str = "new-gap";
+
+/// What a replay needs to know of a segment that is gone.
+#[derive(Debug, Deserialize, Serialize)]
+pub(super) struct Gap {
+    /// Offset after the last record of the previous segment.
+    pub(super) previous_end: u64,
+    /// Highest index of a Raft entry in the segment.
+    pub(super) highest: u64,
+    /// End of the last batch of each log that is live in an earlier segment. Anything after it was truncated or moved.
+    pub(super) kept: BTreeMap<PartitionId, Offset>,
+}
+
+impl Gap {
+    /// Reads the gap with this number, if there is one.
+    pub(super) fn load<F: Folder>(
+        folder: &F,
+        prefix: &str,
+        number: u64,
+        owner: u64,
+    ) -> Result<Option<Gap>, Fault> {
+        let bytes = match read_file(folder, &format!("{prefix}{}", name(number)), FileBytes::read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(Fault::System)?,
+        };
+        let is_sound = |(sum, body): &(&[u8; 8], &[u8])| **sum == checksum(body, number, owner);
+        let gap =
+            bytes.split_first_chunk().filter(is_sound).and_then(|(_, body)| codec::decode_state(body).ok());
+        gap.map(Some)
+            .ok_or_else(|| Fault::Body(format!("the checksum of its {GAP_SUFFIX} file does not match")))
+    }
+
+    /// Returns the change that removes from a log what no longer counts.
+    pub(super) fn change(&self, partition: PartitionId) -> What {
+        self.kept.get(&partition).map_or(What::Remove, |end| What::Truncate(*end))
+    }
+
+    pub(super) fn save<F: Folder>(&self, folder: &F, number: u64, owner: u64) -> io::Result<()> {
+        let body = codec::encode(self);
+        let mut file = folder.create(UNFINISHED)?;
+        file.write(0, &[&checksum(&body, number, owner)[..], &body].concat())?;
+        file.sync()?;
+        folder.rename(UNFINISHED, &name(number))
+    }
+}
+
+/// Renames the file of a segment that the log no longer needs, so that an operator can examine it.
+pub(super) fn set_aside<F: Folder>(folder: &F, number: u64) -> io::Result<()> {
+    let name = segment_name(number);
+    folder.rename(&name, &format!("damaged.0.{name}"))
+}
+
+pub(super) fn name(number: u64) -> String {
+    segment_name(number) + GAP_SUFFIX
+}
+
+fn checksum(body: &[u8], number: u64, owner: u64) -> [u8; 8] {
+    xxh3_64_with_seed(body, owner ^ number).to_le_bytes()
+}

@@ -1,0 +1,137 @@
+//! Positions of the batches in one segment. They are read from the segment when needed, and cached.
+//!
+//! The positions of a log are kept in the order in which they were written, encoded in *blocks* of consecutive batches. Where
+//! blocks overlap, the log was truncated, and the later one counts. The [index](super::index) knows which part of the log
+//! still exists.
+
+use core::ops::Range;
+use std::collections::BTreeMap;
+
+use super::index::Stretch;
+use super::logs::{Found, PayloadLocation};
+use crate::base::codec;
+use crate::base::id::{LeaderEpoch, Offset, PartitionId};
+use crate::base::time::WallSeconds;
+use crate::partition::log::Entry;
+use crate::partition::replica::io::Stamp;
+
+/// Length at which a block is full, in bytes. A read decodes whole blocks.
+const BLOCK_BYTES: usize = 4000;
+/// Approximate memory for an empty block and its place in the map, in bytes.
+const EMPTY_BYTES: usize = 250;
+
+/// Positions of the batches in one segment.
+#[derive(Debug, Default)]
+pub(super) struct Heads {
+    blocks: BTreeMap<PartitionId, Vec<Block>>,
+    bytes: usize,
+    /// Offsets and right values of bytes that are wrong in the file.
+    pub(super) corrections: Vec<(u64, u8)>,
+    /// Whether some records of the segment are invalid.
+    pub(super) has_damage: bool,
+    /// Whether that damage is not confined to payloads, or the disk cannot read a part of the file.
+    pub(super) has_holes: bool,
+    /// Whether some batches have no payload, because it is lost.
+    pub(super) has_placeholders: bool,
+}
+
+#[derive(Debug)]
+struct Block {
+    first: Offset,
+    end: Offset,
+    epoch: LeaderEpoch,
+    /// A [`Packed`] for each batch.
+    encoded: Vec<u8>,
+}
+
+/// Number of records, stamp and time of a batch, and the length and offset of its payload.
+type Packed = (u32, Option<Stamp>, WallSeconds, u32, u64);
+
+impl Heads {
+    /// Returns some consecutive batches of a stretch, from the one that contains `from`. Returns none if that one is missing.
+    pub(super) fn find(
+        &self,
+        partition: PartitionId,
+        stretch: &Stretch,
+        from: Offset,
+    ) -> Vec<Entry<PayloadLocation>> {
+        let mut end = stretch.end;
+        for block in self.of(partition, stretch).rev() {
+            if from < block.first {
+                end = end.min(block.first);
+            } else if from < block.end {
+                return block.unpack(stretch.segment, from, end);
+            }
+        }
+        Vec::new()
+    }
+
+    /// Returns the offset after missing records that begin at `from`.
+    pub(super) fn end_of_gap(&self, partition: PartitionId, stretch: &Stretch, from: Offset) -> Offset {
+        let later = self.of(partition, stretch).map(|block| block.first).filter(|first| from < *first);
+        later.fold(stretch.end, Offset::min)
+    }
+
+    /// Returns the offsets in a stretch whose batches are missing or have no payload.
+    pub(super) fn lost(&self, partition: PartitionId, stretch: &Stretch) -> Vec<Range<Offset>> {
+        let (mut lost, mut from) = (Vec::new(), stretch.first);
+        while from < stretch.end {
+            let found = self.find(partition, stretch, from);
+            let end = found.last().map_or_else(|| self.end_of_gap(partition, stretch, from), Entry::end);
+            lost.extend(found.is_empty().then_some(from..end));
+            let placeholders = found.iter().filter(|entry| entry.length == 0);
+            lost.extend(placeholders.map(|entry| entry.first.max(from)..entry.end()));
+            from = end;
+        }
+        lost
+    }
+
+    /// Returns the blocks that can belong to a stretch. One of another epoch was truncated, even if the record that did so is
+    /// lost.
+    fn of(&self, partition: PartitionId, stretch: &Stretch) -> impl DoubleEndedIterator<Item = &Block> {
+        self.blocks.get(&partition).into_iter().flatten().filter(|block| block.epoch == stretch.epoch)
+    }
+
+    /// Returns the approximate memory that the positions take, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Applies the next change of a log.
+    pub(super) fn note(&mut self, found: &Found<'_>) {
+        let Some((partition, entry)) = found.batch() else { return };
+        let Entry { first, epoch, count, stamp, time, length, records } = *entry;
+        self.has_placeholders |= length == 0;
+        let blocks = self.blocks.entry(partition).or_default();
+        let continues =
+            |last: &mut Block| (last.end, last.epoch) == (first, epoch) && last.encoded.len() < BLOCK_BYTES;
+        let mut block = blocks.pop_if(continues).unwrap_or_else(|| {
+            self.bytes += EMPTY_BYTES;
+            Block { first, end: first, epoch, encoded: Vec::new() }
+        });
+        let before = block.encoded.capacity();
+        codec::encode_into::<Packed>(&(count, stamp, time, length, records.at), &mut block.encoded);
+        self.bytes += block.encoded.capacity() - before;
+        block.end = entry.end();
+        blocks.push(block);
+    }
+}
+
+impl Block {
+    /// Returns the batches that have records from `from` up to `end`. The last one is cut at `end`.
+    fn unpack(&self, segment: u64, from: Offset, end: Offset) -> Vec<Entry<PayloadLocation>> {
+        let (mut first, mut rest, mut found) = (self.first, &self.encoded[..], Vec::new());
+        while first < end.min(self.end) {
+            let ((count, stamp, time, length, at), used) =
+                codec::decode_prefix::<Packed>(rest).expect("it was encoded here");
+            let count = u32::try_from(end.value() - first.value()).map_or(count, |left| left.min(count));
+            let records = PayloadLocation { segment, at, length };
+            let entry = Entry { first, epoch: self.epoch, count, stamp, time, length, records };
+            (first, rest) = (entry.end(), &rest[used..]);
+            if from < first {
+                found.push(entry);
+            }
+        }
+        found
+    }
+}

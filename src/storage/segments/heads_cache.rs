@@ -1,0 +1,139 @@
+//! Cache of the batch positions of recently read segments. Positions that were evicted are read again.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use super::content::{Content, Fault};
+use super::current::Full;
+use super::heads::Heads;
+use super::logs::Found;
+use super::spares::segment_name;
+use crate::partition::log::Entry;
+use crate::storage::folder::{Folder, is_lost};
+
+/// Batch positions of recently read segments.
+#[derive(Debug)]
+pub(super) struct HeadsCache {
+    /// Positions in each segment, with the time of the last read.
+    segments: BTreeMap<u64, (u64, Heads)>,
+    time: u64,
+    bytes_max: usize,
+}
+
+impl HeadsCache {
+    pub(super) fn new(bytes_max: usize) -> HeadsCache {
+        HeadsCache { segments: BTreeMap::new(), time: 0, bytes_max }
+    }
+
+    /// Adds a new segment, without batches.
+    pub(super) fn begin(&mut self, segment: u64) {
+        self.segments.insert(segment, (self.time, Heads::default()));
+        self.forget(segment);
+    }
+
+    /// Applies a change of a log that was written to `segment`.
+    pub(super) fn note(&mut self, segment: u64, found: &Found<'_>) {
+        if let Some((_, heads)) = self.segments.get_mut(&segment) {
+            heads.note(found);
+        }
+    }
+
+    /// Forgets a segment.
+    pub(super) fn remove(&mut self, segment: u64) {
+        self.segments.remove(&segment);
+    }
+
+    pub(super) fn has(&self, segment: u64) -> bool {
+        self.segments.contains_key(&segment)
+    }
+
+    /// Returns whether the last scan of a segment has found invalid records.
+    pub(super) fn has_damage(&self, segment: u64) -> bool {
+        self.segments.get(&segment).is_some_and(|(_, heads)| heads.has_damage)
+    }
+
+    /// Returns the batch positions of a segment, and reads them from its file if necessary.
+    pub(super) fn look<F: Folder>(&mut self, folder: &F, owner: u64, full: &Full) -> io::Result<&Heads> {
+        let segment = full.number;
+        self.time += 1;
+        if !self.has(segment) {
+            let heads = scan(folder, owner, full)?;
+            self.segments.insert(segment, (self.time, heads));
+            self.forget(segment);
+        }
+        let (time, heads) = self.segments.entry(segment).or_default();
+        *time = self.time;
+        Ok(heads)
+    }
+
+    /// Evicts the least recently read segments until the cache fits, but never `wanted`.
+    fn forget(&mut self, wanted: u64) {
+        let bytes =
+            |all: &BTreeMap<u64, (u64, Heads)>| all.values().map(|(_, heads)| heads.bytes()).sum::<usize>();
+        let mut left = bytes(&self.segments);
+        while left > self.bytes_max {
+            let others = self.segments.iter().filter(|(segment, _)| **segment != wanted);
+            let Some(oldest) = others.min_by_key(|(_, (time, _))| *time).map(|(segment, _)| *segment) else {
+                break;
+            };
+            left -= self.segments.remove(&oldest).map_or(0, |(_, heads)| heads.bytes());
+        }
+        metrics::gauge!("rivven_record_index_bytes").set(u32::try_from(left).map_or(f64::MAX, f64::from));
+    }
+}
+
+/// Finds the batches in the confirmed records of a segment. Those with a damaged payload become placeholders.
+pub(super) fn scan<F: Folder>(folder: &F, owner: u64, full: &Full) -> io::Result<Heads> {
+    let mut heads = Heads::default();
+    let mut loaded = Content::load(folder, full.number, owner);
+    if matches!(&loaded, Err(Fault::System(error)) if is_lost(error)) {
+        heads.has_holes = true;
+        loaded = Content::load_readable(folder, &segment_name(full.number), full.number, owner);
+    }
+    match loaded {
+        Ok(mut content) => {
+            let hole = content.scan(full.end, |decoded| {
+                heads.has_damage |= !decoded.damaged.is_empty();
+                for found in decoded.changes() {
+                    let Some((partition, entry)) = found.batch() else { continue };
+                    let length = if decoded.has_lost(entry) { 0 } else { entry.length };
+                    heads.note(&Found::Moved(partition, Entry { length, ..entry.clone() }));
+                }
+            });
+            (heads.has_holes, heads.corrections) = (heads.has_holes || hole.is_some(), content.corrections);
+        }
+        Err(Fault::System(error)) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Err(Fault::System(_) | Fault::Owner | Fault::Header(_) | Fault::Body(_)) => heads.has_holes = true,
+    }
+    heads.has_damage |= heads.has_holes;
+    Ok(heads)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::logs::PayloadLocation;
+    use super::*;
+    use crate::base::id::PartitionId;
+    use crate::base::id::{LeaderEpoch, Offset, TopicId};
+    use crate::base::time::WallSeconds;
+
+    #[test]
+    fn cache_stays_within_its_memory_limit() {
+        // The positions of a segment take 762 bytes.
+        let mut heads_cache = HeadsCache::new(2000);
+        for segment in 1..=5 {
+            heads_cache.begin(segment);
+            for first in 0..90 {
+                let (first, epoch) = (Offset::new(segment * 90 + first), LeaderEpoch::new(1));
+                let records = PayloadLocation { segment, at: 0, length: 100 };
+                let entry =
+                    Entry { first, epoch, count: 1, stamp: None, time: WallSeconds(1), length: 100, records };
+                let partition = PartitionId { topic: TopicId::new(1), number: 0 };
+                heads_cache.note(segment, &Found::Appended(partition, entry));
+            }
+        }
+        heads_cache.begin(6);
+        let kept: Vec<u64> = heads_cache.segments.keys().copied().collect();
+        assert_eq!(kept, [4, 5, 6]);
+    }
+}

@@ -1,0 +1,65 @@
+//! Replaces a segment that has holes by a [gap](super::gap).
+
+use std::io;
+
+use super::SegmentStorage;
+use super::current::Full;
+use super::gap::{Gap, set_aside};
+use super::spares::{is_full, segment_name};
+use crate::storage::folder::Folder;
+
+impl<F: Folder> SegmentStorage<F> {
+    /// Takes the next step towards replacing the first segment with holes: empties it, or writes its gap.
+    pub(super) fn replace_holes(&mut self) -> io::Result<()> {
+        while let Some(number) = self.scrub.next_to_replace().filter(|_| self.mover.is_idle()) {
+            if self.needs_snapshot(number) || number == self.current.segment.number {
+                break;
+            }
+            if self.index.is_in_use(number) {
+                // The moved batches must not use up the reserve.
+                if self.restock(0)? {
+                    self.begin_to_empty(number);
+                }
+                break;
+            }
+            match self.write_gap(number) {
+                Err(error) if is_full(&error) => break,
+                written => written?,
+            }
+            self.folder.sync()?;
+            self.discard(number)?;
+            self.folder.sync()?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the segments up to this one have entries that no snapshot covers.
+    pub(super) fn needs_snapshot(&self, number: u64) -> bool {
+        let all = self.full.iter().copied().chain([self.current.fill()]);
+        all.take_while(|full| full.number <= number).any(|full| full.highest > self.state.start())
+    }
+
+    fn write_gap(&mut self, number: u64) -> io::Result<()> {
+        let place = self.full.partition_point(|full| full.number < number);
+        let earlier = self.index.all_stretches().filter(|(_, stretch)| stretch.segment < number);
+        let gap = Gap {
+            previous_end: self.segment(number - 1).map_or(0, |previous| previous.end),
+            highest: self.full[place].highest,
+            kept: earlier.map(|(partition, stretch)| (partition, stretch.end)).collect(),
+        };
+        gap.save(&self.folder, number, self.owner)?;
+        self.full[place] = Full::gap(number, gap.highest);
+        Ok(())
+    }
+
+    /// Removes the file of a damaged segment instead of using it again. Keeps it if it has records that were not repaired.
+    pub(super) fn discard(&mut self, number: u64) -> io::Result<()> {
+        self.forget_segment(number);
+        let removed = if self.mover.has_found_damage(number) {
+            set_aside(&self.folder, number)
+        } else {
+            self.folder.remove(&segment_name(number))
+        };
+        removed.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    }
+}

@@ -1,0 +1,334 @@
+//! Index of the segments that contain each part of a partition's log.
+//!
+//! ```text
+//!   log of a partition    0 ─── segment 3 ─── 410 ─ segment 4 ─ 598 ─── segment 7 ─── 912      stretches
+//!   segment 4             positions of its batches: see `heads`
+//! ```
+//!
+//! The positions of all batches may not fit into memory. So the index only knows in which segment a batch is.
+//! Its position there is read from the segment itself.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::logs::{Found, LogState, PayloadLocation};
+use crate::base::id::{LeaderEpoch, Offset, PartitionId};
+use crate::partition::log::{Entry, What};
+
+/// Approximate size of a batch in a segment without its payload, in bytes.
+const BATCH_BYTES: u64 = 64;
+
+/// Location of all parts of all logs, and the live bytes in each segment.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub(super) struct Index {
+    logs: BTreeMap<PartitionId, Log>,
+    live: BTreeMap<u64, Live>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+struct Log {
+    start: Offset,
+    end: Offset,
+    high_watermark: Offset,
+    /// Parts of the log, in order and without gaps.
+    stretches: VecDeque<Stretch>,
+}
+
+/// A contiguous part of a log in one segment, of one leader epoch.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Stretch {
+    pub(super) first: Offset,
+    pub(super) end: Offset,
+    pub(super) epoch: LeaderEpoch,
+    pub(super) segment: u64,
+    /// Bytes that the part takes in the segment. Approximate if some of it was deleted.
+    bytes: u64,
+}
+
+/// Data in a segment that is not deleted.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+struct Live {
+    stretches: u64,
+    bytes: u64,
+}
+
+impl Stretch {
+    fn of(entry: &Entry<PayloadLocation>) -> Stretch {
+        let bytes = u64::from(entry.length) + BATCH_BYTES;
+        Stretch {
+            first: entry.first,
+            end: entry.end(),
+            epoch: entry.epoch,
+            segment: entry.records.segment,
+            bytes,
+        }
+    }
+
+    fn continues_with(&self, next: &Stretch) -> bool {
+        (self.segment, self.epoch, self.end) == (next.segment, next.epoch, next.first)
+    }
+
+    /// Returns the part between these offsets. Its size in bytes is estimated.
+    fn between(&self, first: Offset, end: Offset) -> Stretch {
+        let (first, end) = (self.first.max(first), self.end.min(end));
+        let length = |first: Offset, end: Offset| u128::from(end.value().saturating_sub(first.value()));
+        let share = u128::from(self.bytes) * length(first, end) / length(self.first, self.end).max(1);
+        Stretch { first, end, bytes: u64::try_from(share).unwrap_or(self.bytes), ..*self }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.end <= self.first
+    }
+}
+
+impl Log {
+    fn new(start: Offset) -> Log {
+        Log { start, end: start, high_watermark: start, stretches: VecDeque::new() }
+    }
+}
+
+impl Index {
+    /// Gives a log this extent. The batches that it lacks are still to be found, where they were moved.
+    pub(super) fn extend_to(&mut self, LogState { partition, start, end, high_watermark }: LogState) {
+        let log = self.logs.entry(partition).or_insert_with(|| Log::new(start));
+        (log.start, log.end, log.high_watermark) = (start, end, high_watermark);
+        log.cut(&mut self.live);
+    }
+
+    /// Returns whether the segments from `first` on contain every record of every log.
+    pub(super) fn is_whole_from(&self, first: u64) -> bool {
+        let follow = |at: Offset, next: &Stretch| (next.first <= at).then_some(next.end);
+        let is_whole = |log: &Log| log.stretches.iter().try_fold(log.start, follow) == Some(log.end);
+        self.live.range(..first).next().is_none() && self.logs.values().all(is_whole)
+    }
+
+    pub(super) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        self.logs.keys().copied()
+    }
+
+    /// Returns whether a batch begins at the end of its log, in an epoch that is not older than the last one.
+    pub(super) fn is_continued_by(&self, partition: PartitionId, entry: &Entry<PayloadLocation>) -> bool {
+        let log = self.logs.get(&partition);
+        let last = log.and_then(|log| log.stretches.back());
+        entry.first == log.map_or(Offset::default(), |log| log.end)
+            && last.is_none_or(|last| last.epoch <= entry.epoch)
+    }
+
+    /// Returns the extents of all logs.
+    pub(super) fn states(&self) -> Vec<LogState> {
+        let state = |(partition, log): (&PartitionId, &Log)| LogState {
+            partition: *partition,
+            start: log.start,
+            end: log.end,
+            high_watermark: log.high_watermark,
+        };
+        self.logs.iter().map(state).collect()
+    }
+
+    /// Returns the parts of a log from the offset `from` on.
+    pub(super) fn stretches(&self, partition: PartitionId, from: Offset) -> impl Iterator<Item = Stretch> {
+        let all = self.logs.get(&partition).map(|log| &log.stretches);
+        let place = all.map_or(0, |all| all.partition_point(|stretch| stretch.end <= from));
+        all.into_iter().flatten().skip(place).copied()
+    }
+
+    /// Returns the parts of all logs.
+    pub(super) fn all_stretches(&self) -> impl Iterator<Item = (PartitionId, &Stretch)> {
+        self.logs
+            .iter()
+            .flat_map(|(partition, log)| log.stretches.iter().map(|stretch| (*partition, stretch)))
+    }
+
+    /// Applies a change of a log that was written.
+    pub(super) fn note(&mut self, found: &Found<'_>) {
+        match found {
+            Found::Appended(partition, entry) => self.append(*partition, entry),
+            Found::Moved(partition, entry) => self.place(*partition, entry),
+            Found::Changed(partition, what) => self.change(*partition, what),
+        }
+    }
+
+    fn append(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
+        let log = self.logs.entry(partition).or_insert_with(|| Log::new(Offset::default()));
+        log.end = entry.end();
+        let new = Stretch::of(entry);
+        let live = self.live.entry(new.segment).or_default();
+        live.bytes += new.bytes;
+        match log.stretches.back_mut() {
+            Some(last) if last.continues_with(&new) => {
+                (last.end, last.bytes) = (new.end, last.bytes + new.bytes);
+            }
+            Some(_) | None => {
+                live.stretches += 1;
+                log.stretches.push_back(new);
+            }
+        }
+    }
+
+    /// Records that a batch was moved to another segment.
+    fn place(&mut self, partition: PartitionId, entry: &Entry<PayloadLocation>) {
+        let Some(log) = self.logs.get_mut(&partition) else { return };
+        let from = entry.first.max(log.start);
+        let place = log.stretches.partition_point(|stretch| stretch.end <= from);
+        let new = Stretch { first: from, ..Stretch::of(entry) };
+        // At a start, the earlier place of the batch may be in a segment that was released.
+        let is_known = log.stretches.get(place).is_some_and(|old| old.first <= from);
+        let old = is_known.then(|| log.stretches.remove(place)).flatten();
+        let old = old.inspect(|old| forget(&mut self.live, old)).unwrap_or(new);
+        let before = old.between(old.first, from);
+        // The size of the moved batch is known, so the size of the rest is a difference, not an estimate.
+        let after = Stretch {
+            bytes: old.bytes.saturating_sub(before.bytes + new.bytes),
+            ..old.between(new.end, old.end)
+        };
+        let mut next = place;
+        for part in [before, new, after].into_iter().filter(|part| !part.is_empty()) {
+            let joins = |last: &&mut Stretch| last.continues_with(&part);
+            let last = next.checked_sub(1).and_then(|last| log.stretches.get_mut(last)).filter(joins);
+            let live = self.live.entry(part.segment).or_default();
+            live.bytes += part.bytes;
+            if let Some(last) = last {
+                (last.end, last.bytes) = (part.end, last.bytes + part.bytes);
+            } else {
+                live.stretches += 1;
+                log.stretches.insert(next, part);
+                next += 1;
+            }
+        }
+    }
+
+    /// Applies a change that is not an append.
+    fn change(&mut self, partition: PartitionId, what: &What) {
+        let Index { logs, live } = self;
+        match what {
+            What::Append(_) => {}
+            What::Restart(start) => {
+                let before = logs.insert(partition, Log::new(*start));
+                before.iter().flat_map(|log| &log.stretches).for_each(|gone| forget(live, gone));
+            }
+            What::Remove => {
+                let before = logs.remove(&partition);
+                before.iter().flat_map(|log| &log.stretches).for_each(|gone| forget(live, gone));
+            }
+            What::Truncate(end) => {
+                let Some(log) = logs.get_mut(&partition) else { return };
+                log.end = log.end.min(*end).max(log.start);
+                log.high_watermark = log.high_watermark.min(log.end);
+                log.cut(live);
+            }
+            What::Trim(start) => {
+                let Some(log) = logs.get_mut(&partition) else { return };
+                log.start = log.start.max(*start);
+                log.end = log.end.max(log.start);
+                log.cut(live);
+            }
+            What::Committed(end) => {
+                if let Some(log) = logs.get_mut(&partition) {
+                    log.high_watermark = *end;
+                }
+            }
+        }
+    }
+
+    /// Returns whether `segment` contains a part of any log.
+    pub(super) fn is_in_use(&self, segment: u64) -> bool {
+        self.live.contains_key(&segment)
+    }
+
+    /// Returns the live bytes in the segments up to `last`, and in all segments.
+    pub(super) fn live_bytes(&self, last: u64) -> (u64, u64) {
+        let bytes = |(_, live): (&u64, &Live)| live.bytes;
+        let first: u64 = self.live.range(..=last).map(bytes).sum();
+        (first, first + self.live.range(last + 1..).map(bytes).sum::<u64>())
+    }
+}
+
+impl Log {
+    /// Removes the parts before the start and after the end of the log.
+    fn cut(&mut self, live: &mut BTreeMap<u64, Live>) {
+        let (start, end) = (self.start, self.end);
+        let is_outside = |stretch: &mut Stretch| stretch.first < start || end < stretch.end;
+        while let Some(first) = self.stretches.pop_front_if(is_outside) {
+            forget(live, &first);
+            if let Some(left) = keep(live, first.between(start, end)) {
+                self.stretches.push_front(left);
+                break;
+            }
+        }
+        while let Some(last) = self.stretches.pop_back_if(is_outside) {
+            forget(live, &last);
+            if let Some(left) = keep(live, last.between(start, end)) {
+                self.stretches.push_back(left);
+                break;
+            }
+        }
+    }
+}
+
+fn keep(live: &mut BTreeMap<u64, Live>, left: Stretch) -> Option<Stretch> {
+    if left.is_empty() {
+        return None;
+    }
+    let segment = live.entry(left.segment).or_default();
+    (segment.stretches, segment.bytes) = (segment.stretches + 1, segment.bytes + left.bytes);
+    Some(left)
+}
+
+/// Subtracts a removed stretch from the live data of its segment.
+fn forget(live: &mut BTreeMap<u64, Live>, gone: &Stretch) {
+    let Some(segment) = live.get_mut(&gone.segment) else { return };
+    (segment.stretches, segment.bytes) = (segment.stretches - 1, segment.bytes - gone.bytes);
+    if segment.stretches == 0 {
+        live.remove(&gone.segment);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::id::TopicId;
+    use crate::base::time::WallSeconds;
+
+    const LOG: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };
+
+    /// A batch of ten records.
+    fn batch(first: u64, segment: u64) -> Entry<PayloadLocation> {
+        let (first, epoch) = (Offset::new(first), LeaderEpoch::new(1));
+        let records = PayloadLocation { segment, at: 0, length: 100 };
+        Entry { first, epoch, count: 10, stamp: None, time: WallSeconds(1), length: 100, records }
+    }
+
+    /// The batches from 0 to 500 are in segment 1, those up to 1000 in segment 2.
+    fn index() -> Index {
+        let mut index = Index::default();
+        for first in (0..1000).step_by(10) {
+            index.append(LOG, &batch(first, 1 + first / 500));
+        }
+        index
+    }
+
+    fn stretches(index: &Index) -> Vec<(u64, u64, u64)> {
+        let all = index.stretches(LOG, Offset::new(0));
+        all.map(|part| (part.first.value(), part.end.value(), part.segment)).collect()
+    }
+
+    #[test]
+    fn index_keeps_one_range_per_log_and_segment() {
+        assert_eq!(stretches(&index()), [(0, 500, 1), (500, 1000, 2)]);
+    }
+
+    #[test]
+    fn moved_or_deleted_batches_do_not_pin_a_segment() {
+        let mut index = index();
+        index.change(LOG, &What::Trim(Offset::new(485)));
+        index.place(LOG, &batch(480, 3));
+        assert_eq!(stretches(&index), [(485, 490, 3), (490, 500, 1), (500, 1000, 2)]);
+        index.place(LOG, &batch(490, 3));
+        assert!(!index.is_in_use(1));
+        index.change(LOG, &What::Truncate(Offset::new(495)));
+        assert_eq!((stretches(&index), index.is_in_use(2)), (vec![(485, 495, 3)], false));
+        index.change(LOG, &What::Remove);
+        assert_eq!((index.is_in_use(3), index.live_bytes(9)), (false, (0, 0)));
+    }
+}

@@ -1,0 +1,253 @@
+//! Partition logs in the segments: how their batches are stored, and how they are moved out of old segments.
+//!
+//! Log records contain the batches of all partitions, next to the Raft entries. An in-memory [index](super::index) maps
+//! each part of a partition's log to its segment. The producers' data, the *payloads*, come last in a log record, so
+//! that each can be read on its own:
+//!
+//! ```text
+//!   record:  header │ state of Raft, entries, heads of batches │ seal │ payload │ payload │ …
+//! ```
+//!
+//! The checksum in the header covers the payloads too. The *seal* is a second checksum of what precedes it, so that a damaged
+//! payload costs only its own batch. It is encoded as the high watermark of a partition that cannot exist, which versions
+//! without seals ignore.
+//!
+//! Segments are released in order, so a rarely written partition would pin an old segment and all newer ones. When
+//! enough of the other data has been deleted, the live batches of the oldest segment are therefore *moved*: each
+//! subsequent write batch copies a few of them, and so does an idle node, until the segment can be recycled. `room`
+//! defines the threshold.
+
+use core::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::base::codec;
+use crate::base::id::{LeaderEpoch, Offset, PartitionId, TopicId};
+use crate::base::time::WallSeconds;
+use crate::partition::log::{self, Entry, Logs, What};
+use crate::partition::replica::io::{Batch, Stamp};
+
+/// Partition of the change that holds a seal.
+const SEAL: PartitionId = PartitionId { topic: TopicId::new(0), number: u32::MAX };
+/// Length of an encoded number whose highest bit is set, in bytes.
+const SEAL_BYTES: usize = 9;
+
+/// Location of a payload.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct PayloadLocation {
+    pub(super) segment: u64,
+    pub(super) at: u64,
+    pub(super) length: u32,
+}
+
+impl PayloadLocation {
+    /// Returns the bytes that the payload takes in its segment.
+    pub(super) fn range(&self) -> Range<usize> {
+        let [first, end] = [self.at, self.at + u64::from(self.length)].map(usize::try_from);
+        first.unwrap_or(usize::MAX)..end.unwrap_or(usize::MAX)
+    }
+}
+
+/// Extent of a partition's log. The state at the beginning of each segment contains it.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct LogState {
+    pub(super) partition: PartitionId,
+    pub(super) start: Offset,
+    pub(super) end: Offset,
+    pub(super) high_watermark: Offset,
+}
+
+/// A change of a partition's log, without the payload.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct LogRecord {
+    partition: PartitionId,
+    what: LogWhat,
+}
+
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+enum LogWhat {
+    /// Appends a batch.
+    Append(Head),
+    /// Moves a batch to this record from an earlier one.
+    Moved(Head),
+    /// Any other change.
+    Change(What),
+}
+
+/// A batch without its payload.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+struct Head {
+    first: Offset,
+    epoch: LeaderEpoch,
+    count: u32,
+    stamp: Option<Stamp>,
+    time: WallSeconds,
+    length: u32,
+}
+
+impl Head {
+    fn of<T>(entry: &Entry<T>) -> Head {
+        let Entry { first, epoch, count, stamp, time, length, .. } = *entry;
+        Head { first, epoch, count, stamp, time, length }
+    }
+
+    fn entry(&self, place: PayloadLocation) -> Entry<PayloadLocation> {
+        let Head { first, epoch, count, stamp, time, length } = *self;
+        Entry { first, epoch, count, stamp, time, length, records: place }
+    }
+}
+
+/// Changes of partition logs in a write batch, and the payloads that belong to them.
+#[derive(Debug, Default)]
+pub(super) struct Writing {
+    pub(super) records: Vec<LogRecord>,
+    payloads: Vec<Bytes>,
+}
+
+impl Writing {
+    pub(super) fn of(changes: &[log::Change]) -> Writing {
+        let mut writing = Writing::default();
+        for change in changes {
+            let what = match &change.what {
+                What::Append(batch) => {
+                    writing.payloads.push(batch.records.clone());
+                    LogWhat::Append(Head::of(&Entry::of(batch, ())))
+                }
+                other @ (What::Truncate(_)
+                | What::Trim(_)
+                | What::Restart(_)
+                | What::Committed(_)
+                | What::Remove) => LogWhat::Change(other.clone()),
+            };
+            writing.records.push(LogRecord { partition: change.partition, what });
+        }
+        writing
+    }
+
+    /// Adds a batch that is copied from another segment.
+    ///
+    /// It must come before the changes of the write batch, because these may delete it.
+    pub(super) fn moved(&mut self, partition: PartitionId, batch: Batch) {
+        let what = LogWhat::Moved(Head::of(&Entry::of(&batch, ())));
+        self.records.push(LogRecord { partition, what });
+        self.payloads.push(batch.records);
+    }
+
+    /// Ends the changes with the room for a seal, if they have payloads. Returns whether they have.
+    pub(super) fn reserve_seal(&mut self) -> bool {
+        let what = LogWhat::Change(What::Committed(Offset::new(u64::MAX)));
+        let has_payloads = !self.payloads.is_empty();
+        self.records.extend(has_payloads.then_some(LogRecord { partition: SEAL, what }));
+        has_payloads
+    }
+
+    /// Appends the payloads to `buffer`.
+    pub(super) fn put(&self, buffer: &mut Vec<u8>) {
+        self.payloads.iter().for_each(|payload| buffer.extend_from_slice(payload));
+    }
+
+    pub(super) fn append(&mut self, other: Writing) {
+        self.records.extend(other.records);
+        self.payloads.extend(other.payloads);
+    }
+}
+
+/// Fills in the seal at the end of `head`, which is the body of the record `serial` without its payloads.
+pub(super) fn seal(head: &mut [u8], serial: u64) {
+    let (covered, seal) = head.split_at_mut(head.len() - SEAL_BYTES);
+    seal.copy_from_slice(&checksum(covered, serial));
+}
+
+/// Returns whether `head` ends with a valid seal.
+pub(super) fn is_sealed(head: &[u8], serial: u64) -> bool {
+    head.split_last_chunk::<SEAL_BYTES>().is_some_and(|(covered, seal)| *checksum(covered, serial) == *seal)
+}
+
+/// Returns whether these changes end with a seal, valid or not.
+pub(super) fn has_seal(records: &[LogRecord]) -> bool {
+    records.last().is_some_and(|last| last.partition == SEAL)
+}
+
+fn checksum(covered: &[u8], serial: u64) -> Vec<u8> {
+    codec::encode(&(xxh3_64_with_seed(covered, serial) | 1 << 63))
+}
+
+/// Returns the length of the payloads that belong to these changes, in bytes.
+pub(super) fn payload_bytes(records: &[LogRecord]) -> u64 {
+    let length = |record: &LogRecord| match record.what {
+        LogWhat::Append(head) | LogWhat::Moved(head) => u64::from(head.length),
+        LogWhat::Change(_) => 0,
+    };
+    records.iter().map(length).sum()
+}
+
+/// A change of a partition's log, with the location of its payload.
+#[derive(Debug)]
+pub(super) enum Found<'a> {
+    /// Appends a batch.
+    Appended(PartitionId, Entry<PayloadLocation>),
+    /// Moves a batch to this location from an earlier one.
+    Moved(PartitionId, Entry<PayloadLocation>),
+    /// Any other change.
+    Changed(PartitionId, &'a What),
+}
+
+impl Found<'_> {
+    /// Returns the batch that is appended or moved.
+    pub(super) fn batch(&self) -> Option<(PartitionId, &Entry<PayloadLocation>)> {
+        match self {
+            Found::Appended(partition, entry) | Found::Moved(partition, entry) => Some((*partition, entry)),
+            Found::Changed(..) => None,
+        }
+    }
+}
+
+/// Returns these changes with the locations of their payloads, which begin at `at` in `segment`.
+pub(super) fn found(records: &[LogRecord], segment: u64, mut at: u64) -> impl Iterator<Item = Found<'_>> {
+    let mut place = move |length: u32| {
+        let place = PayloadLocation { segment, at, length };
+        at += u64::from(length);
+        place
+    };
+    let changes = records.iter().filter(|record| record.partition != SEAL);
+    changes.map(move |LogRecord { partition, what }| match what {
+        LogWhat::Append(head) => Found::Appended(*partition, head.entry(place(head.length))),
+        LogWhat::Moved(head) => Found::Moved(*partition, head.entry(place(head.length))),
+        LogWhat::Change(what) => Found::Changed(*partition, what),
+    })
+}
+
+/// Applies a change to the logs.
+pub(super) fn replay(logs: &mut Logs<()>, found: &Found<'_>) {
+    match found {
+        Found::Appended(partition, entry) => logs.append(*partition, entry.with(())),
+        Found::Moved(partition, entry) => {
+            if let Some(log) = logs.get_mut(*partition) {
+                log.place_over_placeholder(entry.with(()));
+            }
+        }
+        Found::Changed(partition, what) => logs.change(*partition, what),
+    }
+}
+
+/// Makes logs of these extents. Their batches are added later.
+pub(super) fn begin(states: &[LogState]) -> Logs<()> {
+    let mut logs = Logs::default();
+    for LogState { partition, start, end, high_watermark } in states {
+        logs.begin(*partition, *start, *end, *high_watermark);
+    }
+    logs
+}
+
+/// Returns whether one of these changes may delete batches.
+pub(super) fn delete(records: &[LogRecord]) -> bool {
+    let deletes = |record: &LogRecord| match &record.what {
+        LogWhat::Append(_) | LogWhat::Moved(_) | LogWhat::Change(What::Append(_) | What::Committed(_)) => {
+            false
+        }
+        LogWhat::Change(What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Remove) => true,
+    };
+    records.iter().any(deletes)
+}

@@ -1,0 +1,511 @@
+//! The segment log: a write-ahead log in preallocated files, with one write and one sync per batch.
+//!
+//! # The problem
+//!
+//! Every acknowledged command waits for a sync. A general-purpose store needs two or more syncs per commit, and
+//! rewrites pages. An append-only log needs neither.
+//!
+//! # The idea
+//!
+//! A *segment* is a file that is filled with zeros and synced before its first use. A batch therefore changes neither
+//! the length nor the block map of the file, and an `fdatasync` is a single disk write. Each batch is one [`record`].
+//! When a segment is full, the next one starts with a *state* record, which holds all durable state except the entries.
+//! An old segment is thus needed only for its entries and partition records. Once those are obsolete, its file is
+//! recycled under a new number.
+//!
+//! ```text
+//!   log-…1   │ state │ batch │ batch │ batch │ batch ░░│      ░ zeros, or old bytes of a file that is used again
+//!   log-…2   │ state │ batch │ batch ░░░░░░░░░░░░░░░░░░│
+//!   spare-…  │ file for a later segment                │
+//!   snapshot-<index>-<term>
+//!   checkpoint                                             result of reading the first segments
+//! ```
+//!
+//! # A full disk
+//!
+//! The log rejects partition records when only the [reserve](spares) files are left for the next segment. Before that,
+//! it frees as much [room] as it can.
+//!
+//! # Recovery
+//!
+//! At most one batch is in flight, and the next one is written only when it is durable. A valid record therefore cannot
+//! follow an invalid one, unless the disk has lost synced data. The log ends at the first offset without a valid
+//! record, *provided that no valid record follows*. If one does, the store is damaged, and reports an error instead of
+//! dropping acknowledged batches. This includes a record at the wrong offset, because a misdirected write may have
+//! overwritten the last batches.
+//!
+//! To detect damage to the last batch too, the store appends an empty record when the disk is idle and when it is
+//! closed.
+//!
+//! At startup, a node reads only the segments after the [checkpoint] and those that contain Raft entries. Damage in
+//! other segments is found by the [scrub], or when their records are read. Startup also continues past damage that is
+//! confined to payloads (see [`replay`]), unless the previous process requested a [verification].
+
+mod checkpoint;
+mod content;
+mod current;
+mod format;
+mod gap;
+mod heads;
+mod heads_cache;
+mod holes;
+mod index;
+mod logs;
+mod mover;
+mod reading;
+mod record;
+mod recovery;
+mod replay;
+mod room;
+mod salvage;
+mod scrub;
+mod scrub_state;
+mod snapshots;
+mod spares;
+mod sweep;
+mod verification;
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use self::checkpoint::Checkpoints;
+use self::current::{Current, Full, Mover};
+use self::format::{Change, Mark, Record, State};
+use self::heads_cache::HeadsCache;
+use self::index::Index;
+use self::logs::{LogRecord, Writing};
+use self::record::{HEADER_BYTES, RECORD_HEADER_BYTES, Segment, record_bytes};
+use self::recovery::{Scope, lost};
+use self::scrub_state::Scrub;
+use self::snapshots::{Named, NamedSnapshots, SnapshotFiles};
+use self::spares::{Spares, Supply};
+use super::folder::{Bytes as _, Folder};
+use super::{Owner, SnapshotSaver, Storage, StorageError};
+use crate::base::codec;
+use crate::base::id::PartitionId;
+use crate::base::knobs::Knob;
+use crate::node::{Durable, WriteBatch};
+use crate::partition::log::{Logs, Read, Room, What};
+use crate::partition::replica::io::Batch;
+use crate::partition::upkeep::{Upkeep, UpkeepResult};
+
+pub use self::recovery::Progress;
+pub use self::salvage::Salvage;
+pub use self::sweep::Survey;
+
+/// Length of a segment, in bytes, unless a single batch needs more.
+const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
+/// Maximum length of a record that is written and synced in one call, in bytes.
+const SHORT_RECORD_BYTES: usize = 4096;
+/// Default memory for the positions of batches in their segments, in bytes.
+const INDEX_BYTES: usize = 64 * 1024 * 1024;
+
+/// Prefixes of the names of all files of a segment log.
+const NAMES: [&str; 5] = ["log-", "spare-", "snapshot", "new", checkpoint::NAME];
+
+/// Returns whether a file with this name belongs to a segment log.
+pub(super) fn is_of_store(name: &str) -> bool {
+    NAMES.iter().any(|prefix| name.starts_with(prefix)) || verification::is_request(name)
+}
+
+/// The default [`Storage`]: a checksummed write-ahead log in preallocated segment files.
+///
+/// Each write batch costs one write and one sync. The Raft log and all partition logs share the segments, and snapshots
+/// are separate files.
+pub struct SegmentStorage<F: Folder> {
+    folder: F,
+    owner: u64,
+    salt: u64,
+    segment_bytes: u64,
+    /// Segments before the current one, oldest first.
+    full: VecDeque<Full>,
+    spares: Spares,
+    supply: Supply<F>,
+    checkpoints: Checkpoints<F>,
+    /// Number of the segment in which the log was last replaced by a snapshot, or that was the current one at the start.
+    compacted_in: u64,
+    /// Whether the disk had no room for the last new file.
+    is_short: bool,
+    /// Whether the disk was full at the start, and has not been found to have room since.
+    awaits_room: bool,
+    current: Current<F>,
+    state: State,
+    recovered: Option<Durable>,
+    snapshots: SnapshotFiles<F>,
+    named: Named,
+    /// Segments that contain each partition's log, and the positions of batches in the segments that were read
+    /// last.
+    index: Index,
+    heads_cache: HeadsCache,
+    mover: Mover,
+    scrub: Scrub,
+    /// Open file of the full segment that was read last, with its number.
+    reader: Option<(u64, F::File)>,
+    /// Buffer for the next record, kept to reuse its memory.
+    buffer: Vec<u8>,
+    /// Whether an empty record follows the last batch.
+    is_confirmed: bool,
+    /// Number of reads that have met damage in a segment whose positions were cached.
+    failed_reads: u64,
+    corrected_bits: usize,
+}
+
+impl<F: Folder> SegmentStorage<F> {
+    /// Opens and fully verifies the log in `folder`, or creates one if there is none.
+    ///
+    /// `salt` must be random and differ between starts, so that clients cannot forge valid log records. This reads
+    /// every segment and keeps an index of every batch in memory. A node starts with [`SegmentStorage::resume`]
+    /// instead.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError`] if the log is damaged or unreadable, belongs to another node, or has an unsupported format.
+    pub fn open(folder: F, owner: &Owner, salt: u64) -> Result<SegmentStorage<F>, StorageError> {
+        Self::open_sized(folder, owner, salt, SEGMENT_BYTES)
+    }
+
+    /// Opens the log like [`SegmentStorage::open`], with segments of `segment_bytes`. Small segments are useful in
+    /// tests.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`SegmentStorage::open`].
+    pub fn open_sized(
+        folder: F,
+        owner: &Owner,
+        salt: u64,
+        segment_bytes: u64,
+    ) -> Result<SegmentStorage<F>, StorageError> {
+        Self::open_with(folder, owner, (salt, segment_bytes), &Scope::Everything)
+    }
+
+    /// Opens the log like [`SegmentStorage::open`], but skips the segments that the last checkpoint covers.
+    ///
+    /// Calls `report` after each segment that it reads. [`Durable::logs`] then contains
+    /// [summaries](crate::partition::log::Logs::stored) instead of batches. Damaged partition records are an error only
+    /// after [`Storage::verify_at_next_start`].
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`SegmentStorage::open`].
+    pub fn resume(
+        folder: F,
+        owner: &Owner,
+        salt: u64,
+        report: impl Fn(Progress),
+    ) -> Result<SegmentStorage<F>, StorageError> {
+        Self::resume_sized(folder, owner, salt, SEGMENT_BYTES, report)
+    }
+
+    /// Opens the log like [`SegmentStorage::resume`], with segments of `segment_bytes`.
+    ///
+    /// # Errors
+    ///
+    /// The same as for [`SegmentStorage::open`].
+    pub fn resume_sized(
+        folder: F,
+        owner: &Owner,
+        salt: u64,
+        segment_bytes: u64,
+        report: impl Fn(Progress),
+    ) -> Result<SegmentStorage<F>, StorageError> {
+        Self::open_with(folder, owner, (salt, segment_bytes), &Scope::SinceCheckpoint(&report))
+    }
+
+    fn open_with(
+        folder: F,
+        owner: &Owner,
+        (salt, segment_bytes): (u64, u64),
+        scope: &Scope<'_>,
+    ) -> Result<SegmentStorage<F>, StorageError> {
+        let owner = record::owner_hash(owner);
+        let found = recovery::read(&folder, Segment { number: 1, salt, owner }, segment_bytes, scope)?;
+        let mut replay = found.replay;
+        let (logs, mut scrub) = (replay.take_logs(), Scrub::default());
+        replay.damaged_segments().for_each(|segment| scrub.suspect(segment));
+        let current = replay.state.snapshot.as_ref().map(|mark| mark.at);
+        let named = Arc::new(Mutex::new(NamedSnapshots { current, saved: None }));
+        let snapshots = SnapshotFiles::new(folder.share(), Arc::clone(&named), found.spares.clone());
+        let snapshot = match &replay.state.snapshot {
+            Some(mark) => Some(snapshots.load("", mark.at, &mark.membership)?),
+            None => None,
+        };
+        let State { boot, standing, hard_state, .. } = replay.state.clone();
+        let entries = replay.entries;
+        let mut storage = SegmentStorage {
+            supply: Supply::new(folder.share()),
+            checkpoints: Checkpoints::new(folder.share(), found.current.segment.number),
+            folder,
+            owner,
+            salt,
+            segment_bytes,
+            full: replay.full,
+            spares: found.spares,
+            compacted_in: found.current.segment.number,
+            is_short: false,
+            awaits_room: false,
+            current: found.current,
+            state: replay.state,
+            recovered: None,
+            snapshots,
+            named,
+            index: replay.index,
+            heads_cache: HeadsCache::new(Knob::IndexBytes.or(INDEX_BYTES)),
+            mover: Mover::default(),
+            scrub,
+            reader: None,
+            buffer: Vec::new(),
+            is_confirmed: false,
+            failed_reads: 0,
+            corrected_bits: found.corrected_bits,
+        };
+        let missing = storage.missing_room().map_err(|error| storage.failed(&error))?;
+        let lacks_snapshot = storage.snapshots.lacks_room().map_err(|error| storage.failed(&error))?;
+        let room = Room { awaiting_snapshot: replay.awaiting_snapshot, missing, lacks_snapshot };
+        let logs = logs.with_room(room).with_damage(found.damage.map(|error| error.to_string()));
+        storage.recovered = Some(Durable { boot, standing, snapshot, entries, hard_state, logs });
+        Ok(storage)
+    }
+
+    /// Sets the size of the cache of batch positions, in bytes. The default is 64 MiB.
+    ///
+    /// With a smaller cache, reads of old records scan segments more often.
+    #[must_use]
+    pub fn with_index_bytes(mut self, bytes: usize) -> SegmentStorage<F> {
+        self.heads_cache = HeadsCache::new(bytes);
+        self
+    }
+
+    /// Returns the number of flipped bits that were corrected while opening the log. The scrub repairs them on disk.
+    #[must_use]
+    pub fn corrected_bits(&self) -> usize {
+        self.corrected_bits
+    }
+
+    fn append(&mut self, batch: &WriteBatch) -> io::Result<()> {
+        self.append_with(batch, Writing::of(&batch.logs))
+    }
+
+    /// Writes a batch, with these changes of partition logs.
+    fn append_with(&mut self, batch: &WriteBatch, mut writing: Writing) -> io::Result<()> {
+        let mark = |snapshot: &crate::raft::Snapshot| Mark {
+            at: snapshot.at,
+            membership: snapshot.membership.clone(),
+        };
+        if batch.logs.iter().any(|change| matches!(change.what, What::Append(_))) {
+            self.make_room_for_records(batch)?;
+        }
+        let is_emptied = self.move_some(&mut writing)?;
+        let has_seal = writing.reserve_seal();
+        let change = Change {
+            boot: batch.boot,
+            standing: batch.standing.clone(),
+            hard_state: batch.hard_state,
+            snapshot: batch.snapshot.as_ref().map(mark),
+            compact: batch.compact.as_ref().map(mark),
+            entries: Cow::Borrowed(&batch.entries),
+            logs: Cow::Borrowed(&writing.records),
+        };
+        let record = Record::Batch(change);
+        self.encode(&record);
+        let before_payloads = self.buffer.len();
+        writing.put(&mut self.buffer);
+        let is_begun = self.make_room()?;
+        if has_seal {
+            logs::seal(&mut self.buffer[RECORD_HEADER_BYTES..before_payloads], self.current.serial + 1);
+        }
+        let last = batch.entries.last().map_or(0, |entry| entry.at.index.value());
+        self.current.highest = self.current.highest.max(last);
+        let at = self.current.end + u64::try_from(before_payloads).unwrap_or(u64::MAX);
+        self.put_synced()?;
+        self.is_confirmed = false;
+        let segment = self.current.segment.number;
+        for found in logs::found(&writing.records, segment, at) {
+            self.index.note(&found);
+            self.heads_cache.note(segment, &found);
+        }
+        if let Record::Batch(change) = &record {
+            self.state.note(change);
+        }
+        let is_compacted = batch.snapshot.is_some() || batch.compact.is_some();
+        if is_compacted {
+            let place = self.state.snapshot.as_ref().map(|mark| mark.at);
+            self.named.lock().unwrap_or_else(PoisonError::into_inner).current = place;
+            self.spares.note_needed(segment - self.compacted_in);
+            self.compacted_in = segment;
+        }
+        if is_begun || is_emptied || is_compacted || logs::delete(&writing.records) {
+            self.free_segments()?;
+        }
+        if is_begun && self.index.partitions().next().is_some() {
+            self.checkpoints.begin_if_due(self.owner, self.full.make_contiguous());
+        }
+        self.stock_up();
+        Ok(())
+    }
+
+    /// Writes the record in the buffer, and makes it durable.
+    ///
+    /// A separate sync is what latency monitors and fault injectors look for. So it is merged with the write only where a
+    /// system call matters: in a series of short records.
+    fn put_synced(&mut self) -> io::Result<()> {
+        if self.is_confirmed || self.buffer.len() > SHORT_RECORD_BYTES {
+            self.current.put(&mut self.buffer)?;
+            self.current.file.sync()?;
+            return Ok(());
+        }
+        self.current.put_with(&mut self.buffer, |file, at, bytes| self.folder.write_synced(file, at, bytes))
+    }
+
+    /// Makes sure that the record in the buffer fits, and that the segment begins with the state.
+    ///
+    /// The state is missing if the segment was created just before a crash. It is made durable before the
+    /// records after it. Returns whether a state was written.
+    fn make_room(&mut self) -> io::Result<bool> {
+        let is_bare = self.current.end == HEADER_BYTES && self.current.serial > 0;
+        let needed = record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
+        let must_end = self.scrub.has_holes(self.current.segment.number) && !self.is_short;
+        if !is_bare && !must_end && self.current.end + needed <= self.current.length {
+            return Ok(false);
+        }
+        let batch = core::mem::take(&mut self.buffer);
+        self.state.logs = self.index.states();
+        self.encode(&Record::State(Cow::Owned(self.state.clone())));
+        let both = needed + record_bytes(self.buffer.len() - RECORD_HEADER_BYTES);
+        if is_bare && !must_end && self.current.end + both <= self.current.length {
+            self.current.put_state(&mut self.buffer)?;
+        } else {
+            self.rotate(both)?;
+        }
+        self.buffer = batch;
+        Ok(true)
+    }
+
+    fn encode(&mut self, record: &Record<'_>) {
+        self.buffer.clear();
+        self.buffer.resize(RECORD_HEADER_BYTES, 0);
+        codec::encode_into(record, &mut self.buffer);
+    }
+
+    /// Begins the next segment with the state in the buffer, and with room for `needed` bytes.
+    fn rotate(&mut self, needed: u64) -> io::Result<()> {
+        let segment = Segment { number: self.current.segment.number + 1, salt: self.salt, owner: self.owner };
+        let length = self.segment_bytes.max(HEADER_BYTES + needed);
+        let spare = self.spares.take(length).or_else(|| {
+            self.supply.wait();
+            self.spares.take(length)
+        });
+        let file = (length, spare);
+        let next = Current::start(&self.folder, segment, file, (self.current.serial, self.current.checksum))?;
+        let before = core::mem::replace(&mut self.current, next);
+        self.full.push_back(before.fill());
+        self.heads_cache.begin(segment.number);
+        self.current.put_state(&mut self.buffer)
+    }
+
+    fn failed(&self, error: &io::Error) -> StorageError {
+        StorageError::Failed { place: self.folder.place(), reason: error.to_string() }
+    }
+}
+
+impl Record<'_> {
+    fn logs(&self) -> &[LogRecord] {
+        match self {
+            Record::State(_) => &[],
+            Record::Batch(change) => &change.logs,
+        }
+    }
+}
+
+impl State {
+    /// Returns the last index that the snapshot replaces.
+    fn start(&self) -> u64 {
+        self.snapshot.as_ref().map_or(0, |mark| mark.at.index.value())
+    }
+
+    fn note(&mut self, change: &Change<'_>) {
+        self.boot = change.boot.unwrap_or(self.boot);
+        self.hard_state = change.hard_state.unwrap_or(self.hard_state);
+        if let Some(standing) = &change.standing {
+            self.standing = standing.clone();
+        }
+        for mark in change.snapshot.iter().chain(&change.compact) {
+            self.snapshot = Some(mark.clone());
+        }
+        if let Some(snapshot) = &change.snapshot {
+            self.last = snapshot.at.index;
+        }
+        if let Some(last) = change.entries.last() {
+            self.last = last.at.index;
+        }
+    }
+}
+
+impl<F: Folder> Storage for SegmentStorage<F> {
+    fn recover(&mut self) -> Result<Durable, StorageError> {
+        Ok(self.recovered.take().unwrap_or_default())
+    }
+
+    fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        // The first snapshot of a new cluster was not saved before.
+        if let Some(snapshot) = &batch.snapshot {
+            self.snapshots.save_unless_saved(snapshot)?;
+        }
+        self.append(batch).map_err(|error| self.failed(&error))
+    }
+
+    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
+        let outcome = self.read_batches(read);
+        if let (Err(_) | Ok(Err(_)), Some(stretch)) =
+            (&outcome, self.index.stretches(read.partition, read.from).next())
+        {
+            self.scrub.suspect(stretch.segment);
+        }
+        let batches = outcome.map_err(|error| self.failed(&error))?;
+        batches.map_err(|offsets| lost(self.folder.place(), read.partition, offsets))
+    }
+
+    fn read_all(
+        &mut self,
+        _: &Logs<()>,
+        visit: &mut dyn FnMut(PartitionId, Batch) -> bool,
+    ) -> Result<(), StorageError> {
+        self.sweep(visit)
+    }
+
+    fn upkeep(&mut self, task: &Upkeep) -> Result<UpkeepResult, StorageError> {
+        let result = match task {
+            Upkeep::Scrub => self.scrub_next().map(UpkeepResult::Scrubbed),
+            Upkeep::Repair { partition, batches } => self.repair(*partition, batches),
+        };
+        result.map_err(|error| self.failed(&error))
+    }
+
+    fn regains_room(&mut self) -> bool {
+        self.has_room_again()
+    }
+
+    fn verify_at_next_start(&mut self) {
+        if let Err(error) = verification::request(&self.folder, self.state.boot) {
+            tracing::warn!(%error, "cannot request a verification; the next start keeps the damaged records");
+        }
+    }
+
+    fn save(&mut self, snapshot: &crate::raft::Snapshot) -> Result<(), StorageError> {
+        self.snapshots.save(snapshot)
+    }
+
+    fn tidy(&mut self) -> Result<bool, StorageError> {
+        self.tidy_some().map_err(|error| self.failed(&error))
+    }
+
+    fn finish(&mut self) -> Result<(), StorageError> {
+        self.confirm_last().map_err(|error| self.failed(&error))
+    }
+
+    fn detach_saver(&mut self) -> Option<Box<dyn SnapshotSaver>> {
+        Some(Box::new(SnapshotFiles::new(self.folder.share(), Arc::clone(&self.named), self.spares.clone())))
+    }
+}

@@ -1,0 +1,60 @@
+//! Moves live batches out of the oldest segment, so that its file can be recycled.
+//!
+//! Records that the disk has lost would pin their segment and all newer ones. A batch without a payload therefore
+//! replaces them until they are repaired, and reading it fails in the same way. The file of such a segment is kept as `damaged.0.*`.
+
+use std::io;
+
+use bytes::Bytes;
+
+use super::SegmentStorage;
+use super::current::Mover;
+use super::logs::Writing;
+use crate::base::id::Offset;
+use crate::base::time::WallSeconds;
+use crate::partition::log::Read;
+use crate::partition::replica::io::Batch;
+use crate::storage::folder::Folder;
+
+/// Number of bytes after which a write batch moves no further batches of records.
+const MOVED_AT_A_TIME: usize = 256 * 1024;
+
+impl<F: Folder> SegmentStorage<F> {
+    pub(super) fn begin_to_empty(&mut self, segment: u64) {
+        // What an earlier scan could not read may be readable now.
+        self.heads_cache.remove(segment);
+        let left = self.index.partitions().map(|partition| (partition, Offset::default())).collect();
+        self.mover = Mover { segment, left, is_damaged: false };
+    }
+
+    /// Adds some of the batches before the changes of a write batch. Returns whether these were the last.
+    pub(super) fn move_some(&mut self, writing: &mut Writing) -> io::Result<bool> {
+        if self.mover.is_idle() {
+            return Ok(false);
+        }
+        let (mut moved, mut bytes) = (Writing::default(), MOVED_AT_A_TIME);
+        while bytes > 0
+            && let Some((partition, mut from)) = self.mover.left.pop_front()
+        {
+            let stretch =
+                self.index.stretches(partition, from).find(|stretch| stretch.segment == self.mover.segment);
+            let Some(stretch) = stretch else { continue };
+            let read = Read { partition, from: from.max(stretch.first), until: stretch.end, bytes };
+            let batches = self.read_batches(&read)?.unwrap_or_else(|lost| {
+                let count = u32::try_from(lost.end.value() - lost.start.value()).unwrap_or(u32::MAX);
+                let (first, epoch, time) = (lost.start, stretch.epoch, WallSeconds::UNKNOWN);
+                tracing::error!("{}", super::recovery::lost(self.folder.place(), partition, lost));
+                self.mover.is_damaged |= self.heads_cache.has_damage(stretch.segment);
+                vec![Batch { first, epoch, count, stamp: None, time, records: Bytes::new() }]
+            });
+            for batch in batches {
+                (from, bytes) = (batch.end(), bytes.saturating_sub(batch.records.len()));
+                moved.moved(partition, batch);
+            }
+            self.mover.left.push_front((partition, from));
+        }
+        moved.append(core::mem::take(writing));
+        *writing = moved;
+        Ok(self.mover.is_idle())
+    }
+}

@@ -1,0 +1,277 @@
+//! Binary format of a segment: a header, then one record for each write batch.
+//!
+//! ```text
+//!   segment:  magic 8 │ format 4 │ length 4 │ number 8 │ salt 8 │ owner 8 │ CRC32C 4 │ 0 … up to 4096
+//!   record:   length 4 │ CRC32C 4 │ serial 8 │ CRC32C of the record before 4 │
+//!             CRC32C of all before and of the location 4 │ body │ 0 … up to 8
+//! ```
+//!
+//! All numbers are little-endian. The checksum of a record covers its location (the segment's number and salt, and the
+//! offset), its serial number, the previous record's checksum, and its body. A record is therefore valid only where it
+//! was written, and only after the same predecessor. Recycling a file invalidates its old records.
+//!
+//! The record header has its own checksum, so that a search for records need not read the bodies of invalid ones. The
+//! salt is drawn at random at each start, so that no client can send bytes that look like a valid record.
+
+use crc32c::{crc32c, crc32c_append};
+
+use crate::base::codec;
+use crate::storage::Owner;
+
+/// First bytes of every segment.
+const MAGIC: [u8; 8] = *b"rivvenlg";
+/// Format that this build writes and reads.
+pub(super) const FORMAT: u32 = 4;
+/// Offset of the first record, in bytes.
+pub(super) const HEADER_BYTES: u64 = 4096;
+/// Length of a record's header, in bytes.
+pub(super) const RECORD_HEADER_BYTES: usize = 24;
+/// Alignment of records, in bytes.
+pub(super) const ALIGNMENT: u64 = 8;
+
+/// Identity of a segment, as stored in its header.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Segment {
+    pub(super) number: u64,
+    pub(super) salt: u64,
+    pub(super) owner: u64,
+}
+
+/// Reason why the header of a segment is invalid.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum HeaderError {
+    /// The header was not written completely.
+    Torn,
+    /// Another release wrote it, in this format.
+    Format(u32),
+}
+
+/// Header of a record.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Header {
+    pub(super) length: usize,
+    pub(super) checksum: u32,
+    pub(super) serial: u64,
+    pub(super) before: u32,
+    own: u32,
+}
+
+/// Returns a hash of the owner.
+pub(super) fn owner_hash(owner: &Owner) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&codec::encode(owner))
+}
+
+impl Segment {
+    /// Encodes the header, without its padding.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut bytes = MAGIC.to_vec();
+        bytes.extend_from_slice(&FORMAT.to_le_bytes());
+        bytes.extend_from_slice(&[0; 4]);
+        for number in [self.number, self.salt, self.owner] {
+            bytes.extend_from_slice(&number.to_le_bytes());
+        }
+        bytes.extend_from_slice(&crc32c(&bytes).to_le_bytes());
+        bytes
+    }
+
+    /// Decodes the header of a segment.
+    pub(super) fn decode(bytes: &[u8]) -> Result<Segment, HeaderError> {
+        let (body, rest) = bytes.split_at_checked(40).ok_or(HeaderError::Torn)?;
+        let checksum = rest.first_chunk::<4>().ok_or(HeaderError::Torn)?;
+        let is_ours = body.starts_with(&MAGIC) && u32::from_le_bytes(*checksum) == crc32c(body);
+        if !is_ours {
+            return Err(HeaderError::Torn);
+        }
+        let format = u32_at(body, 8);
+        if format != FORMAT {
+            return Err(HeaderError::Format(format));
+        }
+        Ok(Segment { number: u64_at(body, 16), salt: u64_at(body, 24), owner: u64_at(body, 32) })
+    }
+
+    /// Returns the checksum of a record at `offset`.
+    fn checksum(&self, offset: u64, serial: u64, before: u32, body: &[u8]) -> u32 {
+        crc32c_append(self.location_checksum(offset, serial, before), body)
+    }
+
+    fn location_checksum(&self, offset: u64, serial: u64, before: u32) -> u32 {
+        let numbers = [self.number, self.salt, offset, serial, u64::from(before)];
+        crc32c(numbers.map(u64::to_le_bytes).as_flattened())
+    }
+
+    /// Returns the checksum of a record's header at `offset`.
+    fn header_checksum(&self, offset: u64, header: &Header) -> u32 {
+        let length = u64::try_from(header.length).unwrap_or(u64::MAX);
+        let location_checksum = self.location_checksum(offset, header.serial, header.before);
+        crc32c_append(crc32c_append(location_checksum, &length.to_le_bytes()), &header.checksum.to_le_bytes())
+    }
+
+    /// Returns whether a record's header is valid at `offset`.
+    pub(super) fn begins(&self, offset: u64, header: Header) -> bool {
+        header.own == self.header_checksum(offset, &header)
+    }
+
+    /// Completes a record whose body begins after [`RECORD_HEADER_BYTES`] in `record`.
+    ///
+    /// Fills in the header, adds the padding, and returns the checksum.
+    pub(super) fn seal(&self, offset: u64, serial: u64, before: u32, record: &mut Vec<u8>) -> u32 {
+        let length = record.len() - RECORD_HEADER_BYTES;
+        let checksum = self.checksum(offset, serial, before, &record[RECORD_HEADER_BYTES..]);
+        let own = self.header_checksum(offset, &Header { length, checksum, serial, before, own: 0 });
+        let length = u32::try_from(length).expect("a batch is smaller than 4 GiB");
+        record[0..4].copy_from_slice(&length.to_le_bytes());
+        record[4..8].copy_from_slice(&checksum.to_le_bytes());
+        record[8..16].copy_from_slice(&serial.to_le_bytes());
+        record[16..20].copy_from_slice(&before.to_le_bytes());
+        record[20..24].copy_from_slice(&own.to_le_bytes());
+        let alignment = usize::try_from(ALIGNMENT).expect("a small number");
+        record.resize(record.len().next_multiple_of(alignment), 0);
+        checksum
+    }
+
+    /// Returns the number of the bit in `body` that makes its checksum match when it is flipped, if there is one.
+    ///
+    /// The difference that a bit makes to a CRC depends only on its distance from the end.
+    pub(super) fn flipped_bit(&self, offset: u64, header: Header, body: &[u8]) -> Option<usize> {
+        const POLYNOMIAL: u32 = 0x82F6_3B78;
+        let wanted = header.checksum ^ self.checksum(offset, header.serial, header.before, body);
+        let mut difference = 1_u32;
+        (0..body.len() * 8).rfind(|_| {
+            difference = (difference >> 1) ^ ((difference & 1) * POLYNOMIAL);
+            difference == wanted
+        })
+    }
+
+    /// Returns whether the body of a record is valid at `offset`.
+    pub(super) fn holds(&self, offset: u64, header: Header, body: &[u8]) -> bool {
+        header.checksum == self.checksum(offset, header.serial, header.before, body)
+    }
+}
+
+impl Header {
+    /// Decodes a possible header of a record. Returns `None` if its length is impossible.
+    pub(super) fn decode(bytes: &[u8]) -> Option<Header> {
+        if bytes.len() < RECORD_HEADER_BYTES {
+            return None;
+        }
+        let length = usize::try_from(u32_at(bytes, 0)).ok()?;
+        let (checksum, serial) = (u32_at(bytes, 4), u64_at(bytes, 8));
+        let header = Header { length, checksum, serial, before: u32_at(bytes, 16), own: u32_at(bytes, 20) };
+        let fits = length > 0 && length <= bytes.len() - RECORD_HEADER_BYTES;
+        fits.then_some(header)
+    }
+}
+
+/// Finds the offset for which a record was written, wherever it lies now.
+///
+/// A CRC is linear: each bit of the offset always makes the same difference to the checksum of a header.
+pub(super) struct Offsets<'a> {
+    segment: &'a Segment,
+    /// Differences, each with the bits that make it. No two have the same highest bit.
+    differences: Vec<(u32, u64)>,
+}
+
+impl Offsets<'_> {
+    pub(super) fn of(segment: &Segment) -> Offsets<'_> {
+        let mut offsets = Offsets { segment, differences: Vec::new() };
+        let any = Header { length: 0, checksum: 0, serial: 0, before: 0, own: 0 };
+        for bit in (0..u32::BITS).map(|bit| 1 << bit) {
+            let difference = segment.header_checksum(bit, &any) ^ segment.header_checksum(0, &any);
+            let new = offsets.explain(difference, bit);
+            offsets.differences.push(new);
+        }
+        offsets
+    }
+
+    /// Removes all known differences from `difference`. Returns the rest, and adds the bits that make them to `offset`.
+    fn explain(&self, mut difference: u32, mut offset: u64) -> (u32, u64) {
+        let has_same_top = |difference: u32| {
+            move |known: &&(u32, u64)| known.0.leading_zeros() == difference.leading_zeros()
+        };
+        while let Some((known, bits)) = self.differences.iter().find(has_same_top(difference)) {
+            (difference, offset) = (difference ^ known, offset ^ bits);
+        }
+        (difference, offset)
+    }
+
+    /// Returns the offset for which this header was written. For other bytes it is any number.
+    pub(super) fn find(&self, header: &Header) -> u64 {
+        self.explain(header.own ^ self.segment.header_checksum(0, header), 0).1
+    }
+}
+
+/// Returns the size of a record with a body of this length, in bytes.
+pub(super) fn record_bytes(body: usize) -> u64 {
+    let bytes = u64::try_from(body + RECORD_HEADER_BYTES).unwrap_or(u64::MAX);
+    bytes.next_multiple_of(ALIGNMENT)
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    let chunk = bytes[at..].first_chunk::<4>().expect("the caller has looked at the length");
+    u32::from_le_bytes(*chunk)
+}
+
+fn u64_at(bytes: &[u8], at: usize) -> u64 {
+    let chunk = bytes[at..].first_chunk::<8>().expect("the caller has looked at the length");
+    u64::from_le_bytes(*chunk)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SEGMENT: Segment = Segment { number: 7, salt: 9, owner: 11 };
+
+    fn record(offset: u64, serial: u64, before: u32, body: &[u8]) -> Vec<u8> {
+        let mut record = vec![0; RECORD_HEADER_BYTES];
+        record.extend_from_slice(body);
+        SEGMENT.seal(offset, serial, before, &mut record);
+        record
+    }
+
+    fn holds(segment: Segment, offset: u64, record: &[u8]) -> bool {
+        let Some(header) = Header::decode(record) else { return false };
+        let body = &record[RECORD_HEADER_BYTES..][..header.length];
+        segment.begins(offset, header) && segment.holds(offset, header, body)
+    }
+
+    #[test]
+    fn a_record_is_valid_only_where_it_was_written() {
+        let record = record(4096, 3, 5, b"body");
+        assert!(holds(SEGMENT, 4096, &record));
+        assert!(!holds(SEGMENT, 4104, &record));
+        assert!(!holds(Segment { number: 8, ..SEGMENT }, 4096, &record));
+        assert!(!holds(Segment { salt: 8, ..SEGMENT }, 4096, &record), "the segment is used again");
+    }
+
+    #[test]
+    fn misplaced_record_reveals_its_original_offset() {
+        let offsets = Offsets::of(&SEGMENT);
+        for offset in [4096, 4104, 70_000, 16 * 1024 * 1024 - 64, u64::from(u32::MAX) - 7] {
+            let header = Header::decode(&record(offset, 3, 5, b"body")).unwrap();
+            assert_eq!(offsets.find(&header), offset);
+        }
+    }
+
+    #[test]
+    fn any_bit_flip_in_a_record_is_detected() {
+        let sound = record(4096, 3, 5, b"some body");
+        for bit in 0..(RECORD_HEADER_BYTES + 9) * 8 {
+            let mut record = sound.clone();
+            record[bit / 8] ^= 1 << (bit % 8);
+            assert!(!holds(SEGMENT, 4096, &record), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn segment_header_round_trips_and_detects_corruption() {
+        let bytes = SEGMENT.encode();
+        assert_eq!(Segment::decode(&bytes), Ok(SEGMENT));
+        for byte in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[byte] ^= 1;
+            assert!(Segment::decode(&damaged).is_err(), "byte {byte}");
+        }
+        assert_eq!(Segment::decode(&bytes[..20]), Err(HeaderError::Torn));
+    }
+}

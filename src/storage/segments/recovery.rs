@@ -1,0 +1,314 @@
+//! Recovery of a segment log at startup: finds its end, and detects missing data.
+//!
+//! The data that recovery reads is not necessarily on disk. The previous process may have been killed between a write
+//! and its sync. After a failed sync, some Linux file systems also keep the pages in memory, mark them clean, and
+//! report success for the next sync. Everything that may exist only in the page cache is therefore [written
+//! again](settle) before anything depends on it. That means all directory entries and the last record, because each
+//! earlier record was synced before the next was written.
+
+use core::ops::Range;
+use std::io;
+
+use super::content::{Content, has_record_behind, position};
+use super::current::{Current, Full};
+use super::format::Record;
+use super::gap::{self, Gap};
+use super::record::{HEADER_BYTES, Segment, record_bytes};
+use super::replay::{Next, Replay, Replayed, change_entries};
+use super::spares::{Spares, segment_name, segment_numbers};
+use super::{checkpoint, verification};
+use crate::base::id::{Offset, PartitionId};
+use crate::partition::log::Logs;
+use crate::raft::Entry;
+use crate::storage::StorageError;
+use crate::storage::folder::{Bytes as _, Folder};
+
+/// Progress of reading the segment log at startup.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Progress {
+    /// Number of segments read so far.
+    pub read: usize,
+    /// Total number of segments to read.
+    pub segments: usize,
+}
+
+/// How much of a log is read.
+pub(super) enum Scope<'a> {
+    /// All segments. Each batch is listed, and any damage is an error.
+    Everything,
+    /// The segments after the checkpoint, with a report after each. Batches are summarized.
+    SinceCheckpoint(&'a dyn Fn(Progress)),
+}
+
+/// Content of a directory with a segment log.
+pub(super) struct Found<F: Folder> {
+    pub(super) spares: Spares,
+    pub(super) current: Current<F>,
+    pub(super) replay: Replay,
+    pub(super) corrected_bits: usize,
+    /// Damage in records of partitions, with which the node continues.
+    pub(super) damage: Option<StorageError>,
+}
+
+/// Reads the log in `folder`, or creates one that begins with the segment `first`.
+pub(super) fn read<F: Folder>(
+    folder: &F,
+    first: Segment,
+    segment_bytes: u64,
+    scope: &Scope<'_>,
+) -> Result<Found<F>, StorageError> {
+    let place = folder.place();
+    let failed = |error: io::Error| StorageError::Failed { place: place.clone(), reason: error.to_string() };
+    let mut names = folder.list().map_err(failed)?;
+    names.sort();
+    let spares = Spares::find(folder, &names).map_err(failed)?;
+    let numbers = segment_numbers(&names);
+    let replay_from = |checkpoint: bool| {
+        let mut reader = Reader { folder, owner: first.owner, replay: Replay::default(), corrected_bits: 0 };
+        match scope {
+            Scope::Everything => reader.replay.listed = Some(Logs::default()),
+            Scope::SinceCheckpoint(_) if checkpoint => reader.resume(&numbers)?,
+            Scope::SinceCheckpoint(_) => {}
+        }
+        let last = reader.read(&numbers[reader.replay.full.len()..], scope)?;
+        Ok::<_, StorageError>((reader, last))
+    };
+    // Only the end of the log shows whether a request for a verification is still valid.
+    let resumed = replay_from(true)?;
+    let is_complete = matches!(scope, Scope::Everything);
+    let is_requested = !is_complete && names.contains(&verification::name(resumed.0.replay.state.boot));
+    let (Reader { mut replay, corrected_bits, .. }, last) =
+        if is_requested { replay_from(false)? } else { resumed };
+    let has_used_gap = note_gaps(&mut replay, &names);
+    let damage = payload_damage(&place, &replay);
+    let is_emptied = numbers.is_empty() && names.iter().any(|name| is_of_log(name));
+    let is_partial = !replay.index.is_whole_from(numbers.first().copied().unwrap_or_default());
+    if replay.state.start() < replay.before || is_emptied || is_partial || has_used_gap {
+        let reason = "a log file that is still needed is missing or damaged".to_owned();
+        let record = "the first segment".to_owned();
+        return Err(damage.unwrap_or(StorageError::Damaged { place, record, reason }));
+    }
+    match damage {
+        Some(error) if is_complete || is_requested => return Err(error),
+        Some(ref error) => {
+            tracing::error!("{error}; this node continues with its other data");
+            metrics::counter!("rivven_damage_found_total").increment(1);
+        }
+        None => {}
+    }
+    remove_leftovers(folder, &names, &replay).map_err(failed)?;
+    let (serial, checksum) = (replay.serial, replay.checksum);
+    let current = match last {
+        Some((Content { segment, bytes, .. }, Replayed { full, latest })) => {
+            let Full { length, written, end, highest, .. } = full;
+            let mut file = folder.open(&segment_name(segment.number)).map_err(failed)?;
+            match settle(folder, &mut file, latest, &bytes[..position(end).min(bytes.len())]) {
+                // A reader on a read-only file system changes nothing and acknowledges nothing.
+                Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {}
+                settled => settled.map_err(failed)?,
+            }
+            Current { file, segment, length, begin: end - written, end, serial, checksum, highest }
+        }
+        None => {
+            let began = Current::start(folder, first, (segment_bytes, None), (serial, checksum));
+            began.and_then(|current| folder.sync_name().map(|()| current)).map_err(failed)?
+        }
+    };
+    Ok(Found { spares, current, replay, corrected_bits, damage })
+}
+
+/// Marks the segments that gaps have replaced since the checkpoint. Returns whether a batch is still expected in one.
+fn note_gaps(replay: &mut Replay, names: &[String]) -> bool {
+    let mut is_used = false;
+    for full in replay.full.iter_mut().filter(|full| names.binary_search(&gap::name(full.number)).is_ok()) {
+        *full = Full::gap(full.number, full.highest);
+        is_used |= replay.index.is_in_use(full.number);
+    }
+    is_used
+}
+
+/// Removes requests for a verification, and the segments that a crash has left beside their gaps.
+fn remove_leftovers<F: Folder>(folder: &F, names: &[String], replay: &Replay) -> io::Result<()> {
+    for request in names.iter().filter(|name| verification::is_request(name)) {
+        // A request that stays is void after this boot.
+        let _ = folder.remove(request);
+    }
+    let is_left = |full: &&Full| full.is_gap() && names.binary_search(&segment_name(full.number)).is_ok();
+    match replay.full.iter().filter(is_left).try_for_each(|full| gap::set_aside(folder, full.number)) {
+        Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(()),
+        renamed => renamed,
+    }
+}
+
+/// Describes the first damage in records of partitions that a replay has passed.
+fn payload_damage(place: &str, replay: &Replay) -> Option<StorageError> {
+    let lost =
+        || replay.lost().next().map(|(partition, offsets, _)| lost(place.to_owned(), partition, offsets));
+    replay.damaged.map(|(segment, offset)| damaged(place, segment, offset)).or_else(lost)
+}
+
+/// Reads segments into a replay.
+struct Reader<'a, F> {
+    folder: &'a F,
+    owner: u64,
+    replay: Replay,
+    corrected_bits: usize,
+}
+
+impl<F: Folder> Reader<'_, F> {
+    /// Begins at the checkpoint, if there is one. It has no entries of Raft: they are read from the segments that have some.
+    fn resume(&mut self, numbers: &[u64]) -> Result<(), StorageError> {
+        let Some(mut replay) = checkpoint::load(self.folder, self.owner, numbers) else { return Ok(()) };
+        for full in replay.full.iter().filter(|full| full.highest > replay.state.start()) {
+            let is_replaced = self.load_gap(full.number)?.is_some();
+            let read = match (!is_replaced).then(|| self.load_readable(full.number)) {
+                Some(Ok(mut content)) => read_entries(&mut content, full.end, &mut replay.entries),
+                Some(Err(StorageError::Damaged { .. })) | None => Err(0),
+                Some(Err(error)) => return Err(error),
+            };
+            if read.is_err() {
+                // A snapshot after the checkpoint may have replaced these entries.
+                replay.before = replay.before.max(full.highest);
+            }
+            let damaged =
+                read.unwrap_or_else(Some).filter(|_| !is_replaced).map(|offset| (full.number, offset));
+            replay.damaged = replay.damaged.or(damaged);
+        }
+        // A segment that was left out may have truncated the log.
+        replay.entries.retain(|entry| entry.at.index <= replay.state.last);
+        self.replay = replay;
+        Ok(())
+    }
+
+    /// Replays these segments. Returns the last one.
+    fn read(
+        &mut self,
+        numbers: &[u64],
+        scope: &Scope<'_>,
+    ) -> Result<Option<(Content, Replayed)>, StorageError> {
+        let place = self.folder.place();
+        let mut last: Option<(Content, Replayed)> = None;
+        for (read, number) in numbers.iter().enumerate() {
+            if let Some(gap) = self.load_gap(*number)? {
+                self.pass(*number, &gap, last.take().map(|(_, replayed)| replayed.full))?;
+                continue;
+            }
+            // In the last two segments, zeros in place of a lost sector could look like the end of the log.
+            let is_old = read + 2 < numbers.len() && matches!(scope, Scope::SinceCheckpoint(_));
+            let mut content = if is_old { self.load_readable(*number) } else { self.load(*number) }?;
+            let is_last = read + 1 == numbers.len();
+            let replay = &mut self.replay;
+            if let Some((before, Replayed { full, .. })) = last.take() {
+                replay.full.push_back(full);
+                let continues =
+                    content.record(HEADER_BYTES).is_some_and(|first| replay.continues_with(first));
+                if !continues || full.number + 1 != *number {
+                    // The segment was created, but the node crashed before its first record.
+                    let is_unused = is_last && !has_record_behind(&content, HEADER_BYTES, 0);
+                    if !is_unused || has_record_behind(&before, full.end, replay.serial) {
+                        return Err(damaged(&place, full.number, full.end));
+                    }
+                } else if is_last && read >= position(checkpoint::INTERVAL_MIN) && replay.is_worth_saving() {
+                    checkpoint::save(self.folder, replay);
+                }
+            }
+            let next = || Next::after(self.folder, *number, self.owner);
+            let replayed = replay.run(&mut content, next).map_err(|error| error.at(&place, *number))?;
+            if has_record_behind(&content, replayed.full.end, replay.serial) {
+                return Err(damaged(&place, *number, replayed.full.end));
+            }
+            self.corrected_bits += content.corrections.len();
+            last = Some((content, replayed));
+            if let Scope::SinceCheckpoint(report) = scope {
+                report(Progress { read: read + 1, segments: numbers.len() });
+            }
+        }
+        self.check_gaps(last.as_ref().map(|(_, replayed)| replayed.full.number))?;
+        Ok(last)
+    }
+
+    /// Checks that each gap has its successor, and that a state has followed the last one.
+    fn check_gaps(&self, last: Option<u64>) -> Result<(), StorageError> {
+        let Replay { full, serial, .. } = &self.replay;
+        let successors =
+            full.iter().skip(1).map(|next| Some(next.number)).chain([last.filter(|_| *serial > 0)]);
+        match full.iter().zip(successors).find(|(full, next)| full.is_gap() && *next != Some(full.number + 1))
+        {
+            Some((gap, _)) => Err(damaged(&self.folder.place(), gap.number + 1, HEADER_BYTES)),
+            None => Ok(()),
+        }
+    }
+
+    /// Passes a gap, which follows the segment `previous` if that was just replayed.
+    fn pass(&mut self, number: u64, gap: &Gap, previous: Option<Full>) -> Result<(), StorageError> {
+        if let Some(full) = previous.filter(|full| (full.number + 1, full.end) != (number, gap.previous_end))
+        {
+            return Err(damaged(&self.folder.place(), full.number, full.end));
+        }
+        self.replay.full.extend(previous);
+        self.replay.pass(number, gap);
+        Ok(())
+    }
+
+    fn load_gap(&self, number: u64) -> Result<Option<Gap>, StorageError> {
+        Gap::load(self.folder, "", number, self.owner).map_err(|error| error.at(&self.folder.place(), number))
+    }
+
+    fn load(&self, number: u64) -> Result<Content, StorageError> {
+        Content::load(self.folder, number, self.owner).map_err(|error| error.at(&self.folder.place(), number))
+    }
+
+    fn load_readable(&self, number: u64) -> Result<Content, StorageError> {
+        Content::load_readable(self.folder, &segment_name(number), number, self.owner)
+            .map_err(|error| error.at(&self.folder.place(), number))
+    }
+}
+
+/// Applies the records before `end` to the entries of Raft. Returns the offset of the first one that is unconfirmed.
+///
+/// The error is the offset of a damaged record that may have changed entries.
+fn read_entries(content: &mut Content, end: u64, entries: &mut Vec<Entry>) -> Result<Option<u64>, u64> {
+    let (mut offset, mut passed) = (HEADER_BYTES, None);
+    while offset < end {
+        let decoded = content.passable(offset).ok_or(offset)?;
+        match decoded.record {
+            Record::Batch(change) if decoded.is_confirmed => change_entries(entries, change),
+            Record::Batch(change) if change.changes_entries() => return Err(offset),
+            Record::Batch(_) => passed = passed.or(Some(offset)),
+            Record::State(_) => {}
+        }
+        offset += record_bytes(decoded.header.length);
+    }
+    Ok(passed)
+}
+
+fn damaged(place: &str, segment: u64, end: u64) -> StorageError {
+    let record = format!("{} at byte {end}", segment_name(segment));
+    let reason = "the record there is missing or damaged, but later records exist".to_owned();
+    StorageError::Damaged { place: place.to_owned(), record, reason }
+}
+
+/// Writes the last segment from `latest` on again, and syncs it and all file names.
+fn settle<F: Folder>(folder: &F, file: &mut F::File, latest: u64, found: &[u8]) -> io::Result<()> {
+    file.write(latest, &found[position(latest)..])?;
+    file.sync()?;
+    folder.sync()?;
+    folder.sync_name()
+}
+
+/// Returns whether the file shows that a log existed here.
+fn is_of_log(name: &str) -> bool {
+    name.starts_with("spare-") || name.starts_with("snapshot-")
+}
+
+/// Returns the error for records that the disk has lost.
+pub(super) fn lost(
+    place: String,
+    partition: PartitionId,
+    Range { start, end }: Range<Offset>,
+) -> StorageError {
+    let record =
+        format!("the batch at {start} of partition {} of topic {}", partition.number, partition.topic);
+    let reason = format!("its checksum does not match; the log goes on at offset {end}");
+    StorageError::Damaged { place, record, reason }
+}

@@ -1,0 +1,303 @@
+//! Replay: folds the records of segments into the store's in-memory state.
+//!
+//! # Damaged payloads
+//!
+//! The [seal](super::logs) of a record with a damaged payload confirms the rest of it. The damaged batch stays in its log, and
+//! reading it fails until a repair has moved it.
+//!
+//! Records of earlier versions have no seal, so their state of Raft is unconfirmed, and is never used. The replay continues only
+//! if such a record has none, or if valid data supersedes it: a later hard state, the state at the beginning of the next
+//! segment, and for entries a snapshot.
+
+use core::ops::Range;
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::content::{Content, Decoded, Fault, first_record};
+use super::current::Full;
+use super::format::{Change, Record, State};
+use super::gap::Gap;
+use super::index::Index;
+use super::logs::{self, Found, LogState};
+use super::record::{HEADER_BYTES, Header, record_bytes};
+use crate::base::id::{Offset, PartitionId};
+use crate::partition::log::{Logs, Stored, Summaries, What};
+use crate::partition::upkeep::Ranges;
+use crate::raft::Entry;
+use crate::storage::folder::Folder;
+
+/// Result of the records that were replayed so far. A checkpoint contains the fields that are not skipped.
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct Replay {
+    pub(super) state: State,
+    pub(super) index: Index,
+    summaries: Summaries,
+    pub(super) full: VecDeque<Full>,
+    /// Serial number and checksum of the last record. The number is 0 at the beginning, and after a gap.
+    pub(super) serial: u64,
+    pub(super) checksum: u32,
+    /// Bytes of partition records that were written after the last snapshot.
+    pub(super) awaiting_snapshot: u64,
+    /// Index that the snapshot must cover, because entries up to it were in released segments or in damaged records.
+    pub(super) before: u64,
+    /// Entries after the snapshot.
+    #[serde(skip)]
+    pub(super) entries: Vec<Entry>,
+    /// All batches, if they are to be listed.
+    #[serde(skip)]
+    pub(super) listed: Option<Logs<()>>,
+    /// Records whose last copy is damaged or is a placeholder. They may have been deleted since.
+    #[serde(skip)]
+    lost: Ranges,
+    /// Segment and offset of the first damaged record without a seal that was passed.
+    #[serde(skip)]
+    pub(super) damaged: Option<(u64, u64)>,
+}
+
+/// State of Raft that was in the damaged records of a segment, and that no valid record has replaced yet.
+#[derive(Clone, Copy, Default, Eq, PartialEq)]
+struct Skipped {
+    hard_state: bool,
+    entries: bool,
+    other: bool,
+}
+
+/// What follows a segment.
+pub(super) enum Next {
+    /// Another segment, which begins with this record.
+    Record(Box<Decoded>),
+    Gap(Gap),
+}
+
+impl Next {
+    /// Reads what follows the segment `number`, if that is valid.
+    pub(super) fn after<F: Folder>(folder: &F, number: u64, owner: u64) -> Option<Next> {
+        match Gap::load(folder, "", number + 1, owner).ok()? {
+            Some(gap) => Some(Next::Gap(gap)),
+            None => first_record(folder, number + 1, owner).map(|first| Next::Record(Box::new(first))),
+        }
+    }
+}
+
+/// A segment that was replayed.
+pub(super) struct Replayed {
+    pub(super) full: Full,
+    /// Offset of its last record, or 0 if it has none.
+    pub(super) latest: u64,
+}
+
+impl Replay {
+    /// Returns whether a record continues after the last replayed one.
+    pub(super) fn continues_with(&self, header: Header) -> bool {
+        (header.serial, header.before) == (self.serial + 1, self.checksum)
+    }
+
+    /// Replays a segment up to the first offset without a record that continues it. `next` reads what follows it.
+    pub(super) fn run(
+        &mut self,
+        content: &mut Content,
+        next: impl Fn() -> Option<Next>,
+    ) -> Result<Replayed, Fault> {
+        let (mut begin, mut end, mut latest, mut highest) = (HEADER_BYTES, HEADER_BYTES, 0, 0);
+        let mut skipped = Skipped::default();
+        loop {
+            // Nothing is known of the record before the first segment that still exists.
+            let valid = content.record(end).filter(|found| self.serial == 0 || self.continues_with(*found));
+            let valid = valid.map(|header| content.decode(end, header)).transpose()?;
+            let Some(decoded) = valid.or_else(|| self.damaged_record(content, end, &next)) else { break };
+            let header = decoded.header;
+            (latest, end) = (end, end + record_bytes(header.length));
+            if !decoded.is_confirmed {
+                self.damaged.get_or_insert((content.segment.number, latest));
+                self.apply_damaged(&decoded, &mut skipped)?;
+                continue;
+            }
+            match &decoded.record {
+                Record::State(_) => begin = end,
+                Record::Batch(_) if self.serial == 0 && header.serial > 1 => {
+                    return Err(Fault::Body("the records before its first record are missing".to_owned()));
+                }
+                Record::Batch(change) => {
+                    highest = highest.max(change.entries.last().map_or(0, |entry| entry.at.index.value()));
+                    skipped.hard_state &= change.hard_state.is_none();
+                }
+            }
+            self.apply(decoded);
+        }
+        if skipped != Skipped::default() {
+            self.supersede(skipped, next())?;
+        }
+        let (number, length) = (content.segment.number, content.length());
+        Ok(Replayed { full: Full { number, length, written: end - begin, end, highest }, latest })
+    }
+
+    /// Passes a gap. The next segment supplies the state.
+    pub(super) fn pass(&mut self, number: u64, gap: &Gap) {
+        for partition in self.index.partitions().collect::<Vec<_>>() {
+            self.change_log(&Found::Changed(partition, &gap.change(partition)));
+        }
+        self.serial = 0;
+        self.full.push_back(Full::gap(number, gap.highest));
+    }
+
+    /// Returns the record at `offset` if it continues the log and has a damaged payload.
+    ///
+    /// A torn write looks the same. Only a successor proves that the record was durable.
+    fn damaged_record(
+        &self,
+        content: &Content,
+        offset: u64,
+        next: impl Fn() -> Option<Next>,
+    ) -> Option<Decoded> {
+        let decoded =
+            content.with_damaged_payload(offset).filter(|found| self.continues_with(found.header))?;
+        let Header { length, serial, checksum, .. } = decoded.header;
+        let follows = |later: Header| (later.serial, later.before) == (serial + 1, checksum);
+        let proves = |next: Next| match next {
+            Next::Record(first) => follows(first.header),
+            Next::Gap(gap) => offset < gap.previous_end,
+        };
+        let was_durable =
+            content.header(offset + record_bytes(length)).is_some_and(follows) || next().is_some_and(proves);
+        was_durable.then_some(decoded)
+    }
+
+    /// Applies what a record with a damaged payload changes in partition logs, and notes what else it contains.
+    fn apply_damaged(&mut self, decoded: &Decoded, skipped: &mut Skipped) -> Result<(), Fault> {
+        for found in decoded.changes() {
+            match &found {
+                Found::Changed(_, What::Committed(_)) => {}
+                Found::Appended(partition, entry) if !self.index.is_continued_by(*partition, entry) => {
+                    return Err(Fault::Body(
+                        "a damaged record does not continue the log of a partition".to_owned(),
+                    ));
+                }
+                Found::Appended(..) | Found::Moved(..) | Found::Changed(..) => self.change_log(&found),
+            }
+        }
+        if let Record::Batch(change) = &decoded.record {
+            skipped.hard_state |= change.hard_state.is_some();
+            skipped.entries |= change.changes_entries();
+            skipped.other |= change.boot.is_some() || change.standing.is_some() || change.compact.is_some();
+        }
+        self.awaiting_snapshot += decoded.payload_bytes;
+        (self.serial, self.checksum) = (decoded.header.serial, decoded.header.checksum);
+        Ok(())
+    }
+
+    /// Checks that the first record of the next segment replaces the state of Raft that was skipped.
+    fn supersede(&mut self, skipped: Skipped, next: Option<Next>) -> Result<(), Fault> {
+        let record = match next {
+            Some(Next::Gap(_)) => return Ok(()),
+            Some(Next::Record(first)) if self.continues_with(first.header) => Some(first.record),
+            Some(Next::Record(_)) | None => None,
+        };
+        let Some(Record::State(state)) = record else {
+            return Err(Fault::Body("a damaged record contains Raft state that is still needed".to_owned()));
+        };
+        if skipped.entries {
+            self.before = self.before.max(state.last.value());
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, decoded: Decoded) {
+        for found in decoded.changes() {
+            self.change_log(&found);
+            match found.batch() {
+                Some((id, entry)) if decoded.has_lost(entry) => {
+                    self.lost.insert(id, entry.first..entry.end())
+                }
+                Some((id, entry)) => self.lost.remove(id, entry.first..entry.end()),
+                None => {}
+            }
+        }
+        self.awaiting_snapshot += decoded.payload_bytes;
+        match decoded.record {
+            Record::State(state) => {
+                if self.serial == 0 {
+                    self.before = state.last.value();
+                    state.logs.iter().for_each(|log| self.extend_log(*log));
+                }
+                // A damaged record may have truncated the log.
+                self.entries.truncate(self.entries.partition_point(|entry| entry.at.index <= state.last));
+                self.state = State { logs: Vec::new(), ..state.into_owned() };
+            }
+            Record::Batch(change) => {
+                self.state.note(&change);
+                if change.snapshot.is_some() || change.compact.is_some() {
+                    self.awaiting_snapshot = 0;
+                }
+                change_entries(&mut self.entries, change);
+            }
+        }
+        self.forget_compacted();
+        (self.serial, self.checksum) = (decoded.header.serial, decoded.header.checksum);
+    }
+
+    /// Gives a log its extent after segments that were released.
+    fn extend_log(&mut self, log: LogState) {
+        let LogState { partition, start, end, high_watermark } = log;
+        self.index.extend_to(log);
+        self.listed.iter_mut().for_each(|listed| listed.extend_to(partition, start..end, high_watermark));
+        self.summaries.change(partition, &What::Trim(start));
+    }
+
+    fn change_log(&mut self, found: &Found<'_>) {
+        self.index.note(found);
+        if let Some(listed) = &mut self.listed {
+            return logs::replay(listed, found);
+        }
+        match found {
+            Found::Appended(partition, entry) | Found::Moved(partition, entry) => {
+                self.summaries.add(*partition, entry)
+            }
+            Found::Changed(partition, what) => self.summaries.change(*partition, what),
+        }
+    }
+
+    fn forget_compacted(&mut self) {
+        let compacted = self.entries.partition_point(|entry| entry.at.index.value() <= self.state.start());
+        self.entries.drain(..compacted);
+    }
+
+    /// Returns whether this has summaries of partition logs. Without any, a checkpoint saves no time.
+    pub(super) fn is_worth_saving(&self) -> bool {
+        self.listed.is_none() && self.index.partitions().next().is_some()
+    }
+
+    /// Returns the lost records that are still a part of their logs, each with its segment.
+    pub(super) fn lost(&self) -> impl Iterator<Item = (PartitionId, Range<Offset>, u64)> {
+        self.lost.iter_from(None).filter_map(|(partition, offsets)| {
+            let stretch = self.index.stretches(partition, offsets.start).next()?;
+            (stretch.first < offsets.end).then_some((partition, offsets, stretch.segment))
+        })
+    }
+
+    /// Returns the segments in which damage was found.
+    pub(super) fn damaged_segments(&self) -> impl Iterator<Item = u64> {
+        self.lost().map(|(.., segment)| segment).chain(self.damaged.map(|(segment, _)| segment))
+    }
+
+    /// Takes the logs, with all their batches or with summaries.
+    pub(super) fn take_logs(&mut self) -> Logs<()> {
+        self.listed.take().unwrap_or_else(|| {
+            let (logs, summaries) = (logs::begin(&self.index.states()), core::mem::take(&mut self.summaries));
+            let mut stored: Vec<Stored> = logs.stored();
+            stored.iter_mut().for_each(|log| summaries.fill(log));
+            logs.with_summaries(stored)
+        })
+    }
+}
+
+/// Applies the changes of a write batch to the entries of Raft.
+pub(super) fn change_entries(entries: &mut Vec<Entry>, change: Change<'_>) {
+    if change.snapshot.is_some() {
+        entries.clear();
+    }
+    if let Some(first) = change.entries.first() {
+        entries.truncate(entries.partition_point(|entry| entry.at.index < first.at.index));
+        entries.extend(change.entries.into_owned());
+    }
+}

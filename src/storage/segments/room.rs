@@ -1,0 +1,263 @@
+//! Space reclamation: releases old segments, and moves live batches out of them.
+//!
+//! ```text
+//!   oldest                                    newest
+//!   │ deleted │ a little alive │ … │ … │ current │      released in this order only, behind a snapshot
+//!        │            └── moved to the end ──► ▲
+//!        └─► spare ─► the next segment ────────┘
+//! ```
+//!
+//! This work piggybacks on write batches, and proceeds in small steps while the store is idle. A batch with partition
+//! records that needs a new file waits for it if no file is free.
+
+use std::io;
+
+use super::index::Index;
+use super::record::record_bytes;
+use super::spares::{Creation, RESERVE, is_full, segment_name};
+use super::{SegmentStorage, gap};
+use crate::node::WriteBatch;
+use crate::partition::log::What;
+use crate::storage::folder::Folder;
+
+/// Number of segments of deleted data that are allowed before anything is moved.
+const SLACK: u64 = 2;
+/// Fraction of the live data, as a divisor, that may be wasted on a full disk in addition to one segment.
+///
+/// The more data is deleted, the less has to be moved to free a segment.
+const WASTE_SHARE: u64 = 16;
+/// Maximum number of segments that are released at a time, because the next write batch waits for it.
+const RELEASED_AT_A_TIME: usize = 8;
+/// Room for a record without any changes, in bytes. It takes less.
+const CONFIRMATION_BYTES: u64 = 64;
+/// Maximum size of an entry or a change in a record without its payload, in bytes.
+const RECORD_BYTES_MAX: usize = 128;
+
+impl<F: Folder> SegmentStorage<F> {
+    /// Releases old segments that a snapshot replaces and that contain no live batch of a partition.
+    ///
+    /// If only batches of partitions keep the first segment, they may have to be moved. Returns whether more
+    /// segments can be released.
+    pub(super) fn free_segments(&mut self) -> io::Result<bool> {
+        let Some(start) = self.state.snapshot.as_ref().map(|mark| mark.at.index.value()) else {
+            return Ok(false);
+        };
+        self.replace_holes()?;
+        let mut released = 0;
+        while let Some(first) = self.full.front().copied().filter(|first| first.highest <= start) {
+            if self.index.is_in_use(first.number) {
+                if self.mover.is_idle() && self.usage(start).is_wasteful(&self.index) {
+                    self.begin_to_empty(first.number);
+                }
+                break;
+            }
+            if released == RELEASED_AT_A_TIME {
+                self.folder.sync()?;
+                return Ok(true);
+            }
+            self.full.pop_front();
+            let is_damaged = self.mover.has_found_damage(first.number) || self.scrub.has_holes(first.number);
+            self.forget_segment(first.number);
+            if first.is_gap() {
+                self.folder.remove(&gap::name(first.number))?;
+            } else if is_damaged {
+                self.discard(first.number)?;
+            } else if first.length > self.segment_bytes {
+                self.folder.remove(&segment_name(first.number))?;
+            } else {
+                self.spares.put_aside(&self.folder, first.number, first.length)?;
+            }
+            released += 1;
+        }
+        if released > 0 {
+            self.folder.sync()?;
+        }
+        Ok(false)
+    }
+
+    /// Drops what is kept in memory about a segment that is released.
+    pub(super) fn forget_segment(&mut self, number: u64) {
+        self.heads_cache.remove(number);
+        self.scrub.forget(number);
+        self.reader = self.reader.take().filter(|(open, _)| *open != number);
+    }
+
+    /// Returns how the segments are used whose entries are all replaced by a snapshot at `start`.
+    fn usage(&self, start: u64) -> Usage {
+        let all = self.full.iter().take_while(|full| full.highest <= start);
+        let (last, written) = all.fold((0, 0), |(_, sum), full| (full.number, sum + full.written));
+        let pressure = match self.spares.count() {
+            0..RESERVE if self.is_short => Pressure::Severe,
+            _ if self.is_short => Pressure::High,
+            _ => Pressure::Low,
+        };
+        Usage { last, written, segment_bytes: self.segment_bytes, pressure }
+    }
+
+    /// Makes sure that the records of a batch leave the reserve of files untouched.
+    pub(super) fn make_room_for_records(&mut self, batch: &WriteBatch) -> io::Result<()> {
+        let records = batch.logs.iter().map(|change| match &change.what {
+            What::Append(batch) => batch.records.len() + RECORD_BYTES_MAX,
+            What::Truncate(_) | What::Trim(_) | What::Restart(_) | What::Committed(_) | What::Remove => {
+                RECORD_BYTES_MAX
+            }
+        });
+        let entries = batch.entries.iter().map(|entry| entry.length() + RECORD_BYTES_MAX);
+        let needed = record_bytes(records.chain(entries).sum());
+        if self.current.end + needed <= self.current.length {
+            return Ok(());
+        }
+        while !self.restock(0)? {
+            let before = self.spares.count();
+            while self.spares.count() <= before {
+                if !self.tidy_some()? {
+                    let reason = "the disk is full: restart the node, and delete a topic or free some space";
+                    return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether batches of these lengths can be written without the reserve.
+    pub(super) fn has_room_for(&mut self, lengths: impl Iterator<Item = usize>) -> io::Result<bool> {
+        let needed = record_bytes(lengths.map(|length| length + RECORD_BYTES_MAX).sum());
+        Ok(self.current.end + needed <= self.current.length || self.restock(0)?)
+    }
+
+    /// Creates spare files until there is one for the next segment, and `more`, beyond the reserve.
+    ///
+    /// The reserve grows with the log, up to [`RESERVE`]. Returns whether the disk had room for the files.
+    pub(super) fn restock(&mut self, more: usize) -> io::Result<bool> {
+        let kept = self.full.len().min(RESERVE) + more;
+        if self.spares.count() <= kept {
+            self.supply.wait();
+        }
+        while self.spares.count() <= kept {
+            let (length, segment) = (self.segment_bytes, self.current.segment.number);
+            match self.spares.make(&self.folder, Creation::Now, length, segment) {
+                Ok(()) => {}
+                Err(error) if is_full(&error) => {
+                    self.is_short = true;
+                    return Ok(false);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        self.is_short = false;
+        Ok(true)
+    }
+
+    /// Has the file of the next segment created as soon as half of this one is used.
+    pub(super) fn stock_up(&mut self) {
+        let segment = self.current.segment.number;
+        if self.supply.is_due(segment) && self.current.end > self.current.length / 2 {
+            let kept = self.full.len().min(RESERVE);
+            self.supply.begin(&self.spares, self.segment_bytes, segment, kept);
+        }
+    }
+
+    /// Returns how many bytes have to be deleted before there is room for records, or `None` if there is room.
+    ///
+    /// A log that is still in its first segment has room.
+    pub(super) fn missing_room(&mut self) -> io::Result<Option<u64>> {
+        if self.full.is_empty() {
+            return Ok(None);
+        }
+        let has_room = match self.restock(0) {
+            // A reader on a read-only file system writes nothing.
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => true,
+            made => made?,
+        };
+        if has_room {
+            return Ok(None);
+        }
+        let place = self.folder.place();
+        tracing::warn!("{place} is full: this node accepts no records until there is room");
+        self.awaits_room = true;
+        let files = u64::try_from(RESERVE + 2 - self.spares.count().min(RESERVE)).unwrap_or(u64::MAX);
+        let usage = Usage { pressure: Pressure::High, ..self.usage(u64::MAX) };
+        Ok(Some(usage.missing(&self.index) + files * self.segment_bytes))
+    }
+
+    /// Checks whether a disk that was full at the start has room for several segments now.
+    pub(super) fn has_room_again(&mut self) -> bool {
+        let has_room = self.awaits_room && self.restock(RESERVE).unwrap_or(false);
+        if has_room {
+            self.awaits_room = false;
+            tracing::warn!("{} has room again", self.folder.place());
+        }
+        has_room
+    }
+
+    /// Does a small part of the work that frees room. Returns whether there may be more to do.
+    pub(super) fn tidy_some(&mut self) -> io::Result<bool> {
+        if !self.mover.is_idle() {
+            self.append(&WriteBatch::default())?;
+            return Ok(true);
+        }
+        let has_more = self.free_segments()? || !self.mover.is_idle();
+        if !has_more {
+            self.confirm_last()?;
+        }
+        Ok(has_more)
+    }
+
+    /// Writes an empty record behind the last batch, if there is room for it.
+    ///
+    /// If the disk damages the last record, it looks like one whose write was not finished, and the next start would
+    /// return to the batch before. With a valid record behind it, the damage is found.
+    pub(super) fn confirm_last(&mut self) -> io::Result<()> {
+        let has_room = self.current.end + CONFIRMATION_BYTES <= self.current.length;
+        if self.is_confirmed || !has_room || !self.mover.is_idle() {
+            return Ok(());
+        }
+        self.append(&WriteBatch::default())?;
+        self.is_confirmed = true;
+        Ok(())
+    }
+}
+
+/// Use of the segments that could be released if they had no live batches.
+#[derive(Clone, Copy, Debug)]
+struct Usage {
+    /// Number of the last of these segments, and the bytes that were written to all of them.
+    last: u64,
+    written: u64,
+    segment_bytes: u64,
+    pressure: Pressure,
+}
+
+/// Shortage of room on the disk.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Pressure {
+    /// There is room for more segments.
+    Low,
+    /// There is no room for more segments.
+    High,
+    /// There is no room for more segments, and the reserve is being used up.
+    Severe,
+}
+
+impl Usage {
+    /// Returns whether these segments waste so much room that the live batches of the first one must be moved.
+    ///
+    /// Normally, the deleted data must exceed all live data by more than [`SLACK`] segments. On a full disk, a
+    /// small fraction of the live data and one segment are enough. If the reserve is being used up, one segment
+    /// is enough.
+    fn is_wasteful(&self, index: &Index) -> bool {
+        self.missing(index) == 0
+    }
+
+    /// Returns how many more bytes have to be deleted until that is the case.
+    fn missing(&self, index: &Index) -> u64 {
+        let (live, all) = index.live_bytes(self.last);
+        let (share, segments) = match self.pressure {
+            Pressure::Low => (all, SLACK),
+            Pressure::High => (all / WASTE_SHARE, 1),
+            Pressure::Severe => (0, 1),
+        };
+        let deleted = self.written.saturating_sub(live);
+        (share + segments * self.segment_bytes + 1).saturating_sub(deleted)
+    }
+}

@@ -1,0 +1,223 @@
+//! Salvage: reads the intact parts of a damaged log, without changing it.
+
+use std::collections::BTreeMap;
+
+use super::content::{Content, Decoded, Fault, read_readable};
+use super::format::{Record, State};
+use super::gap::Gap;
+use super::logs::{Found, PayloadLocation};
+use super::record::owner_hash;
+use super::replay::change_entries;
+use super::snapshots::{Named, SnapshotFiles};
+use super::spares::{Spares, segment_name, segment_numbers};
+use crate::base::id::{Offset, PartitionId};
+use crate::node::{Durable, WriteBatch};
+use crate::partition::log::{self, Logs, Read, What};
+use crate::partition::records;
+use crate::partition::replica::io::Batch;
+use crate::raft::{Entry, Snapshot};
+use crate::storage::folder::{Folder, failed};
+use crate::storage::{Owner, Storage, StorageError};
+
+/// A read-only view of the intact parts of a damaged segment log.
+///
+/// As a [`Storage`], it exposes the Raft log and each partition log up to its first gap, and rejects writes. Use it to
+/// take a [backup](crate::driver::backup). A node must not start from it, because it may lack votes and acknowledged
+/// entries. It keeps about 100 bytes per batch in memory.
+pub struct Salvage<F> {
+    folder: F,
+    /// Prefix of the names of the files.
+    prefix: String,
+    state: State,
+    entries: Vec<Entry>,
+    /// The batches of each partition, with gaps.
+    logs: Logs<PayloadLocation>,
+    /// Right values of wrong bytes, by segment and offset.
+    corrections: BTreeMap<(u64, u64), u8>,
+    /// Serial number of the last valid record.
+    serial: Option<u64>,
+    lost_writes: u64,
+}
+
+impl<F: Folder> Salvage<F> {
+    /// Reads the log files whose names start with `prefix`.
+    ///
+    /// Pass `damaged.1.` for the first [quarantined](crate::driver::quarantine_store) store, or an empty prefix for the
+    /// live files.
+    ///
+    /// # Errors
+    ///
+    /// [`StorageError`] if there is no such log, if it belongs to another node, or if the whole disk fails.
+    pub fn read(folder: F, owner: &Owner, prefix: &str) -> Result<Salvage<F>, StorageError> {
+        let names = folder.list().map_err(|error| failed(&folder, &error))?;
+        let names: Vec<String> =
+            names.iter().filter_map(|name| Some(name.strip_prefix(prefix)?.to_owned())).collect();
+        let (place, prefix) = (folder.place(), prefix.to_owned());
+        let (state, entries, logs, corrections) = Default::default();
+        let mut salvage =
+            Salvage { folder, prefix, state, entries, logs, corrections, serial: None, lost_writes: 0 };
+        for number in segment_numbers(&names) {
+            if let Ok(Some(gap)) = Gap::load(&salvage.folder, &salvage.prefix, number, owner_hash(owner)) {
+                salvage.pass(&gap);
+                continue;
+            }
+            let name = salvage.file_name(number);
+            match Content::load_readable(&salvage.folder, &name, number, owner_hash(owner)) {
+                Ok(mut content) => {
+                    content.scan(content.length(), |decoded| salvage.apply(decoded));
+                    salvage
+                        .corrections
+                        .extend(content.corrections.iter().map(|(at, byte)| ((number, *at), *byte)));
+                }
+                Err(Fault::System(error)) if error.kind() == std::io::ErrorKind::NotFound => {
+                    tracing::warn!("{name} is missing, and the file that replaces it is damaged")
+                }
+                Err(fault @ (Fault::System(_) | Fault::Owner)) => return Err(fault.at(&place, number)),
+                Err(fault @ (Fault::Header(_) | Fault::Body(_))) => {
+                    tracing::warn!("{}", fault.at(&place, number))
+                }
+            }
+        }
+        if salvage.serial.is_none() {
+            let reason = format!("it has no readable file {}log-*", salvage.prefix);
+            return Err(StorageError::Open { place, reason });
+        }
+        Ok(salvage)
+    }
+
+    /// Returns the number of write batches that are damaged, or missing between valid ones.
+    #[must_use]
+    pub fn lost_writes(&self) -> u64 {
+        self.lost_writes
+    }
+
+    /// Returns the extent and all intact batches of each partition log, including those after a gap.
+    ///
+    /// [`Storage::read`] can read all of these batches.
+    #[must_use]
+    pub fn logs(&self) -> Logs<()> {
+        self.logs.map(|_| ())
+    }
+
+    fn pass(&mut self, gap: &Gap) {
+        for partition in self.logs.iter().map(|(partition, _)| partition).collect::<Vec<_>>() {
+            self.logs.change(partition, &gap.change(partition));
+        }
+        self.serial = None;
+    }
+
+    fn apply(&mut self, decoded: Decoded) {
+        let serial = decoded.header.serial;
+        self.lost_writes += self.serial.replace(serial).map_or(0, |last| serial.saturating_sub(last + 1));
+        self.lost_writes += u64::from(!decoded.damaged.is_empty());
+        for found in decoded.changes() {
+            let is_lost = found.batch().is_some_and(|(_, entry)| decoded.has_lost(entry));
+            self.change_log(found, is_lost);
+        }
+        match decoded.record {
+            Record::State(state) => {
+                for log in &state.logs {
+                    self.logs.change(log.partition, &What::Truncate(log.end));
+                    self.logs.extend_to(log.partition, log.start..log.end, log.high_watermark);
+                }
+                self.state = state.into_owned();
+            }
+            Record::Batch(change) => {
+                self.state.note(&change);
+                change_entries(&mut self.entries, change);
+            }
+        }
+        let compacted = self.entries.partition_point(|entry| entry.at.index.value() <= self.state.start());
+        self.entries.drain(..compacted);
+    }
+
+    fn change_log(&mut self, found: Found<'_>, is_lost: bool) {
+        match found {
+            Found::Appended(partition, entry) => {
+                // The record that has truncated the log may be lost.
+                self.logs.change(partition, &What::Truncate(entry.first));
+                if is_lost {
+                    let known = self.logs.get(partition).map(|log| (log.start(), log.high_watermark()));
+                    let (start, high_watermark) = known.unwrap_or_default();
+                    self.logs.extend_to(partition, start..entry.end(), high_watermark);
+                } else {
+                    self.logs.append(partition, entry);
+                }
+            }
+            Found::Moved(partition, entry) => {
+                if let Some(log) = self.logs.get_mut(partition).filter(|_| !is_lost) {
+                    log.place(entry);
+                }
+            }
+            Found::Changed(partition, what) => self.logs.change(partition, what),
+        }
+    }
+
+    /// Returns the logs up to their first gaps.
+    fn logs_without_gaps(&self) -> Logs<()> {
+        let mut logs = self.logs();
+        let follow = |at: Offset, next: &log::Entry<_>| if next.first <= at { next.end() } else { at };
+        for (partition, log) in self.logs.iter() {
+            logs.change(partition, &What::Truncate(log.batches().fold(log.start(), follow)));
+        }
+        logs
+    }
+
+    fn read_batch(
+        &self,
+        partition: PartitionId,
+        entry: &log::Entry<PayloadLocation>,
+    ) -> Result<Batch, StorageError> {
+        let PayloadLocation { segment, at, length } = entry.records;
+        let mut bytes = vec![0; entry.records.range().len()];
+        let file = self.folder.open(&self.file_name(segment));
+        file.and_then(|file| read_readable(&file, at, &mut bytes))
+            .map_err(|error| failed(&self.folder, &error))?;
+        for ((_, wrong), right) in self.corrections.range((segment, at)..(segment, at + u64::from(length))) {
+            bytes[super::content::position(wrong - at)] = *right;
+        }
+        if !records::is_sound(&bytes) {
+            return Err(super::recovery::lost(self.folder.place(), partition, entry.first..entry.end()));
+        }
+        Ok(entry.batch(bytes.into()))
+    }
+
+    fn file_name(&self, segment: u64) -> String {
+        format!("{}{}", self.prefix, segment_name(segment))
+    }
+
+    fn refusal(&self) -> StorageError {
+        StorageError::Failed { place: self.folder.place(), reason: "a salvaged log is read-only".to_owned() }
+    }
+}
+
+impl<F: Folder> Storage for Salvage<F> {
+    fn recover(&mut self) -> Result<Durable, StorageError> {
+        let files = SnapshotFiles::new(self.folder.share(), Named::default(), Spares::default());
+        let State { boot, standing, mut hard_state, snapshot, .. } = self.state.clone();
+        let snapshot =
+            snapshot.map(|mark| files.load(&self.prefix, mark.at, &mark.membership)).transpose()?;
+        let numbered = self.entries.iter().zip(self.state.start() + 1..);
+        let consecutive = numbered.take_while(|(entry, index)| entry.at.index.value() == *index);
+        let entries: Vec<Entry> = consecutive.map(|(entry, _)| entry.clone()).collect();
+        if let Some(first) = snapshot.as_ref().map(|snapshot| snapshot.at) {
+            let last = entries.last().map_or(first, |entry| entry.at);
+            hard_state.commit = hard_state.commit.clamp(first.index, last.index);
+            hard_state.term = hard_state.term.max(last.term);
+        }
+        Ok(Durable { boot, standing, snapshot, entries, hard_state, logs: self.logs_without_gaps() })
+    }
+
+    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
+        let entries = self.logs.get(read.partition).into_iter().flat_map(|log| log.select(read));
+        entries.map(|entry| self.read_batch(read.partition, entry)).collect()
+    }
+
+    fn write(&mut self, _batch: &WriteBatch) -> Result<(), StorageError> {
+        Err(self.refusal())
+    }
+
+    fn save(&mut self, _snapshot: &Snapshot) -> Result<(), StorageError> {
+        Err(self.refusal())
+    }
+}

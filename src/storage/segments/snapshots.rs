@@ -1,0 +1,172 @@
+//! Snapshots, each in its own file next to the segments.
+//!
+//! ```text
+//!   snapshot-<index>-<term>:   length of the state 8 │ XXH3-64 of it 8 │ the state
+//! ```
+//!
+//! A file is written under another name, synced, and then renamed. So a file with the name of a snapshot is
+//! complete. The log records which snapshot is the current one.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::{Bytes, BytesMut};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::spares::{PIECE_BYTES, Spares, is_full};
+use crate::raft::{Membership, Position, Snapshot};
+use crate::storage::folder::{Bytes as _, Folder, is_lost};
+use crate::storage::{SnapshotSaver, StorageError};
+
+/// Length of the header before the state, in bytes.
+const HEADER_BYTES: usize = 16;
+/// Name of a file that is not complete yet.
+const UNFINISHED: &str = "snapshot.new";
+
+/// Name of an empty file that says that there was no room for the last snapshot. The next snapshot removes it.
+const NO_ROOM: &str = "snapshot.full";
+
+/// Advice when there is no room for a snapshot.
+const FULL: &str = "the disk is full: restart the node, and delete keys or topics, or free some space";
+
+/// Snapshot files of one node.
+pub(super) struct SnapshotFiles<F> {
+    folder: F,
+    named: Named,
+    spares: Spares,
+}
+
+impl<F: Folder> SnapshotFiles<F> {
+    pub(super) fn new(folder: F, named: Named, spares: Spares) -> SnapshotFiles<F> {
+        SnapshotFiles { folder, named, spares }
+    }
+
+    /// Reads the snapshot at `at`, from the file whose name has this prefix.
+    pub(super) fn load(
+        &self,
+        prefix: &str,
+        at: Position,
+        membership: &Membership,
+    ) -> Result<Snapshot, StorageError> {
+        let name = format!("{prefix}{}", name(at));
+        let damaged = |reason: &str| StorageError::Damaged {
+            place: self.folder.place(),
+            record: name.clone(),
+            reason: reason.to_owned(),
+        };
+        let read = || -> io::Result<Option<Bytes>> {
+            let file = self.folder.open(&name)?;
+            let mut bytes = BytesMut::zeroed(usize::try_from(file.length()?).unwrap_or(usize::MAX));
+            file.read(0, &mut bytes)?;
+            let state = bytes.split_off(HEADER_BYTES.min(bytes.len())).freeze();
+            Ok((bytes == header(&state)[..]).then_some(state))
+        };
+        match read() {
+            Ok(Some(state)) => Ok(Snapshot { at, membership: membership.clone(), state }),
+            Ok(None) => Err(damaged("its checksum or its length does not match")),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(damaged("it is missing")),
+            Err(error) if is_lost(&error) => Err(damaged(&format!("the disk cannot read it: {error}"))),
+            Err(error) => Err(self.failed(&error)),
+        }
+    }
+
+    /// Saves a snapshot if it was not saved before the batch that refers to it.
+    ///
+    /// A file of that name does not count if an earlier process has written it. That process may have had another state
+    /// machine, and may have ended before the batch was durable.
+    pub(super) fn save_unless_saved(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        if self.named().saved == Some(snapshot.at) { Ok(()) } else { self.save(snapshot) }
+    }
+
+    /// Checks whether an earlier process had no room for its last snapshot.
+    pub(super) fn lacks_room(&self) -> io::Result<bool> {
+        Ok(self.folder.list()?.iter().any(|name| name == NO_ROOM))
+    }
+
+    fn named(&self) -> MutexGuard<'_, NamedSnapshots> {
+        self.named.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        loop {
+            let failed = match self.write(snapshot) {
+                Ok(()) => return Ok(()),
+                Err(error) if is_full(&error) => error,
+                Err(error) => return Err(self.failed(&error)),
+            };
+            // Only a snapshot allows deleted data to be released, so it is more important than the next
+            // segments.
+            if !self.spares.give_up_one(&self.folder).map_err(|error| self.failed(&error))? {
+                // The space of the unfinished file is free again, so there is room for an empty one.
+                self.forget_others().map_err(|error| self.failed(&error))?;
+                self.folder.create(NO_ROOM).map_err(|error| self.failed(&error))?;
+                return Err(StorageError::Failed {
+                    place: self.folder.place(),
+                    reason: format!("{FULL} ({failed})"),
+                });
+            }
+        }
+    }
+
+    fn write(&self, snapshot: &Snapshot) -> io::Result<()> {
+        self.forget_others()?;
+        let mut file = self.folder.create(UNFINISHED)?;
+        file.write(0, &header(&snapshot.state))?;
+        let mut offset = u64::try_from(HEADER_BYTES).unwrap_or_default();
+        for (place, piece) in snapshot.state.chunks(PIECE_BYTES).enumerate() {
+            if place > 0 {
+                file.sync()?;
+            }
+            file.write(offset, piece)?;
+            offset += u64::try_from(piece.len()).unwrap_or_default();
+        }
+        file.sync()?;
+        self.folder.rename(UNFINISHED, &name(snapshot.at))?;
+        self.folder.sync()?;
+        self.named().saved = Some(snapshot.at);
+        Ok(())
+    }
+
+    /// Removes all snapshots except the current one.
+    fn forget_others(&self) -> io::Result<()> {
+        let kept = self.named().current.map(name);
+        for other in self.folder.list()? {
+            if other.starts_with("snapshot") && Some(&other) != kept.as_ref() {
+                self.folder.remove(&other)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn failed(&self, error: &io::Error) -> StorageError {
+        StorageError::Failed { place: self.folder.place(), reason: error.to_string() }
+    }
+}
+
+impl<F: Folder> SnapshotSaver for SnapshotFiles<F> {
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        SnapshotFiles::save(self, snapshot)
+    }
+}
+
+fn name(at: Position) -> String {
+    format!("snapshot-{:016x}-{:016x}", at.index.value(), at.term.value())
+}
+
+fn header(state: &[u8]) -> [u8; HEADER_BYTES] {
+    let mut header = [0; HEADER_BYTES];
+    header[..8].copy_from_slice(&u64::try_from(state.len()).unwrap_or(u64::MAX).to_le_bytes());
+    header[8..].copy_from_slice(&xxh3_64(state).to_le_bytes());
+    header
+}
+
+/// Snapshots that the threads of a log have to know. The storage thread and the saver share it.
+pub(super) type Named = Arc<Mutex<NamedSnapshots>>;
+
+#[derive(Debug, Default)]
+pub(super) struct NamedSnapshots {
+    /// Position of the current snapshot. Saving another snapshot must not remove it.
+    pub(super) current: Option<Position>,
+    /// Position of the last snapshot that this process has saved.
+    pub(super) saved: Option<Position>,
+}

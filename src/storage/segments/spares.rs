@@ -1,0 +1,296 @@
+//! Spare files for future segments: recycled files, and files that are preallocated.
+//!
+//! Partition records can fill a disk, and even deleting them needs writes: the command that deletes a topic, the
+//! changes to its logs, and a snapshot. [`RESERVE`] files are therefore off limits to partition records. Other data can
+//! use them, and a snapshot that runs out of space deletes them.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+
+use crate::storage::folder::{Bytes as _, Folder};
+
+/// Number of spare files that are reserved for data other than records of partitions.
+pub(super) const RESERVE: usize = 2;
+/// Lowest maximum number of spare files. Files of released segments beyond the maximum are removed.
+const SPARES_MAX: usize = 6;
+/// Number of bytes after which a file is synced that is written in parallel to the batches. Their syncs wait for these
+/// bytes at most.
+pub(super) const PIECE_BYTES: usize = 256 * 1024;
+/// When a file of zeros is created.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Creation {
+    /// While a batch waits for it.
+    Now,
+    /// In parallel to the batches.
+    InAdvance,
+}
+
+impl Creation {
+    /// Returns the name of the file until it is complete.
+    fn name(self) -> &'static str {
+        match self {
+            Creation::Now => "new",
+            Creation::InAdvance => "new-in-advance",
+        }
+    }
+
+    /// Returns the number of bytes after which the file is synced.
+    fn piece(self) -> usize {
+        match self {
+            Creation::Now => usize::MAX,
+            Creation::InAdvance => PIECE_BYTES,
+        }
+    }
+}
+
+/// A spare file.
+#[derive(Clone, Debug)]
+pub(super) struct Spare {
+    pub(super) name: String,
+    pub(super) length: u64,
+}
+
+/// All spare files. Clones share them, because snapshots are saved and files are created on other threads.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Spares(Arc<Mutex<Pool>>);
+
+#[derive(Debug, Default)]
+struct Pool {
+    files: Vec<Spare>,
+    /// Number of segments that were begun between the last two snapshots.
+    needed: usize,
+    /// Name of the file that was taken last. The file has this name until it is that of a segment, so no other file may
+    /// be given the name.
+    taken: String,
+}
+
+impl Pool {
+    /// Returns whether the log has enough files until the next snapshot releases some.
+    ///
+    /// Besides the reserve, that is one for the next segment, and one since the number of segments varies.
+    fn is_full(&self) -> bool {
+        self.files.len() >= SPARES_MAX.max(self.needed + RESERVE + 2)
+    }
+}
+
+impl Spares {
+    /// Finds the spare files among `names`.
+    pub(super) fn find<F: Folder>(folder: &F, names: &[String]) -> io::Result<Spares> {
+        let spare = |name: &String| Ok(Spare { name: name.clone(), length: folder.open(name)?.length()? });
+        let found = names.iter().filter(|name| name.starts_with("spare-")).map(spare);
+        let pool = Pool { files: found.collect::<io::Result<_>>()?, ..Pool::default() };
+        Ok(Spares(Arc::new(Mutex::new(pool))))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Pool> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.lock().files.len()
+    }
+
+    /// Notes how many segments were begun between the last two snapshots.
+    pub(super) fn note_needed(&self, segments: u64) {
+        self.lock().needed = usize::try_from(segments).unwrap_or(usize::MAX - RESERVE - 2);
+    }
+
+    /// Takes a spare file of at least `length` bytes.
+    pub(super) fn take(&self, length: u64) -> Option<Spare> {
+        let mut pool = self.lock();
+        let place = pool.files.iter().rposition(|spare| spare.length >= length)?;
+        let spare = pool.files.remove(place);
+        pool.taken.clone_from(&spare.name);
+        Some(spare)
+    }
+
+    /// Creates a spare file of zeros. `after` is the number of the current segment, which makes the name
+    /// unique.
+    pub(super) fn make<F: Folder>(
+        &self,
+        folder: &F,
+        creation: Creation,
+        length: u64,
+        after: u64,
+    ) -> io::Result<()> {
+        let (_, unfinished) = make_zeros(folder, creation, length)?;
+        let mut pool = self.lock();
+        if pool.is_full() {
+            return folder.remove(unfinished);
+        }
+        let mut names = (0..pool.files.len() + 2).map(|place| format!("spare-after-{after:016x}-{place}"));
+        let is_free =
+            |name: &String| *name != pool.taken && pool.files.iter().all(|spare| spare.name != *name);
+        let name = names.find(is_free).expect("there is a name more than files");
+        folder.rename(unfinished, &name)?;
+        pool.files.push(Spare { name, length });
+        Ok(())
+    }
+
+    /// Keeps the file of a released segment as a spare, or removes it if there are enough.
+    pub(super) fn put_aside<F: Folder>(&self, folder: &F, segment: u64, length: u64) -> io::Result<()> {
+        let mut pool = self.lock();
+        let name = segment_name(segment);
+        if pool.is_full() {
+            return folder.remove(&name);
+        }
+        let spare = format!("spare-{segment:016x}");
+        folder.rename(&name, &spare)?;
+        pool.files.push(Spare { name: spare, length });
+        Ok(())
+    }
+
+    /// Removes a spare file to make room for something else. Returns whether there was one.
+    pub(super) fn give_up_one<F: Folder>(&self, folder: &F) -> io::Result<bool> {
+        let mut pool = self.lock();
+        let Some(spare) = pool.files.pop() else { return Ok(false) };
+        // Until the file is removed, no other one may be given its name.
+        folder.remove(&spare.name)?;
+        drop(pool);
+        folder.sync()?;
+        Ok(true)
+    }
+}
+
+/// Creates spare files in advance, while batches are written to the current segment.
+///
+/// Otherwise a batch waits until a file of zeros is written and synced, on all nodes at the same time.
+pub(super) struct Supply<F: Folder> {
+    folder: F,
+    /// Closes when the running job has ended and has released the directory.
+    job: Option<mpsc::Receiver<()>>,
+    /// Number of the last segment for which a job was started.
+    segment: u64,
+}
+
+impl<F: Folder> Supply<F> {
+    pub(super) fn new(folder: F) -> Supply<F> {
+        Supply { folder, job: None, segment: 0 }
+    }
+
+    /// Returns whether no job was started for this segment yet.
+    pub(super) fn is_due(&self, segment: u64) -> bool {
+        self.segment < segment
+    }
+
+    /// Starts to create files of `length` bytes until there are more than `kept`.
+    pub(super) fn begin(&mut self, spares: &Spares, length: u64, segment: u64, kept: usize) {
+        self.wait();
+        self.segment = segment;
+        if spares.count() > kept {
+            return;
+        }
+        let (alive, ended) = mpsc::channel::<()>();
+        let (own, spares) = (self.folder.share(), spares.clone());
+        self.job = Some(ended);
+        self.folder.run(Box::new(move || {
+            while spares.count() <= kept {
+                if let Err(error) = spares.make(&own, Creation::InAdvance, length, segment) {
+                    // The file is created again when a batch needs it, and the error is reported then.
+                    tracing::debug!(%error, "cannot create the file of a segment in advance");
+                    break;
+                }
+            }
+            drop(own);
+            drop(alive);
+        }));
+    }
+
+    /// Waits until the running job has ended.
+    pub(super) fn wait(&mut self) {
+        if let Some(job) = self.job.take() {
+            self.folder.wait_for_jobs();
+            let _ = job.recv();
+        }
+    }
+}
+
+/// Releases the directory, so that it can be opened again at once.
+impl<F: Folder> Drop for Supply<F> {
+    fn drop(&mut self) {
+        self.wait();
+    }
+}
+
+/// Creates a file of zeros, and returns it with its temporary name, which is not durable yet.
+///
+/// If the disk is full, the file is removed again.
+pub(super) fn make_zeros<F: Folder>(
+    folder: &F,
+    creation: Creation,
+    length: u64,
+) -> io::Result<(F::File, &'static str)> {
+    let made = fill(folder, creation, length);
+    if made.as_ref().is_err_and(is_full) {
+        // A file can be removed from a disk that is only full. If this fails, there is another problem.
+        match folder.remove(creation.name()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(unusable(&error)),
+            Ok(()) | Err(_) => {}
+        }
+    }
+    Ok((made?, creation.name()))
+}
+
+fn fill<F: Folder>(folder: &F, creation: Creation, length: u64) -> io::Result<F::File> {
+    static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
+    let mut file = folder.create(creation.name())?;
+    let (mut written, mut unsynced) = (0, 0);
+    while written < length {
+        let bytes = usize::try_from(length - written).unwrap_or(usize::MAX).min(ZEROS.len());
+        file.write(written, &ZEROS[..bytes])?;
+        written += u64::try_from(bytes).unwrap_or(u64::MAX);
+        unsynced += bytes;
+        if written == length || unsynced >= creation.piece() {
+            file.sync()?;
+            unsynced = 0;
+        }
+    }
+    Ok(file)
+}
+
+fn unusable(error: &io::Error) -> io::Error {
+    io::Error::other(format!("the disk is full, and a file cannot be removed: {error}"))
+}
+
+/// Returns whether the disk or the quota of the user is full.
+pub(super) fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+pub(super) fn segment_name(number: u64) -> String {
+    format!("log-{number:016x}")
+}
+
+/// End of the name of a gap. It begins like the name of its segment, so that every version quarantines it.
+pub(super) const GAP_SUFFIX: &str = ".gap";
+
+/// Returns the numbers of the segments and [gaps](super::gap) among these files, in ascending order.
+pub(super) fn segment_numbers(names: &[String]) -> Vec<u64> {
+    let number =
+        |name: &String| u64::from_str_radix(name.strip_prefix("log-")?.trim_end_matches(GAP_SUFFIX), 16).ok();
+    let mut numbers: Vec<u64> = names.iter().filter_map(number).collect();
+    numbers.sort_unstable();
+    numbers.dedup();
+    numbers
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::folder::SystemFolder;
+
+    /// A file can be created while the storage thread turns another one into a segment.
+    #[test]
+    fn a_new_file_does_not_replace_the_one_that_was_just_taken() {
+        let folder = tempfile::tempdir().unwrap();
+        let (folder, spares) = (SystemFolder::claim(folder.path()).unwrap(), Spares::default());
+        spares.make(&folder, Creation::InAdvance, 100, 1).unwrap();
+        let taken = spares.take(100).unwrap();
+        folder.open(&taken.name).unwrap().write(0, b"the header").unwrap();
+        spares.make(&folder, Creation::InAdvance, 100, 1).unwrap();
+        let mut begin = [0; 10];
+        folder.open(&taken.name).unwrap().read(0, &mut begin).unwrap();
+        assert_eq!(begin, *b"the header");
+        assert_ne!(spares.take(100).unwrap().name, taken.name);
+    }
+}

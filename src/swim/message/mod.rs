@@ -1,0 +1,545 @@
+//! The wire format of SWIM datagrams.
+//!
+//! In an idle cluster, a datagram is little more than its header. In a busy one, each datagram should carry as many
+//! updates as possible. SWIM therefore uses a compact custom format instead of serde. All numbers are little-endian.
+//!
+//! ```text
+//!  0 magic "Rv"   2 major   3 minor   4 cluster:4   8 kind   9 flags   10 source:8   18 source epoch:8
+//! 26 source boot:4   30 destination:8 (0: any member there)   38 sequence:4   42 membership hash:8
+//! 50 length of the body:1, body       then updates until the end, each:  kind:1, length:1, payload
+//! ```
+//!
+//! The body and each update begin with their length. So a reader can skip an unknown kind of update, and a
+//! later minor version can append fields to a known one. A datagram of an unknown major version is rejected as
+//! a whole, and answered with the supported versions. A datagram is parsed completely before any of it is
+//! applied: if its last update is truncated, it changes nothing.
+
+use core::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::epoch::Epoch;
+use super::member::{Compact, Record};
+use crate::base::id::{ClusterName, NodeId};
+
+/// Protocol version (major, minor). Members with different major versions cannot communicate.
+pub const VERSION: (u8, u8) = (1, 0);
+
+/// Maximum size of a member's metadata in bytes.
+pub const METADATA_MAX: usize = 64 * 1024;
+/// Maximum size in bytes of metadata that is gossiped inline. Larger metadata is fetched separately.
+pub const METADATA_INLINE_MAX: usize = 64;
+/// Maximum number of updates in a datagram.
+pub(super) const UPDATES_MAX: usize = 128;
+
+const MAGIC: [u8; 2] = *b"Rv";
+const HEADER: usize = 50;
+/// Offset of the kind in a datagram.
+const KIND_AT: usize = 8;
+
+/// Returns the tag of a cluster, with which datagrams of other clusters are recognized.
+///
+/// This only detects mistakes. The certificates are what protects clusters from each other.
+pub(super) fn tag_of(cluster: &ClusterName) -> [u8; 4] {
+    let hash = xxh3_64(cluster.as_str().as_bytes()).to_le_bytes();
+    [hash[0], hash[1], hash[2], hash[3]]
+}
+
+/// Returns the hash that identifies a version of the metadata.
+pub(crate) fn hash_of(metadata: &[u8]) -> u32 {
+    let hash = xxh3_64(metadata).to_le_bytes();
+    u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])
+}
+
+/// Kind of a datagram.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub enum Kind {
+    /// Checks that the receiver is alive.
+    Ping,
+    /// Acknowledges a ping.
+    Ack,
+    /// Asks the receiver to ping another member (SWIM §3.1: ping-req).
+    PingReq,
+    /// Response to a ping-req: the target acknowledged the indirect probe.
+    ForwardedAck,
+    /// Response to a ping-req: the target has not responded yet, but the helper itself is alive.
+    Nack,
+    /// Membership updates without a probe.
+    Gossip,
+    /// Pings a member that the sender considers dead, or an unreachable seed, so that it can refute the claim.
+    HealPing,
+    /// Acknowledges a heal ping, and carries the record of the sender.
+    HealAck,
+    /// Reports that a datagram was addressed to a different member than the one at this address.
+    WrongNode,
+    /// The sender does not support the version of the receiver.
+    VersionMismatch,
+}
+
+/// All kinds, in the order of their numbers in a datagram.
+pub(super) const KINDS: [Kind; 10] = [
+    Kind::Ping,
+    Kind::Ack,
+    Kind::PingReq,
+    Kind::ForwardedAck,
+    Kind::Nack,
+    Kind::Gossip,
+    Kind::HealPing,
+    Kind::HealAck,
+    Kind::WrongNode,
+    Kind::VersionMismatch,
+];
+
+impl Kind {
+    /// Reads the kind from the header of a datagram, without validating the rest.
+    #[must_use]
+    pub fn of_datagram(bytes: &[u8]) -> Option<Kind> {
+        KINDS.get(usize::from(*bytes.get(KIND_AT)?)).copied()
+    }
+
+    /// Returns the number of this kind in a datagram.
+    pub(super) fn number(self) -> usize {
+        match self {
+            Kind::Ping => 0,
+            Kind::Ack => 1,
+            Kind::PingReq => 2,
+            Kind::ForwardedAck => 3,
+            Kind::Nack => 4,
+            Kind::Gossip => 5,
+            Kind::HealPing => 6,
+            Kind::HealAck => 7,
+            Kind::WrongNode => 8,
+            Kind::VersionMismatch => 9,
+        }
+    }
+}
+
+/// Header of a datagram.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Header {
+    pub(super) cluster: [u8; 4],
+    pub(super) kind: Kind,
+    /// The sender has had no updates to send for a while.
+    pub(super) is_settled: bool,
+    /// The sender has more updates than gossip can spread.
+    pub(super) is_overwhelmed: bool,
+    pub(super) source: NodeId,
+    pub(super) source_epoch: Epoch,
+    pub(super) source_boot: u32,
+    pub(super) destination: Option<NodeId>,
+    pub(super) sequence: u32,
+    pub(super) membership_hash: u64,
+}
+
+/// Additional fields that some kinds have after the header.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Body {
+    /// No fields.
+    Empty,
+    /// The member to ping, and the time in milliseconds after which the helper reports that no answer came. The
+    /// helper looks up the address itself, because the one that the requester knows may be outdated or forged.
+    PingReq { target: NodeId, nack_after_ms: u16 },
+    /// The member that a ping-req asked about.
+    About { target: NodeId },
+    /// Range of the supported major versions.
+    Versions { min: u8, max: u8 },
+}
+
+/// Update about a member.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Update<'a> {
+    Alive { record: Record, metadata: Option<&'a [u8]> },
+    Suspect { id: NodeId, epoch: Epoch, by: NodeId },
+    Dead { id: NodeId, epoch: Epoch },
+    Left { id: NodeId, epoch: Epoch },
+}
+
+/// Reason for rejecting a whole datagram.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Malformed {
+    /// The datagram ends too early.
+    #[error("the datagram is truncated")]
+    Truncated,
+    /// The datagram is longer than the protocol allows.
+    #[error("the datagram is too long")]
+    TooLong,
+    /// The datagram does not belong to this protocol.
+    #[error("the datagram does not belong to this protocol")]
+    Magic,
+    /// The datagram has an unsupported major version.
+    #[error("the datagram has an unsupported version")]
+    Version,
+    /// The kind is unknown, or the body does not match it.
+    #[error("the kind of the datagram is unknown, or its body does not match it")]
+    Kind,
+    /// An update, a node ID or a number is invalid.
+    #[error("an update, a node id or a number in the datagram is invalid")]
+    Update,
+}
+
+/// Datagram that was parsed completely.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Datagram<'a> {
+    pub(super) header: Header,
+    pub(super) body: Body,
+    updates: &'a [u8],
+}
+
+impl<'a> Datagram<'a> {
+    /// Parses a datagram, including all of its updates.
+    pub(super) fn read(bytes: &'a [u8]) -> Result<Datagram<'a>, Malformed> {
+        let mut reader = Reader(bytes);
+        let (header, is_current) = reader.header()?;
+        if !is_current && header.kind != Kind::VersionMismatch {
+            return Err(Malformed::Version);
+        }
+        let length = reader.byte()?;
+        let body = Reader(reader.take(usize::from(length))?).body(header.kind)?;
+        let datagram = Datagram { header, body, updates: reader.0 };
+        let mut updates = datagram.updates();
+        while let Some(update) = updates.next_or_error() {
+            update?;
+        }
+        Ok(datagram)
+    }
+
+    /// Checks that the datagram contains no updates.
+    pub(super) fn is_bare(&self) -> bool {
+        self.updates.is_empty()
+    }
+
+    /// Returns the updates of known kinds, at most [`UPDATES_MAX`].
+    pub(super) fn updates(&self) -> Updates<'a> {
+        let generation = self.header.source_epoch.generation();
+        Updates { reader: Reader(self.updates), generation, left: UPDATES_MAX }
+    }
+}
+
+/// Iterator over the updates of a datagram.
+///
+/// All functions from the bytes to an update are `inline(always)`. Without that, each update was copied several
+/// times on its way through the functions, which took more than half of the time for a datagram full of
+/// updates.
+pub(super) struct Updates<'a> {
+    reader: Reader<'a>,
+    generation: u32,
+    left: usize,
+}
+
+impl<'a> Updates<'a> {
+    #[inline(always)]
+    fn next_or_error(&mut self) -> Option<Result<Option<Update<'a>>, Malformed>> {
+        if self.reader.0.is_empty() || self.left == 0 {
+            return None;
+        }
+        self.left -= 1;
+        Some(self.reader.next_update(self.generation))
+    }
+}
+
+impl<'a> Iterator for Updates<'a> {
+    type Item = Update<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Update<'a>> {
+        while let Some(Ok(read)) = self.next_or_error() {
+            if read.is_some() {
+                return read;
+            }
+        }
+        None
+    }
+}
+
+/// Reads numbers from the front of a byte slice.
+#[derive(Clone, Copy)]
+struct Reader<'a>(&'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn take(&mut self, length: usize) -> Result<&'a [u8], Malformed> {
+        let (taken, rest) = self.0.split_at_checked(length).ok_or(Malformed::Truncated)?;
+        self.0 = rest;
+        Ok(taken)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
+        let (taken, rest) = self.0.split_first_chunk().ok_or(Malformed::Truncated)?;
+        self.0 = rest;
+        Ok(*taken)
+    }
+
+    fn byte(&mut self) -> Result<u8, Malformed> {
+        Ok(self.array::<1>()?[0])
+    }
+
+    fn node(&mut self) -> Result<NodeId, Malformed> {
+        NodeId::new(u64::from_le_bytes(self.array()?)).ok_or(Malformed::Update)
+    }
+
+    /// Reads a number of at most 32 bits: seven bits per byte, the lowest first. Nearly all are one byte long.
+    #[inline(always)]
+    fn varint(&mut self) -> Result<u32, Malformed> {
+        match self.0.split_first() {
+            Some((byte, rest)) if *byte < 0x80 => {
+                self.0 = rest;
+                Ok((*byte).into())
+            }
+            Some(_) | None => self.long_varint(),
+        }
+    }
+
+    fn long_varint(&mut self) -> Result<u32, Malformed> {
+        let mut value = 0_u64;
+        for shift in [0, 7, 14, 21, 28] {
+            let byte = self.byte()?;
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return u32::try_from(value).map_err(|_| Malformed::Update);
+            }
+        }
+        Err(Malformed::Update)
+    }
+
+    /// Reads an epoch: the generation as a difference to the sender's, which is small, then the incarnation.
+    #[inline(always)]
+    fn epoch(&mut self, base: u32) -> Result<Epoch, Malformed> {
+        let generation = base.wrapping_add(unzigzag(self.varint()?));
+        let incarnation = self.varint()?;
+        Ok(Epoch::new(u64::from(generation) << 32 | u64::from(incarnation)))
+    }
+
+    #[inline(always)]
+    fn address(&mut self, is_v6: bool) -> Result<SocketAddr, Malformed> {
+        if is_v6 {
+            let ip = self.array()?;
+            return Ok(Compact { ip, port: u16::from_le_bytes(self.array()?) }.socket());
+        }
+        let ip: [u8; 4] = self.array()?;
+        Ok(SocketAddr::from((ip, u16::from_le_bytes(self.array()?))))
+    }
+
+    /// Reads the header. The flag tells whether its major version is supported.
+    fn header(&mut self) -> Result<(Header, bool), Malformed> {
+        if !self.0.starts_with(&MAGIC) {
+            return Err(if self.0.len() < MAGIC.len() { Malformed::Truncated } else { Malformed::Magic });
+        }
+        let whole: [u8; HEADER] = self.array()?;
+        let mut head = Reader(&whole[MAGIC.len()..]);
+        let [major, _minor] = head.array()?;
+        let cluster = head.array()?;
+        let kind = KINDS.get(usize::from(head.byte()?)).copied();
+        let flags = head.byte()?;
+        let source = head.node()?;
+        let header = Header {
+            cluster,
+            kind: if major == VERSION.0 {
+                kind.ok_or(Malformed::Kind)?
+            } else {
+                kind.unwrap_or(Kind::Gossip)
+            },
+            is_settled: flags & 1 != 0,
+            is_overwhelmed: flags & 2 != 0,
+            source,
+            source_epoch: Epoch::new(u64::from_le_bytes(head.array()?)),
+            source_boot: u32::from_le_bytes(head.array()?),
+            destination: NodeId::new(u64::from_le_bytes(head.array()?)),
+            sequence: u32::from_le_bytes(head.array()?),
+            membership_hash: u64::from_le_bytes(head.array()?),
+        };
+        Ok((header, major == VERSION.0))
+    }
+
+    fn body(mut self, kind: Kind) -> Result<Body, Malformed> {
+        Ok(match kind {
+            Kind::Ping | Kind::Ack | Kind::Gossip | Kind::HealPing | Kind::HealAck | Kind::WrongNode => {
+                Body::Empty
+            }
+            Kind::PingReq => {
+                Body::PingReq { target: self.node()?, nack_after_ms: u16::from_le_bytes(self.array()?) }
+            }
+            Kind::ForwardedAck | Kind::Nack => Body::About { target: self.node()? },
+            Kind::VersionMismatch => Body::Versions { min: self.byte()?, max: self.byte()? },
+        })
+    }
+
+    /// Reads the next update. Returns `None` if its kind belongs to a later version.
+    #[inline(always)]
+    fn next_update(&mut self, base: u32) -> Result<Option<Update<'a>>, Malformed> {
+        let [kind, length] = self.array()?;
+        Reader(self.take(usize::from(length))?).update(kind, base)
+    }
+
+    #[inline(always)]
+    fn update(mut self, kind: u8, base: u32) -> Result<Option<Update<'a>>, Malformed> {
+        if kind > KIND_LEFT {
+            return Ok(None);
+        }
+        let id = self.node()?;
+        let epoch = self.epoch(base)?;
+        Ok(Some(match kind {
+            KIND_ALIVE_V4 | KIND_ALIVE_V6 => {
+                let address = self.address(kind == KIND_ALIVE_V6)?;
+                let boot = u32::from_le_bytes(self.array()?);
+                let zone = u16::try_from(self.varint()?).map_err(|_| Malformed::Update)?;
+                let metadata_version = self.varint()?;
+                let has_metadata = metadata_version > 0;
+                let metadata_hash = if has_metadata { u32::from_le_bytes(self.array()?) } else { 0 };
+                let metadata = Some(self.0).filter(|bytes| has_metadata && !bytes.is_empty());
+                let record = Record { id, epoch, address, boot, zone, metadata_version, metadata_hash };
+                Update::Alive { record, metadata }
+            }
+            KIND_SUSPECT => Update::Suspect { id, epoch, by: self.node()? },
+            KIND_DEAD => Update::Dead { id, epoch },
+            _ => Update::Left { id, epoch },
+        }))
+    }
+}
+
+const KIND_ALIVE_V4: u8 = 0;
+const KIND_ALIVE_V6: u8 = 1;
+const KIND_SUSPECT: u8 = 2;
+const KIND_DEAD: u8 = 3;
+const KIND_LEFT: u8 = 4;
+
+fn zigzag(difference: u32) -> u32 {
+    (difference << 1) ^ if difference >> 31 == 1 { u32::MAX } else { 0 }
+}
+
+fn unzigzag(value: u32) -> u32 {
+    (value >> 1) ^ if value & 1 == 1 { u32::MAX } else { 0 }
+}
+
+/// Writes one datagram into a buffer, from front to back.
+pub(super) struct Writer {
+    bytes: Vec<u8>,
+    budget: usize,
+    generation: u32,
+    updates: usize,
+}
+
+impl Writer {
+    /// Begins a datagram of at most `budget` bytes in the buffer `bytes`, whose content is discarded.
+    pub(super) fn begin(mut bytes: Vec<u8>, budget: usize, header: &Header, body: Body) -> Writer {
+        bytes.clear();
+        bytes.resize(HEADER + 1, 0);
+        let head: &mut [u8; HEADER + 1] = bytes.first_chunk_mut().expect("it was just made so long");
+        head[..2].copy_from_slice(&MAGIC);
+        (head[2], head[3]) = VERSION;
+        head[4..8].copy_from_slice(&header.cluster);
+        head[KIND_AT] = u8::try_from(header.kind.number()).expect("there are few kinds");
+        head[9] = u8::from(header.is_settled) | u8::from(header.is_overwhelmed) << 1;
+        head[10..18].copy_from_slice(&header.source.value().to_le_bytes());
+        head[18..26].copy_from_slice(&header.source_epoch.value().to_le_bytes());
+        head[26..30].copy_from_slice(&header.source_boot.to_le_bytes());
+        head[30..38].copy_from_slice(&header.destination.map_or(0, NodeId::value).to_le_bytes());
+        head[38..42].copy_from_slice(&header.sequence.to_le_bytes());
+        head[42..HEADER].copy_from_slice(&header.membership_hash.to_le_bytes());
+        let mut writer = Writer { bytes, budget, generation: header.source_epoch.generation(), updates: 0 };
+        writer.body(body);
+        let length = writer.bytes.len() - HEADER - 1;
+        writer.bytes[HEADER] = u8::try_from(length).expect("a body is short");
+        writer
+    }
+
+    fn body(&mut self, body: Body) {
+        match body {
+            Body::Empty => {}
+            Body::PingReq { target, nack_after_ms } => {
+                self.node(target);
+                self.bytes.extend_from_slice(&nack_after_ms.to_le_bytes());
+            }
+            Body::About { target } => self.node(target),
+            Body::Versions { min, max } => self.bytes.extend_from_slice(&[min, max]),
+        }
+    }
+
+    /// Appends an update if it fits. Returns whether it did.
+    pub(super) fn push(&mut self, update: &Update<'_>) -> bool {
+        if self.updates == UPDATES_MAX {
+            return false;
+        }
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(&[0, 0]);
+        let kind = self.update(update);
+        let length = self.bytes.len() - start - 2;
+        let Ok(length) = u8::try_from(length) else { return self.undo(start) };
+        if self.bytes.len() > self.budget {
+            return self.undo(start);
+        }
+        (self.bytes[start], self.bytes[start + 1]) = (kind, length);
+        self.updates += 1;
+        true
+    }
+
+    /// Returns the finished datagram.
+    pub(super) fn finish(self) -> Vec<u8> {
+        self.bytes
+    }
+
+    fn undo(&mut self, start: usize) -> bool {
+        self.bytes.truncate(start);
+        false
+    }
+
+    fn update(&mut self, update: &Update<'_>) -> u8 {
+        match *update {
+            Update::Alive { record, metadata } => {
+                self.subject(record.id, record.epoch);
+                self.address(record.address);
+                self.bytes.extend_from_slice(&record.boot.to_le_bytes());
+                self.varint(u32::from(record.zone));
+                self.varint(record.metadata_version);
+                if record.metadata_version > 0 {
+                    self.bytes.extend_from_slice(&record.metadata_hash.to_le_bytes());
+                    self.bytes.extend_from_slice(metadata.unwrap_or_default());
+                }
+                if record.address.is_ipv6() { KIND_ALIVE_V6 } else { KIND_ALIVE_V4 }
+            }
+            Update::Suspect { id, epoch, by } => {
+                self.subject(id, epoch);
+                self.node(by);
+                KIND_SUSPECT
+            }
+            Update::Dead { id, epoch } => {
+                self.subject(id, epoch);
+                KIND_DEAD
+            }
+            Update::Left { id, epoch } => {
+                self.subject(id, epoch);
+                KIND_LEFT
+            }
+        }
+    }
+
+    fn subject(&mut self, id: NodeId, epoch: Epoch) {
+        self.node(id);
+        self.varint(zigzag(epoch.generation().wrapping_sub(self.generation)));
+        self.varint(epoch.incarnation());
+    }
+
+    fn node(&mut self, id: NodeId) {
+        self.bytes.extend_from_slice(&id.value().to_le_bytes());
+    }
+
+    fn varint(&mut self, mut value: u32) {
+        while value >= 0x80 {
+            let [low, ..] = value.to_le_bytes();
+            self.bytes.push(low | 0x80);
+            value >>= 7;
+        }
+        let [low, ..] = value.to_le_bytes();
+        self.bytes.push(low);
+    }
+
+    fn address(&mut self, address: SocketAddr) {
+        let compact = Compact::of(address);
+        let ip = if address.is_ipv6() { &compact.ip[..] } else { &compact.ip[12..] };
+        self.bytes.extend_from_slice(ip);
+        self.bytes.extend_from_slice(&compact.port.to_le_bytes());
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,381 @@
+//! The state of each activity of a member. The module of the activity has its logic.
+//!
+//! A flight recording contains these types, as part of the image of a node.
+
+use core::num::NonZeroU32;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use super::config::CONFIRMATIONS_MAX;
+use super::epoch::Epoch;
+use super::member::Record;
+use super::seeds::Seed;
+use super::table::Place;
+use super::{CallId, Target};
+use crate::base::id::NodeId;
+use crate::base::time::Instant;
+
+/// This member's own record, and what others have claimed about it.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Own {
+    pub(super) record: Record,
+    pub(super) stale_answered: Option<Instant>,
+    pub(super) conflict_told: Option<Instant>,
+    pub(super) duplicate: Option<DuplicateProcess>,
+}
+
+/// Another process that uses this member's ID, or this member's own past.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct DuplicateProcess {
+    pub(super) boot: u32,
+    pub(super) began: Began,
+    /// This member's epoch after it exceeded that of the other process.
+    pub(super) refutation_epoch: Epoch,
+    pub(super) refutation_count: u32,
+    pub(super) silent_until: Instant,
+}
+
+/// Start time of another process with this ID, relative to this one. Derived from its first claim with a higher
+/// epoch.
+///
+/// Of two processes, at most one considers the other one later, and at most one considers the other one
+/// earlier. So they never both give way.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Began {
+    /// The other process was already running: it has this member's generation, with a higher incarnation.
+    Earlier,
+    /// Its first epoch has the same generation as this member's.
+    InTheSameSecond,
+    /// Its generation is later.
+    Later,
+}
+
+/// Number of recent senders that are remembered.
+pub(super) const HEARD_MAX: usize = 16;
+
+/// State of the failure detector. The largest field is last, so that the others share cache lines.
+#[derive(Clone, Deserialize, Serialize)]
+#[repr(C)]
+pub(super) struct Probing {
+    /// Start of the next probe.
+    pub(super) next: Instant,
+    pub(super) current: Option<Probe>,
+    pub(super) sequence: u32,
+    pub(super) awareness: u32,
+    pub(super) round_trip: Option<RoundTrip>,
+    pub(super) heard_next: usize,
+    pub(super) heard: [Option<(NodeId, Instant)>; HEARD_MAX],
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+pub(super) struct Probe {
+    pub(super) to: Target,
+    pub(super) id: NodeId,
+    /// Epoch of the target at the start of the probe. If the target has announced a higher one since, a failure
+    /// of the probe is ignored.
+    pub(super) epoch: Epoch,
+    pub(super) sequence: u32,
+    pub(super) began: Instant,
+    /// Time at which helpers are asked; `None` once they have been.
+    pub(super) ask_others_at: Option<Instant>,
+    pub(super) deadline: Instant,
+    pub(super) helpers: Vec<NodeId>,
+    pub(super) nacks: u32,
+}
+
+/// Round-trip time in nanoseconds, estimated with Jacobson's algorithm as in TCP (RFC 6298).
+#[derive(Clone, Copy, Deserialize, Serialize)]
+pub(super) struct RoundTrip {
+    pub(super) smoothed: u64,
+    pub(super) variation: u64,
+}
+
+/// Pings in progress for other members.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Relays {
+    pub(super) all: VecDeque<Relay>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Relay {
+    pub(super) sequence: u32,
+    pub(super) asker: Target,
+    pub(super) asker_sequence: u32,
+    pub(super) target: NodeId,
+    /// Time at which a nack is sent; `None` once it has been.
+    pub(super) nack_at: Option<Instant>,
+    pub(super) ends: Instant,
+}
+
+/// Number of accusers that are remembered: the first, and as many as can shorten a suspicion.
+pub(super) const ACCUSERS_MAX: usize = 1 + CONFIRMATIONS_MAX;
+
+/// Range of a suspicion timeout.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct TimeoutRange {
+    pub(super) shortest_ms: u32,
+    pub(super) longest_ms: u32,
+    /// k: number of confirmations that reduce the timeout to the shortest. With 0, it is the shortest from the
+    /// start.
+    pub(super) confirmations: u8,
+}
+
+/// Reason for a suspicion.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Cause {
+    /// The member did not answer. It has the longest timeout, which each confirmation shortens.
+    Silence,
+    /// The member may be gone: another one answers at its address, or it was reported dead with a newer epoch.
+    PossiblyGone,
+    /// Another member reports that this one has left. That is accepted if the member does not refute it.
+    ReportedLeft,
+}
+
+/// A suspicion.
+///
+/// After a partition there are as many as half the cluster has members, so this struct is kept small. Times are
+/// stored in milliseconds since its start, rounded up.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Suspicion {
+    pub(super) began: Instant,
+    pub(super) timeout_range: TimeoutRange,
+    /// Hashes of the accusers, so that each counts once; 0 marks a free slot. If two accusers have the same
+    /// hash, the second does not count, and the suspect has more time.
+    pub(super) accusers: [u16; ACCUSERS_MAX],
+    /// Latest accuser. Its ID is sent with the update about the suspicion.
+    pub(super) latest: NodeId,
+    pub(super) cause: Cause,
+    /// Failure domain of the suspect.
+    pub(super) zone: u16,
+    /// The suspect has been notified that its time is almost up.
+    pub(super) is_notified: bool,
+    /// Earliest timeout after another member reported the suspect dead, or after another suspect answered.
+    pub(super) grace_until: Option<NonZeroU32>,
+    /// Earliest timeout due to a mass suspicion. Confirmations cannot shorten it.
+    pub(super) held_until: Option<NonZeroU32>,
+}
+
+/// Suspicions, indexed by table position.
+///
+/// During a mass suspicion, each update needs a lookup, so a lookup takes two memory accesses and no search.
+/// When the last suspicion ends, only the index is kept, so that the next one needs no new index.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Slab {
+    /// Index in `held` of the suspicion of each table position. An index beyond the end of `held` means that
+    /// there is none.
+    pub(super) slots: Vec<u32>,
+    pub(super) held: Vec<(Place, Suspicion)>,
+}
+
+/// All suspicions that one member has about others.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Suspicions {
+    pub(super) all: Slab,
+    pub(super) order: BTreeSet<(Instant, Place)>,
+    /// Number of suspects in each failure domain.
+    pub(super) zones: BTreeMap<u16, usize>,
+    /// Time before the timeout at which the suspect is notified.
+    pub(super) notice: Duration,
+}
+
+/// State of a mass suspicion.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct MassSuspicion {
+    /// End of the mass suspicion; `None` if there is none. No silent suspect is declared dead before it.
+    pub(super) until: Option<Instant>,
+    /// Number of suspects when it began.
+    pub(super) size: usize,
+    /// A suspect answered shortly before the end, and the end was postponed.
+    pub(super) is_passing: bool,
+}
+
+/// State of a roll call. It counts time in rounds of one period, so a pause of this process does not count as silence.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct RollCall {
+    /// Start of the next round; `None` if there is no roll call.
+    pub(super) next: Option<Instant>,
+    pub(super) round: u32,
+    /// Maximum suspicion timeout when the roll call began.
+    pub(super) timeout: Duration,
+    pub(super) pass: Option<Pass>,
+    /// Whether a probe has succeeded only over a stream, and no datagram has arrived since. Silence then proves nothing.
+    pub(super) is_deaf: bool,
+    /// Members that were called and have not answered.
+    pub(super) silent: BTreeMap<NodeId, Silence>,
+    /// The same members, ordered by the round of their next ping or their suspicion.
+    pub(super) order: BTreeSet<(u32, NodeId)>,
+}
+
+/// A pass over the table, with a random start and stride. Neighbors in the table joined together, and often fail together.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Pass {
+    pub(super) position: usize,
+    /// Distance between two positions. It is coprime to `places`, so the pass visits each entry once.
+    pub(super) stride: usize,
+    pub(super) places: usize,
+    /// Number of entries that are still to be read.
+    pub(super) left: usize,
+    pub(super) called: usize,
+    pub(super) answered: usize,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Silence {
+    /// Epoch of the member at the first ping. A higher one shows that it was alive later.
+    pub(super) epoch: Epoch,
+    /// Round of the first ping.
+    pub(super) since: u32,
+    pub(super) pings: u32,
+    /// Round of the next action.
+    pub(super) due: u32,
+}
+
+/// Members that are dead or have left, in order to remove them from the table later. Recently dead members
+/// still receive updates for a while.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Tombstones {
+    pub(super) all: VecDeque<(Instant, NodeId, Epoch)>,
+    pub(super) recent: VecDeque<(Instant, NodeId)>,
+}
+
+/// Timer for sending updates, and the buffers for datagrams.
+#[derive(Clone, Deserialize, Serialize)]
+pub(super) struct Sender {
+    pub(super) next: Option<Instant>,
+    pub(super) last: Instant,
+    /// Time since which no updates are queued.
+    pub(super) settled_since: Option<Instant>,
+    /// Time since which the queue is longer than a few datagrams.
+    pub(super) crowded_since: Option<Instant>,
+    /// Buffer of the datagram that was received last. In a quiet cluster there is no other.
+    pub(super) at_hand: Option<Vec<u8>>,
+    pub(super) spare: Vec<Vec<u8>>,
+    pub(super) chosen: Vec<Place>,
+}
+
+/// Number of classes of peers. A peer's class follows from its ID, which bounds the memory for the rate limit.
+pub(super) const CLASSES: usize = 32;
+
+/// Rate limit for datagrams and requests from peers, counted per period.
+#[derive(Clone, Deserialize, Serialize)]
+pub(super) struct RateLimit {
+    pub(super) spent: [u16; CLASSES],
+    pub(super) mismatch_told: Option<Instant>,
+}
+
+/// Part of the state that a datagram may have changed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Effect {
+    /// The probe, and nothing else that has a timer.
+    ProbeAlone,
+    /// Any part.
+    Any,
+}
+
+/// Requests of this member that wait for an answer.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Calls {
+    pub(super) next: u64,
+    pub(super) open: BTreeMap<CallId, Call>,
+}
+
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Call {
+    pub(super) to: Target,
+    pub(super) purpose: Purpose,
+    pub(super) asked: Instant,
+}
+
+/// Purpose of a request, which decides how its answer is processed.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) enum Purpose {
+    Join,
+    Ping {
+        sequence: u32,
+    },
+    Digest,
+    Exchange,
+    Metadata(Fetch),
+    /// Checks whether another process with this member's ID runs at an address.
+    DuplicateProcess {
+        epoch: Epoch,
+        boot: u32,
+    },
+}
+
+/// A request for metadata, with the owner's epoch and boot number when it was sent.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub(super) struct Fetch {
+    pub(super) of: NodeId,
+    pub(super) epoch: Epoch,
+    pub(super) boot: u32,
+}
+
+/// State of the table comparisons.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Syncing {
+    /// Time of the next periodic comparison.
+    pub(super) next: Instant,
+    /// Earliest start of the next comparison.
+    pub(super) not_before: Instant,
+    pub(super) under_way: Vec<Target>,
+    /// Members with which a comparison failed, and the time until which that counts.
+    pub(super) failed: VecDeque<(Instant, Target)>,
+    /// An unknown member was mentioned.
+    pub(super) is_incomplete: bool,
+    pub(super) has_disagreed: bool,
+    pub(super) agreed: u32,
+    /// Live members that another one considers dead, and that are to be notified.
+    pub(super) accused: VecDeque<(NodeId, Epoch)>,
+    /// Members that were notified, and the time until which they can refute the accusation.
+    pub(super) notified: VecDeque<(Instant, NodeId, Epoch)>,
+}
+
+/// Known metadata of the other members.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Descriptions {
+    pub(super) all: BTreeMap<NodeId, Description>,
+    /// Members whose metadata is to be fetched. Each is in the table.
+    pub(super) wanted: BTreeSet<NodeId>,
+    /// Member that was asked last. The search continues after it, so that one that does not answer delays no
+    /// other.
+    pub(super) asked: Option<NodeId>,
+}
+
+/// The latest metadata of a member that has arrived.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Description {
+    pub(super) bytes: Vec<u8>,
+    pub(super) hash: u32,
+    /// Boot number of the process that published it. Each process counts its versions from 1.
+    pub(super) boot: u32,
+    pub(super) version: u32,
+}
+
+/// The seeds, and the timer for the next join request.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct Joining {
+    pub(super) seeds: Vec<Seed>,
+    pub(super) retry: Option<Instant>,
+    pub(super) attempts: u32,
+}
+
+/// Timer for the attempts to reach dead members.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub(super) struct Healing {
+    pub(super) next: Option<Instant>,
+}
+
+/// State of a member that is leaving.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct LeaveState {
+    pub(super) next: Instant,
+    pub(super) rounds: u32,
+    /// Sequence numbers of the pings that carried the announcement.
+    pub(super) sequences: Vec<u32>,
+    pub(super) acks: usize,
+    /// Number of remaining rounds, once there are enough acks or the maximum number of rounds is reached.
+    pub(super) ends_in: Option<u32>,
+}

@@ -1,0 +1,677 @@
+//! Table of the known members, with about fifty bytes per member.
+//!
+//! Ten thousand simulated members that know each other hold a hundred million entries, so the data that a probe or an
+//! update accesses must be small and contiguous. Two entries share a cache line. Besides the entries, there are only an
+//! index (open addressing, 4 bytes per cell), the probe order, and the position of each member in that order. Not every
+//! cluster uses IPv6, failure domains or metadata, so these are in a separate array that takes another 24 bytes per
+//! member.
+//!
+//! ```text
+//!   entries   [ own | … two in a cache line … ]     a `Place` is a position in this array
+//!   details   [ own | … ]                           empty until a member needs one
+//!   index     hash of the id ──► place              linear probing; the cells of a bucket are adjacent
+//!   live      [ not yet probed │ probed ]           places; also used for random choices
+//!   dead      [ … ]                                 places
+//!   positions for each place, its position in live or dead
+//! ```
+//!
+//! *Probe order* (SWIM §4.3): each step swaps a random member of the part that is not yet probed to the
+//! boundary. That is a shuffle, distributed over the round. All steps cost the same, a new member enters at a
+//! uniformly random position, and no member waits longer than `2n - 1` steps.
+//!
+//! *The membership hash* is the XOR of a fingerprint of each live member, which covers its ID, epoch and
+//! record. Two members whose tables agree see that from a single number in every datagram. If the tables
+//! differ, the 256 buckets of the hash show where: each is the XOR of the fingerprints whose IDs have the same
+//! top byte in their hash. A small table computes them when they are needed, and a large one keeps them, so that
+//! no comparison has to read all of it. Dead members are not included, because each member forgets them at a
+//! different time.
+
+use core::cell::Cell;
+use core::net::SocketAddr;
+use core::num::NonZeroU32;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::epoch::Epoch;
+use super::member::{Compact, Record, State};
+use crate::base::id::NodeId;
+use crate::base::rng::Stream;
+
+/// Number of buckets of the membership hash.
+pub(super) const BUCKETS: usize = 256;
+const BUCKETS_LOG2: u32 = 8;
+/// Number of entries from which on the table keeps the hashes of its buckets.
+const LARGE: usize = 512;
+/// Number of cells of the smallest index. It is a power of two, like that of every index.
+const CELLS_MIN: usize = 16;
+
+/// Position of a member's entry in the table.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub(super) struct Place(NonZeroU32);
+
+impl Place {
+    /// Position of this member's own entry. It is in neither `live` nor `dead`, because no member probes
+    /// itself.
+    pub(super) const OWN: Place = Place(NonZeroU32::MIN);
+
+    fn new(index: usize) -> Place {
+        let number = u32::try_from(index + 1).expect("there are fewer than 2^32 members");
+        Place(NonZeroU32::new(number).expect("one more than an index"))
+    }
+
+    /// Returns the index of the entry, counted from 0.
+    pub(super) fn at(self) -> usize {
+        usize::try_from(self.0.get() - 1).expect("a place fits")
+    }
+
+    #[cfg(test)]
+    pub(super) fn plus(self, places: u32) -> Place {
+        Place(self.0.saturating_add(places))
+    }
+}
+
+/// Entry for one member: the part of its record that every member has, and its state.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[repr(align(32))]
+pub(super) struct Entry {
+    /// ID of the member; `None` in a free entry.
+    id: Option<NodeId>,
+    pub(super) epoch: Epoch,
+    /// Last four bytes of the IP address. An IPv4 address has no others.
+    host: [u8; 4],
+    port: u16,
+    pub(super) state: State,
+    /// The epoch is known only from an accusation. The record that belongs to it has not arrived, and the other
+    /// fields are from an earlier one.
+    pub(super) is_record_outdated: bool,
+    pub(super) boot: u32,
+    /// Time of the last change of state, in seconds of the driver's time.
+    pub(super) since: u32,
+}
+
+impl Entry {
+    fn of(record: &Record, state: State, second: u32) -> Entry {
+        let address = Compact::of(record.address);
+        Entry {
+            id: Some(record.id),
+            epoch: record.epoch,
+            host: host_of(address),
+            port: address.port,
+            state,
+            is_record_outdated: address.port == 0,
+            boot: record.boot,
+            since: second,
+        }
+    }
+
+    /// Returns the ID of the member.
+    pub(super) fn id(&self) -> NodeId {
+        self.id.expect("a free entry is not looked at")
+    }
+
+    /// Checks that the address is unknown, because only a Dead or Left claim has arrived.
+    pub(super) fn is_address_unknown(&self) -> bool {
+        self.port == 0
+    }
+}
+
+/// The part of a member's record that is the same for all members of many clusters.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+struct Details {
+    /// First twelve bytes of the IP address.
+    network: [u8; 12],
+    zone: u16,
+    metadata_version: u32,
+    metadata_hash: u32,
+}
+
+impl Details {
+    /// Details of a member with an IPv4 address, without a failure domain and without metadata.
+    const PLAIN: Details = Details {
+        network: [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff],
+        zone: 0,
+        metadata_version: 0,
+        metadata_hash: 0,
+    };
+
+    fn of(record: &Record) -> Details {
+        let mut network = [0; 12];
+        network.copy_from_slice(&Compact::of(record.address).ip[..12]);
+        let Record { zone, metadata_version, metadata_hash, .. } = *record;
+        Details { network, zone, metadata_version, metadata_hash }
+    }
+}
+
+fn host_of(address: Compact) -> [u8; 4] {
+    let mut host = [0; 4];
+    host.copy_from_slice(&address.ip[12..]);
+    host
+}
+
+/// Table of all members that one member knows.
+#[derive(Clone, Deserialize, Serialize)]
+pub(super) struct Table {
+    entries: Vec<Entry>,
+    /// Details by place. Members beyond the end have [`Details::PLAIN`].
+    details: Vec<Details>,
+    free: Vec<Place>,
+    index: Vec<Option<Place>>,
+    live: Vec<Place>,
+    /// Number of members at the front of `live` that are not yet probed in this round.
+    unprobed: usize,
+    dead: Vec<Place>,
+    /// Position of each member in `live` or `dead`, by place.
+    positions: Vec<u32>,
+    /// Number of live members in each failure domain, without this one. Domain 0 means none and is not counted.
+    zones: BTreeMap<u16, usize>,
+    hash: u64,
+    /// Hash of each bucket. Empty in a small table.
+    buckets: Vec<u64>,
+    /// Number of accesses to cells and entries, to show that the cost does not grow with the table.
+    work: Cell<u64>,
+}
+
+impl Table {
+    /// Creates a table that contains only this member's own entry.
+    pub(super) fn new(own: &Record) -> Table {
+        let mut table = Table {
+            entries: Vec::new(),
+            details: Vec::new(),
+            free: Vec::new(),
+            index: vec![None; CELLS_MIN],
+            live: Vec::new(),
+            unprobed: 0,
+            dead: Vec::new(),
+            positions: vec![0],
+            zones: BTreeMap::new(),
+            hash: 0,
+            buckets: Vec::new(),
+            work: Cell::new(0),
+        };
+        table.entries.push(Entry::of(own, State::Alive, 0));
+        table.set_details(Place::OWN, Details::of(own));
+        table.enter(Place::OWN);
+        table.toggle(Place::OWN);
+        table
+    }
+
+    /// Returns the number of live members, including this one.
+    pub(super) fn size(&self) -> usize {
+        self.live.len() + 1
+    }
+
+    /// Returns the number of all entries, including dead members and this one.
+    pub(super) fn len(&self) -> usize {
+        self.entries.len() - self.free.len()
+    }
+
+    /// Returns the number of places, including free ones.
+    pub(super) fn places(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn live(&self) -> &[Place] {
+        &self.live
+    }
+
+    pub(super) fn dead(&self) -> &[Place] {
+        &self.dead
+    }
+
+    /// Returns the place with this index, if it holds a live member other than this one.
+    pub(super) fn live_at(&self, index: usize) -> Option<Place> {
+        let place = Place::new(index);
+        let entry = self.entry(place);
+        (place != Place::OWN && entry.id.is_some() && entry.state.is_live()).then_some(place)
+    }
+
+    /// Returns the number of live members in a failure domain, without this one.
+    pub(super) fn zone_size(&self, zone: u16) -> usize {
+        if zone == 0 {
+            return self.live.len() - self.zones.values().sum::<usize>();
+        }
+        self.zones.get(&zone).copied().unwrap_or_default()
+    }
+
+    /// Returns the membership hash.
+    pub(super) fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    /// Returns the hash of each bucket.
+    pub(super) fn buckets(&self) -> Cow<'_, [u64]> {
+        if self.buckets.is_empty() {
+            Cow::Owned(self.compute_buckets())
+        } else {
+            Cow::Borrowed(&self.buckets)
+        }
+    }
+
+    fn compute_buckets(&self) -> Vec<u64> {
+        let mut buckets = vec![0; BUCKETS];
+        for (index, entry) in self.entries.iter().enumerate() {
+            if let Some(id) = entry.id.filter(|_| entry.state.is_live()) {
+                buckets[bucket_of(id)] ^= self.fingerprint(Place::new(index));
+            }
+        }
+        buckets
+    }
+
+    /// Returns the number of accesses so far.
+    pub(super) fn work(&self) -> u64 {
+        self.work.get()
+    }
+
+    /// Returns the heap size in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<Entry>()
+            + self.details.capacity() * size_of::<Details>()
+            + (self.index.capacity() + self.live.capacity() + self.dead.capacity() + self.free.capacity())
+                * size_of::<Place>()
+            + self.positions.capacity() * size_of::<u32>()
+            + self.buckets.capacity() * size_of::<u64>()
+    }
+
+    pub(super) fn entry(&self, place: Place) -> &Entry {
+        self.count();
+        &self.entries[place.at()]
+    }
+
+    /// Returns the last record that a member published.
+    pub(super) fn record(&self, place: Place) -> Record {
+        let (entry, details) = (self.entry(place), self.details(place));
+        Record {
+            id: entry.id(),
+            epoch: entry.epoch,
+            address: self.compact_address(place).socket(),
+            boot: entry.boot,
+            zone: details.zone,
+            metadata_version: details.metadata_version,
+            metadata_hash: details.metadata_hash,
+        }
+    }
+
+    /// Returns the address of a member.
+    pub(super) fn address(&self, place: Place) -> SocketAddr {
+        self.compact_address(place).socket()
+    }
+
+    /// Returns the failure domain of a member.
+    pub(super) fn zone(&self, place: Place) -> u16 {
+        self.details(place).zone
+    }
+
+    /// Checks that `record` has the same boot number but another address, so that two processes share this ID.
+    pub(super) fn is_doubled_by(&self, place: Place, record: &Record) -> bool {
+        self.entry(place).boot == record.boot && self.compact_address(place) != Compact::of(record.address)
+    }
+
+    /// Returns a hash of the record that belongs to the current epoch; 0 if that record has not arrived.
+    ///
+    /// Members of different versions compare these hashes, so the computation never changes.
+    pub(super) fn word(&self, place: Place) -> u32 {
+        let (entry, details) = (&self.entries[place.at()], self.details(place));
+        if entry.is_record_outdated {
+            return 0;
+        }
+        let ip = self.compact_address(place).ip;
+        let [front, back] = [0, 8].map(|at| {
+            let mut half = [0; 8];
+            half.copy_from_slice(&ip[at..at + 8]);
+            u64::from_le_bytes(half)
+        });
+        let process = u64::from(entry.boot) << 32 | u64::from(entry.port) << 16 | u64::from(details.zone);
+        let metadata = u64::from(details.metadata_version) << 32 | u64::from(details.metadata_hash);
+        let mixed = [front, back, process, metadata].into_iter().fold(0, |hash, part| mix(hash ^ part));
+        u32::try_from(mixed >> 32).expect("the upper half fits").max(1)
+    }
+
+    pub(super) fn find(&self, id: NodeId) -> Option<Place> {
+        let mut cell = self.home(id);
+        while let Some(place) = self.index[cell] {
+            if self.entry(place).id == Some(id) {
+                return Some(place);
+            }
+            cell = (cell + 1) & (self.index.len() - 1);
+        }
+        None
+    }
+
+    /// Adds a member that is not in the table.
+    pub(super) fn insert(&mut self, record: &Record, state: State, second: u32, draws: &mut Stream) -> Place {
+        debug_assert!(self.find(record.id).is_none(), "node {} is in the table twice", record.id);
+        let entry = Entry::of(record, state, second);
+        let place = self.free.pop().unwrap_or_else(|| Place::new(self.entries.len()));
+        if place.at() == self.entries.len() {
+            if self.entries.len() == LARGE {
+                self.buckets = self.compute_buckets();
+            }
+            push(&mut self.entries, entry);
+            push(&mut self.positions, 0);
+        } else {
+            self.entries[place.at()] = entry;
+        }
+        self.set_details(place, Details::of(record));
+        if self.len() * 5 > self.index.len() * 4 {
+            self.grow();
+        } else {
+            self.enter(place);
+        }
+        self.join_array(place, draws);
+        place
+    }
+
+    /// Changes the state and the epoch of a member.
+    pub(super) fn set(&mut self, place: Place, state: State, epoch: Epoch, second: u32, draws: &mut Stream) {
+        let before = self.entry(place).state;
+        if before.is_live() {
+            self.toggle(place);
+        }
+        let moves = before.is_live() != state.is_live();
+        if moves {
+            self.leave_array(place);
+        }
+        let entry = &mut self.entries[place.at()];
+        entry.is_record_outdated |= epoch > entry.epoch && place != Place::OWN;
+        (entry.state, entry.epoch) = (state, epoch);
+        if before != state {
+            entry.since = second;
+        }
+        if moves {
+            self.join_array(place, draws);
+        } else if state.is_live() {
+            self.toggle(place);
+        }
+    }
+
+    /// Replaces the record of a member, and sets its state.
+    pub(super) fn renew(
+        &mut self,
+        place: Place,
+        record: &Record,
+        state: State,
+        second: u32,
+        draws: &mut Stream,
+    ) {
+        let before = self.entry(place).state;
+        let stays = before.is_live() == state.is_live();
+        if before.is_live() {
+            self.toggle(place);
+        }
+        if !stays {
+            self.leave_array(place);
+        }
+        let zone_before = self.zone(place);
+        self.set_details(place, Details::of(record));
+        let since = if before == state { self.entries[place.at()].since } else { second };
+        self.entries[place.at()] = Entry { is_record_outdated: false, ..Entry::of(record, state, since) };
+        if !stays {
+            self.join_array(place, draws);
+        } else if state.is_live() {
+            self.toggle(place);
+            if place != Place::OWN && zone_before != record.zone {
+                self.leave_zone(zone_before);
+                self.join_zone(record.zone);
+            }
+        }
+    }
+
+    /// Removes a member that is not live. No update about it may be queued.
+    pub(super) fn remove(&mut self, place: Place) {
+        assert!(!self.entry(place).state.is_live(), "only the dead are forgotten");
+        self.leave_array(place);
+        self.leave_index(place);
+        self.entries[place.at()].id = None;
+        self.free.push(place);
+    }
+
+    /// Returns the next member to probe. Each comes up once per round, in an order that is drawn step by step
+    /// (SWIM §4.3).
+    pub(super) fn next_to_probe(&mut self, draws: &mut Stream) -> Option<Place> {
+        if self.live.is_empty() {
+            return None;
+        }
+        if self.unprobed == 0 {
+            self.unprobed = self.live.len();
+        }
+        let chosen = draw(draws, self.unprobed);
+        self.unprobed -= 1;
+        self.swap_live(chosen, self.unprobed);
+        Some(self.live[self.unprobed])
+    }
+
+    /// Returns a random live member.
+    pub(super) fn random_live(&self, draws: &mut Stream) -> Option<Place> {
+        (!self.live.is_empty()).then(|| self.live[draw(draws, self.live.len())])
+    }
+
+    /// Returns a random member that is dead or has left.
+    pub(super) fn random_dead(&self, draws: &mut Stream) -> Option<Place> {
+        (!self.dead.is_empty()).then(|| self.dead[draw(draws, self.dead.len())])
+    }
+
+    /// Returns all members in one bucket, including dead ones and this one.
+    pub(super) fn bucket(&self, bucket: usize) -> impl Iterator<Item = Place> {
+        // In a small index, several buckets share a cell.
+        let cells = self.index.len();
+        let (start, end) = (bucket * cells / BUCKETS, ((bucket + 1) * cells).div_ceil(BUCKETS));
+        // The index cell of a member is its home cell or one after it, with no empty cell in between.
+        let behind = (end..start + self.index.len()).map(|cell| cell & (self.index.len() - 1));
+        let overflow = behind.map_while(|cell| self.index[cell]);
+        let inside = (start..end).filter_map(|cell| self.index[cell]);
+        inside.chain(overflow).filter(move |place| bucket_of(self.entry(*place).id()) == bucket)
+    }
+
+    /// Checks the invariants between the parts of the table.
+    ///
+    /// # Panics
+    ///
+    /// If an invariant is broken, which is a bug in this crate.
+    pub(super) fn assert_invariants(&self) {
+        assert_eq!(self.live.len() + self.dead.len() + 1, self.len(), "each is live or dead, but for us");
+        assert!(self.unprobed <= self.live.len());
+        let mut hash = self.fingerprint(Place::OWN);
+        for (array, is_live) in [(&self.live, true), (&self.dead, false)] {
+            for (position, place) in array.iter().enumerate() {
+                let entry = &self.entries[place.at()];
+                assert_eq!(entry.state.is_live(), is_live, "node {} is among the wrong ones", entry.id());
+                assert_eq!(self.position(*place), position);
+                assert_eq!(self.find(entry.id()), Some(*place));
+                hash ^= if is_live { self.fingerprint(*place) } else { 0 };
+            }
+        }
+        assert_eq!(hash, self.hash, "the membership hash is that of the live members");
+        if !self.buckets.is_empty() {
+            assert_eq!(self.buckets, self.compute_buckets(), "the buckets make up the membership hash");
+        }
+        let in_zones = self.live.iter().filter(|place| self.zone(**place) != 0).count();
+        assert_eq!(in_zones, self.zones.values().sum::<usize>(), "each member is counted in its zone");
+    }
+
+    fn count(&self) {
+        self.work.set(self.work.get() + 1);
+    }
+
+    fn position(&self, place: Place) -> usize {
+        usize::try_from(self.positions[place.at()]).expect("a position fits")
+    }
+
+    fn note_position(&mut self, place: Place, position: usize) {
+        self.count();
+        self.positions[place.at()] = u32::try_from(position).expect("there are fewer than 2^32 members");
+    }
+
+    fn swap_live(&mut self, a: usize, b: usize) {
+        self.live.swap(a, b);
+        for position in [a, b] {
+            self.note_position(self.live[position], position);
+        }
+    }
+
+    fn details(&self, place: Place) -> &Details {
+        self.details.get(place.at()).unwrap_or(&Details::PLAIN)
+    }
+
+    fn set_details(&mut self, place: Place, details: Details) {
+        if self.details.len() <= place.at() {
+            if details == Details::PLAIN {
+                return;
+            }
+            self.details.reserve_exact(self.entries.capacity() - self.details.len());
+            self.details.resize(place.at() + 1, Details::PLAIN);
+        }
+        self.details[place.at()] = details;
+    }
+
+    fn compact_address(&self, place: Place) -> Compact {
+        let entry = &self.entries[place.at()];
+        let mut ip = [0; 16];
+        ip[..12].copy_from_slice(&self.details(place).network);
+        ip[12..].copy_from_slice(&entry.host);
+        Compact { ip, port: entry.port }
+    }
+
+    /// Adds a member to `live`, at a random position in the probe order, or to `dead`.
+    fn join_array(&mut self, place: Place, draws: &mut Stream) {
+        if !self.entry(place).state.is_live() {
+            self.note_position(place, self.dead.len());
+            push(&mut self.dead, place);
+            return;
+        }
+        push(&mut self.live, place);
+        let last = self.live.len() - 1;
+        self.note_position(place, last);
+        if draw(draws, self.live.len()) <= self.unprobed {
+            self.swap_live(last, self.unprobed);
+            self.unprobed += 1;
+        }
+        self.toggle(place);
+        self.join_zone(self.zone(place));
+    }
+
+    fn leave_array(&mut self, place: Place) {
+        let mut position = self.position(place);
+        if !self.entry(place).state.is_live() {
+            self.dead.swap_remove(position);
+            if let Some(moved) = self.dead.get(position).copied() {
+                self.note_position(moved, position);
+            }
+            return;
+        }
+        self.leave_zone(self.zone(place));
+        if position < self.unprobed {
+            self.unprobed -= 1;
+            self.swap_live(position, self.unprobed);
+            position = self.unprobed;
+        }
+        self.swap_live(position, self.live.len() - 1);
+        self.live.pop();
+    }
+
+    fn join_zone(&mut self, zone: u16) {
+        if zone != 0 {
+            *self.zones.entry(zone).or_default() += 1;
+        }
+    }
+
+    fn leave_zone(&mut self, zone: u16) {
+        if let Some(size) = self.zones.get_mut(&zone) {
+            *size -= 1;
+            if *size == 0 {
+                self.zones.remove(&zone);
+            }
+        }
+    }
+
+    fn fingerprint(&self, place: Place) -> u64 {
+        let entry = &self.entries[place.at()];
+        let version = entry.id().value() ^ entry.epoch.value().rotate_left(17);
+        mix(mix(version) ^ u64::from(self.word(place)))
+    }
+
+    /// Adds a member to the membership hash, or removes it.
+    fn toggle(&mut self, place: Place) {
+        let fingerprint = self.fingerprint(place);
+        self.hash ^= fingerprint;
+        if let Some(bucket) = self.buckets.get_mut(bucket_of(self.entries[place.at()].id())) {
+            *bucket ^= fingerprint;
+        }
+    }
+
+    /// Returns the home cell of a member, where a search begins. It is given by the top bits of the hash, so
+    /// that the cells of a bucket are adjacent.
+    fn home(&self, id: NodeId) -> usize {
+        home(id, self.index.len())
+    }
+
+    fn enter(&mut self, place: Place) {
+        let mut cell = self.home(self.entries[place.at()].id());
+        while self.index[cell].is_some() {
+            cell = (cell + 1) & (self.index.len() - 1);
+        }
+        self.index[cell] = Some(place);
+    }
+
+    /// Removes a member from the index, and closes the gap, so that a search can stop at the first empty cell.
+    fn leave_index(&mut self, place: Place) {
+        let mask = self.index.len() - 1;
+        let mut gap = self.home(self.entries[place.at()].id());
+        while self.index[gap] != Some(place) {
+            gap = (gap + 1) & mask;
+        }
+        let mut cell = gap;
+        loop {
+            cell = (cell + 1) & mask;
+            let Some(next) = self.index[cell] else { break };
+            let home = self.home(self.entries[next.at()].id());
+            // The member may move into the gap if the gap is not before its home cell, in cyclic order.
+            if (cell.wrapping_sub(home) & mask) >= (cell.wrapping_sub(gap) & mask) {
+                self.index[gap] = Some(next);
+                gap = cell;
+            }
+        }
+        self.index[gap] = None;
+    }
+
+    fn grow(&mut self) {
+        self.index = vec![None; self.index.len() * 2];
+        for index in 0..self.entries.len() {
+            if self.entries[index].id.is_some() {
+                self.enter(Place::new(index));
+            }
+        }
+    }
+}
+
+/// Mixes the bits of a number. The key is fixed, because IDs come from certificates and not from attackers.
+fn mix(value: u64) -> u64 {
+    let value = (value ^ 0x9e37_79b9_7f4a_7c15).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ (value >> 30)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
+}
+
+fn home(id: NodeId, cells: usize) -> usize {
+    usize::try_from(mix(id.value()) >> (64 - cells.ilog2())).expect("a cell fits")
+}
+
+fn bucket_of(id: NodeId) -> usize {
+    usize::try_from(mix(id.value()) >> (64 - BUCKETS_LOG2)).expect("a bucket fits")
+}
+
+fn draw(draws: &mut Stream, bound: usize) -> usize {
+    let bound = u64::try_from(bound).expect("a length fits");
+    usize::try_from(draws.below(bound)).expect("it is below a length")
+}
+
+/// Appends a value. A full array grows by an eighth, because doubling could waste half of the table's memory.
+fn push<T>(array: &mut Vec<T>, value: T) {
+    if array.len() == array.capacity() {
+        array.reserve_exact(array.len() / 8 + 4);
+    }
+    array.push(value);
+}
+
+#[cfg(test)]
+mod tests;

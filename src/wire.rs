@@ -1,0 +1,241 @@
+//! The wire format: length-prefixed frames that carry messages, requests and replies over a byte stream.
+//!
+//! A custom transport can use [`Frame::encode`] and [`decode`] on any ordered stream, such as TCP.
+//!
+//! ```text
+//!   0        1        2                4                8                12
+//!   ├────────┼────────┼────────────────┼────────────────┼────────────────┼─────── … ┤
+//!   │version │  kind  │  reserved (0)  │ length (bytes) │    checksum    │   body   │
+//!   └────────┴────────┴────────────────┴────────────────┴────────────────┴──────────┘
+//! ```
+//!
+//! All numbers are little-endian. The checksum is the low 32 bits of the XXH3-64 hash of the body. It detects bugs on
+//! either side of the connection, and does not replace TLS. The decoder rejects a frame of another version, and skips a
+//! frame of an unknown *kind*, so later releases can add kinds.
+//!
+//! Decoding does not panic on any input. A body is limited to [`FRAME_BYTES_MAX`], and [`codec`] limits what decoding
+//! it can allocate.
+
+use bytes::{Buf, Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use self::codec::CodecError;
+pub use crate::base::codec;
+use crate::node::{Message, Reply, Request};
+
+/// Version of the frames that this build writes and reads.
+pub const VERSION: u8 = 1;
+/// Length of the header in bytes.
+pub const HEADER_BYTES: usize = 12;
+/// Maximum length of a body in bytes.
+pub const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum size of a request in bytes. Nodes send each other longer frames: snapshots, and records of many batches.
+pub(crate) const REQUEST_BYTES_MAX: usize = FRAME_BYTES_MAX / 4 + 64 * 1024;
+
+/// Content of one frame.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub enum Frame {
+    /// A message from one node to another.
+    Message(Message),
+    /// A request.
+    Request {
+        /// ID of the request. The caller chooses it, and it must be unique on this stream.
+        id: u64,
+        /// The request.
+        request: Request,
+    },
+    /// The reply to a request.
+    Reply {
+        /// ID of the request.
+        id: u64,
+        /// The reply.
+        reply: Reply,
+    },
+}
+
+/// An error in encoding or decoding a frame. After a decoding error, close the stream.
+#[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WireError {
+    /// The frame has another version. Upgrade the older side.
+    #[error(
+        "the frame has version {found}, but this build reads only version {VERSION}: upgrade the older side"
+    )]
+    Version {
+        /// The version in the frame.
+        found: u8,
+    },
+    /// The body exceeds [`FRAME_BYTES_MAX`], or the bytes are not the start of a frame.
+    #[error("the frame claims {length} bytes; at most {FRAME_BYTES_MAX} are allowed")]
+    TooLong {
+        /// The length in the frame.
+        length: usize,
+    },
+    /// Reserved bits are set: the bytes are not the start of a frame.
+    #[error("reserved bits of the frame are set: {found:#06x}")]
+    Reserved {
+        /// Value of the reserved bits.
+        found: u16,
+    },
+    /// The body was changed after the sender computed its checksum.
+    #[error("the checksum of a frame of kind {kind} does not match: {found:#010x}, not {expected:#010x}")]
+    Checksum {
+        /// The kind of the frame.
+        kind: u8,
+        /// Checksum of the body.
+        found: u32,
+        /// Checksum in the header.
+        expected: u32,
+    },
+    /// The body cannot be decoded as a value of its kind.
+    #[error("the body of a frame of kind {kind} cannot be read: {error}")]
+    Body {
+        /// The kind of the frame.
+        kind: u8,
+        /// Reason why it cannot be decoded.
+        error: CodecError,
+    },
+}
+
+/// The result of [`decode`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Decoded {
+    /// A complete frame.
+    Frame(Frame),
+    /// A frame of an unknown kind. It was skipped.
+    Skipped {
+        /// Kind of the frame.
+        kind: u8,
+    },
+    /// The frame is not complete yet.
+    Incomplete {
+        /// The number of bytes missing from the header or, once the header is complete, from the whole frame.
+        missing: usize,
+    },
+}
+
+/// Memory for a short body, or for the part of a long one that its estimated length does not include.
+const SHORT_BODY_BYTES: usize = 64;
+
+const KIND_MESSAGE: u8 = 1;
+const KIND_REQUEST: u8 = 2;
+const KIND_REPLY: u8 = 3;
+
+impl Frame {
+    /// Encodes the frame, including its header.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`WireError::TooLong`] if the body exceeds [`FRAME_BYTES_MAX`]. The limits on commands and appends keep
+    /// messages between nodes below that size, but the answer of a state machine can exceed it.
+    pub fn encode(&self) -> Result<Bytes, WireError> {
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + self.body_bytes());
+        self.encode_into(&mut bytes, FRAME_BYTES_MAX)?;
+        Ok(Bytes::from(bytes))
+    }
+
+    /// Appends the frame to `bytes`, which are unchanged if its body is longer than `longest`.
+    pub(crate) fn encode_into(&self, bytes: &mut Vec<u8>, longest: usize) -> Result<(), WireError> {
+        let start = bytes.len();
+        bytes.extend_from_slice(&[0; HEADER_BYTES]);
+        let kind = match self {
+            Frame::Message(message) => {
+                codec::encode_into(message, bytes);
+                KIND_MESSAGE
+            }
+            Frame::Request { id, request } => {
+                codec::encode_into(&(id, request), bytes);
+                KIND_REQUEST
+            }
+            Frame::Reply { id, reply } => {
+                codec::encode_into(&(id, reply), bytes);
+                KIND_REPLY
+            }
+        };
+        let (header, body) = bytes[start..].split_at_mut(HEADER_BYTES);
+        let length = body.len();
+        let encoded_length = u32::try_from(length).ok().filter(|_| length <= longest);
+        let Some(encoded_length) = encoded_length else {
+            bytes.truncate(start);
+            return Err(WireError::TooLong { length });
+        };
+        header[..4].copy_from_slice(&[VERSION, kind, 0, 0]);
+        header[4..8].copy_from_slice(&encoded_length.to_le_bytes());
+        header[8..].copy_from_slice(&checksum(body).to_le_bytes());
+        Ok(())
+    }
+
+    /// Returns the length of the body of a request or a reply, and estimates that of a message. To measure a message with
+    /// many entries would take longer than to let the memory grow.
+    pub(crate) fn body_bytes(&self) -> usize {
+        match self {
+            Frame::Request { id, request } => codec::encoded_length(&(id, request)),
+            Frame::Reply { id, reply } => codec::encoded_length(&(id, reply)),
+            Frame::Message(Message::Raft(message)) => SHORT_BODY_BYTES + message.bulk(),
+            Frame::Message(_) => SHORT_BODY_BYTES,
+        }
+    }
+
+    fn decode_body(kind: u8, body: &[u8]) -> Result<Option<Frame>, CodecError> {
+        Ok(Some(match kind {
+            KIND_MESSAGE => Frame::Message(codec::decode(body)?),
+            KIND_REQUEST => {
+                let (id, request) = codec::decode(body)?;
+                Frame::Request { id, request }
+            }
+            KIND_REPLY => {
+                let (id, reply) = codec::decode(body)?;
+                Frame::Reply { id, reply }
+            }
+            _ => return Ok(None),
+        }))
+    }
+}
+
+/// Decodes the first frame in `buffer` and removes it. An incomplete frame stays in the buffer.
+///
+/// # Errors
+///
+/// Fails if the bytes are not a valid frame.
+pub fn decode(buffer: &mut BytesMut) -> Result<Decoded, WireError> {
+    let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else {
+        return Ok(Decoded::Incomplete { missing: HEADER_BYTES - buffer.len() });
+    };
+    let [version, kind, reserved @ ..] = *header;
+    let [r0, r1, l0, l1, l2, l3, c0, c1, c2, c3] = reserved;
+    let length = usize::try_from(u32::from_le_bytes([l0, l1, l2, l3])).unwrap_or(usize::MAX);
+    let expected = u32::from_le_bytes([c0, c1, c2, c3]);
+    if version != VERSION {
+        return Err(WireError::Version { found: version });
+    }
+    if [r0, r1] != [0, 0] {
+        return Err(WireError::Reserved { found: u16::from_le_bytes([r0, r1]) });
+    }
+    if length > FRAME_BYTES_MAX {
+        return Err(WireError::TooLong { length });
+    }
+    if buffer.len() < HEADER_BYTES + length {
+        return Ok(Decoded::Incomplete { missing: HEADER_BYTES + length - buffer.len() });
+    }
+    let decoded = decode_checked(kind, &buffer[HEADER_BYTES..][..length], expected);
+    buffer.advance(HEADER_BYTES + length);
+    decoded
+}
+
+fn decode_checked(kind: u8, body: &[u8], expected: u32) -> Result<Decoded, WireError> {
+    let found = checksum(body);
+    if found != expected {
+        return Err(WireError::Checksum { kind, found, expected });
+    }
+    match Frame::decode_body(kind, body) {
+        Ok(Some(frame)) => Ok(Decoded::Frame(frame)),
+        Ok(None) => Ok(Decoded::Skipped { kind }),
+        Err(error) => Err(WireError::Body { kind, error }),
+    }
+}
+
+fn checksum(body: &[u8]) -> u32 {
+    let [b0, b1, b2, b3, ..] = xxh3_64(body).to_le_bytes();
+    u32::from_le_bytes([b0, b1, b2, b3])
+}
