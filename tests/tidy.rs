@@ -13,11 +13,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The entries of each source directory, from the lowest layer up. Entries of the same layer do not import each other.
-const LAYERS: &[(&str, &str)] = &[(
-    "src",
-    "base < application < raft swim partition formation < cluster_state < node < wire < client flight \
+const LAYERS: &[(&str, &str)] = &[
+    (
+        "src",
+        "base < application < raft swim partition formation < cluster_state < node < wire < client flight \
          < storage < driver < quic < config < bin proto guide",
-)];
+    ),
+    ("sim/src", "printing < kit < cluster < components < cli guide released"),
+];
 
 /// The entries of `src` that may have side effects. All others are the cores.
 const WITH_IO: &[&str] = &["storage", "driver", "quic", "config", "bin"];
@@ -325,7 +328,7 @@ fn no_part_of_a_node_can_change_another_one() {
 #[test]
 fn each_checker_names_its_source_on_its_first_line() {
     let mut found = Vec::new();
-    sources(&root().join("sim/src/checkers"), &mut found);
+    sources(&root().join("sim/src/cluster/checkers"), &mut found);
     for path in found.iter().filter(|path| !path.ends_with("mod.rs")) {
         let text = fs::read_to_string(path).expect("readable");
         let first = text.lines().next().unwrap_or_default();

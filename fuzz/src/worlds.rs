@@ -3,9 +3,9 @@
 //! Each target checks all invariants of its world, and panics on a violation.
 
 use rivven_sim::checkers::Rule;
-use rivven_sim::replicas;
+use rivven_sim::components::replicas;
+use rivven_sim::components::swim::chaos;
 use rivven_sim::scenario::Scenario;
-use rivven_sim::swim::chaos;
 use rivven_sim::world::{self, Options};
 
 /// Runs the replicas of one partition on five nodes. The tape decides each step.

@@ -7,7 +7,7 @@
 use core::time::Duration;
 
 use quinn::{Connection, Endpoint};
-use rivven_sim::faults::{Fault, FaultKind};
+use rivven_sim::kit::faults::{Fault, FaultKind};
 use rivven_sim::quic::Network;
 
 /// Number of messages that the client sends.

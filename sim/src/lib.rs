@@ -10,57 +10,41 @@
 //!
 //! The [guide] has examples, and lists the faults, workloads and invariants.
 //!
-//! # How a cluster is simulated
+//! # Parts and Cargo features
 //!
-//! The seed determines the size of the cluster, the client requests, the faults and every random choice. A scenario
-//! runs in one of two worlds. The pure world runs the sans-IO nodes on an event queue, much faster than real time. The
-//! turmoil world also runs the production driver, quinn and rustls, on a simulated socket, disk and clock.
+//! Each part imports only the ones above it.
 //!
-//! ```text
-//!   seed ─► Scenario: shape, fault plan ──► JSON file: edit it, shrink it, keep it
-//!              │
-//!              ▼             ┌ pure:    event queue ─ Node ─ store on a simulated disk
-//!           world::run ──────┤
-//!              │             └ turmoil: hosts ─ driver ─ quinn, rustls, store ─ simulated socket, disk, clock
-//!              │
-//!              ├─► faults::NetworkFaults: drops, delays and duplicates messages, in both worlds
-//!              ├─► history: client requests and their outcomes
-//!              ├─► trace: every input and output ─► one hash
-//!              └─► checkers: the first violated invariant ─► shrink
-//! ```
+//! | Part | Simulates | Feature |
+//! |---|---|---|
+//! | [`kit`] | any sans-IO protocol | none |
+//! | [`kit::quic`] | any program that uses quinn | `quic` |
+//! | [`cluster`] | complete rivven clusters | `cluster` |
+//! | [`components`] | single components of a node, in small and fast worlds | `cluster` |
+//! | the binary, and progress bars | | `cli` (default) |
 //!
 //! # What makes runs deterministic
 //!
 //! Every `select!` is biased, and every map is ordered. No simulated code reads the system clock or the system's random
 //! numbers; even the TLS keys are derived from the seed.
 #![warn(unused_qualifications)]
+// The documentation links to the items of all features.
+#![cfg_attr(not(feature = "cluster"), allow(rustdoc::broken_intra_doc_links))]
 
-pub mod checkers;
-pub mod faults;
-pub mod flight;
-pub mod groups;
+#[macro_use]
+mod printing;
+
+#[cfg(feature = "cluster")]
+pub mod cluster;
+#[cfg(feature = "cluster")]
+pub mod components;
 pub mod guide;
-pub mod links;
-pub mod load;
-pub mod observe;
-pub mod protocol;
-pub mod quic;
-pub mod releases;
-pub mod replicas;
-pub mod report;
-pub mod runtime;
-pub mod scenario;
-pub mod search;
-pub mod storage;
-pub mod swim;
-pub mod workload;
-pub mod world;
+pub mod kit;
+mod released;
 
-// The names that version 0.1 used in its guide.
+#[cfg(feature = "cluster")]
+pub use self::cluster::{checkers, scenario, storage, workload, world};
+pub use self::kit::protocol;
+#[cfg(feature = "quic")]
+pub use self::kit::quic;
 #[doc(hidden)]
-pub use self::{
-    runtime::choice,
-    search::shrink,
-    storage::{block_device as device, folder, page_cache, suite as storage_suite},
-    workload::{admin as steward, app, records},
-};
+pub use self::released::*;

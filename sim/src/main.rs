@@ -5,6 +5,9 @@
 )]
 #![expect(clippy::disallowed_methods, reason = "the command line reads and writes files")]
 
+#[macro_use]
+mod printing;
+
 mod cli;
 
 #[global_allocator]
@@ -13,6 +16,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use rivven_sim::components::{groups, links, load, stores};
 
 /// Deterministic simulator for rivven clusters: injects faults and checks invariants, reproducibly from a seed.
 ///
@@ -50,18 +54,18 @@ enum Command {
     /// Test the replication of one partition under random faults.
     Replicas(cli::replicas::Arguments),
     /// Test the threads of one node's store under power losses and failed syncs.
-    Stores(cli::parts::Arguments),
+    Stores(cli::component::Seeds),
     /// Test one consumer group under random faults.
-    Groups(cli::parts::Arguments),
+    Groups(cli::component::Seeds),
     /// Test the latency bounds of three nodes under load.
-    Load(cli::parts::Arguments),
+    Load(cli::component::Seeds),
     /// Test throughput and overhead of records on slow and long links.
-    Links(cli::parts::Arguments),
+    Links(cli::component::Seeds),
     /// Test rolling upgrades from earlier releases (needs the full git history).
     Releases(cli::releases::Arguments),
     /// Try every order of a few events, with three replicas or three SWIM members.
     Explore(cli::explore::Arguments),
-    /// Compare SWIM membership with theory at any cluster size, or test it under random faults.
+    /// Compare SWIM membership with theory at any cluster size, or with --seeds, test it under random faults.
     Swim(cli::swim::Arguments),
 }
 
@@ -69,7 +73,11 @@ fn main() -> ExitCode {
     // Errors that nodes log under faults are expected. RUST_LOG=debug shows them.
     let filter = tracing_subscriber::EnvFilter::try_from_default_env();
     let filter = filter.unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("off"));
-    tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter(filter).init();
+    tracing_subscriber::fmt()
+        .with_writer(std::io::stderr)
+        .with_env_filter(filter)
+        .log_internal_errors(false)
+        .init();
     if std::env::var_os("RUST_BACKTRACE").is_none() {
         // A panic in a world is reported as a violation. Panics of redb on a damaged disk are contained.
         std::panic::set_hook(Box::new(|_| {}));
@@ -85,10 +93,10 @@ fn main() -> ExitCode {
         Some(Command::Hunt(arguments)) => cli::hunt::run(&arguments),
         Some(Command::Mutants(arguments)) => cli::mutants::run(&arguments),
         Some(Command::Replicas(arguments)) => cli::replicas::run(&arguments),
-        Some(Command::Stores(arguments)) => cli::parts::stores(&arguments),
-        Some(Command::Load(arguments)) => cli::parts::load(&arguments),
-        Some(Command::Links(arguments)) => cli::parts::links(&arguments),
-        Some(Command::Groups(arguments)) => cli::parts::groups(&arguments),
+        Some(Command::Stores(seeds)) => seeds.run(&stores::Stores, 1000),
+        Some(Command::Load(seeds)) => seeds.run(&load::Load, 1000),
+        Some(Command::Links(seeds)) => seeds.run(&links::Links, 1000),
+        Some(Command::Groups(seeds)) => seeds.run(&groups::Groups, 1000),
         Some(Command::Releases(arguments)) => cli::releases::run(&arguments),
         Some(Command::Explore(arguments)) => cli::explore::run(&arguments),
         Some(Command::Swim(arguments)) => cli::swim::run(&arguments),

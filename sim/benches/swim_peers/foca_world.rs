@@ -10,7 +10,7 @@ use foca::{
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 use rivven_cluster::rng::{Seed, Stream};
-use rivven_sim::runtime::event_queue::Queue;
+use rivven_sim::kit::runtime::event_queue::Queue;
 
 /// A number and an IPv4 address, as ours has.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]

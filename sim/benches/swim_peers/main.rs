@@ -20,8 +20,8 @@ use std::time::{Duration, Instant as Wall};
 use foca::Foca;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
-use rivven_sim::swim::gates;
-use rivven_sim::swim::world::{Setting, World};
+use rivven_sim::components::swim::theory;
+use rivven_sim::components::swim::world::{Setting, World};
 
 use self::foca_world::{FocaWorld, Plain, foca_id};
 

@@ -12,7 +12,7 @@ use rivven_cluster::machine::Machine as _;
 use rivven_cluster::rng::Seed;
 use rivven_cluster::swim::{Config as OurConfig, Input, Output, Start, Swim, WallSeconds};
 use rivven_cluster::time::Instant;
-use rivven_sim::swim::world::{address_of, id_of};
+use rivven_sim::components::swim::world::{address_of, id_of};
 
 use super::foca_world::{Acts, Peer, Plain, foca_id};
 

@@ -3,7 +3,7 @@
 //! The simulator compiles this program with the library of an earlier release, and lets it take part in simulated clusters.
 //! The flags `first_release` (0.1.0) and `unversioned` (before 0.1.2) exclude the methods that those releases lack.
 
-#[path = "../../src/releases/protocol.rs"]
+#[path = "../../src/cluster/releases/protocol.rs"]
 mod protocol;
 
 use std::cell::RefCell;

@@ -1,7 +1,6 @@
 //! `explore`: tries every order of events in a small world.
 
-use anstream::println;
-use rivven_sim::search::explore::{Explored, SmallWorld, explore};
+use rivven_sim::kit::search::explore::{Explored, SmallWorld, explore};
 use rivven_sim::{replicas, swim};
 
 use super::hunt::one_by_one;

@@ -3,13 +3,12 @@
 use core::time::Duration;
 use std::path::{Path, PathBuf};
 
-use anstream::println;
 use rivven_cluster::flight::{Flight, Payloads, Step};
 use rivven_cluster::raft::SoftState;
-use rivven_sim::flight::branch::{Branched, Parting, Turn, branch};
-use rivven_sim::flight::{Ending, Played, replay};
-use rivven_sim::observe::trace::Trace;
-use rivven_sim::report::{Caption, Verdict, brief};
+use rivven_sim::cluster::flight::branch::{Branched, Parting, Turn, branch};
+use rivven_sim::cluster::flight::{Ending, Played, replay};
+use rivven_sim::kit::report::{Caption, Verdict, brief};
+use rivven_sim::kit::trace::Trace;
 
 /// Arguments that select a flight recording, and optionally an input to omit from it.
 #[derive(clap::Args)]

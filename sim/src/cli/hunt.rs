@@ -6,13 +6,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use anstream::println;
 use rivven_sim::checkers::Rule;
-use rivven_sim::faults::FaultKind;
-use rivven_sim::runtime::lock::lock;
+use rivven_sim::cluster::search::shrink::shrink;
+use rivven_sim::cluster::search::sweep::{Order, sweep};
+use rivven_sim::kit::faults::FaultKind;
+use rivven_sim::kit::runtime::lock::lock;
+use rivven_sim::kit::search::processors;
 use rivven_sim::scenario::{Scenario, WorldKind};
-use rivven_sim::search::shrink::shrink;
-use rivven_sim::search::sweep::{Order, sweep};
 use rivven_sim::world::{Options, run as run_scenario};
 use serde::{Deserialize, Serialize};
 
@@ -75,7 +75,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         // Skipped seeds do not count.
         seeds: arguments.seeds.saturating_mul(if arguments.only.is_empty() { 1 } else { 1000 }),
         shard: (1, 1),
-        jobs: arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)),
+        jobs: arguments.jobs.unwrap_or_else(processors),
         without: arguments.without.iter().copied().collect::<BTreeSet<_>>(),
         only: arguments.only.iter().copied().collect::<BTreeSet<_>>(),
         ignored: arguments.ignore.iter().copied().collect::<BTreeSet<_>>(),

@@ -4,12 +4,11 @@ use core::time::Duration;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use anstream::{print, println};
 use rivven_sim::checkers::Rule;
-use rivven_sim::report::Picture;
-use rivven_sim::runtime::lock::lock;
+use rivven_sim::cluster::search::inevitable;
+use rivven_sim::kit::report::Picture;
+use rivven_sim::kit::runtime::lock::lock;
 use rivven_sim::scenario::{Scenario, WorldKind};
-use rivven_sim::search::inevitable;
 use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::{self, Options};
 
@@ -23,7 +22,7 @@ pub struct Arguments {
     #[arg(long, value_name = "FILE", conflicts_with = "seed")]
     plan: Option<PathBuf>,
     #[command(flatten)]
-    search: inevitable::SearchArguments,
+    search: inevitable::Question,
     /// Do not check this invariant; may be repeated.
     #[arg(long, value_name = "INVARIANT")]
     ignore: Vec<Rule>,
@@ -48,7 +47,8 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
         return Ok(true);
     };
     println!("VIOLATION {violation}");
-    let question = arguments.search.question(arguments.ignore.iter().copied().collect());
+    let ignored = arguments.ignore.iter().copied().collect();
+    let question = inevitable::Question { ignored, ..arguments.search.clone() };
     // A panic leaves no end time, so the time of the last event is used.
     let end = Duration::from_micros(lock(&picture).last_at());
     let app = || DefaultApp::new(&scenario.shape);

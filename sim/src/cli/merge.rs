@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use anstream::println;
-use rivven_sim::search::shards::{Shard, merge};
+use rivven_sim::cluster::search::shards::{Shard, merge};
 
 /// The arguments of `merge`.
 #[derive(clap::Args)]

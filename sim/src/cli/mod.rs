@@ -1,12 +1,12 @@
 //! The commands, each in its own file.
 
+pub mod component;
 pub mod explore;
 pub mod flight;
 pub mod hunt;
 pub mod inevitable;
 pub mod merge;
 pub mod mutants;
-pub mod parts;
 pub mod releases;
 pub mod replicas;
 pub mod report;
@@ -18,7 +18,7 @@ pub mod swim;
 use std::path::Path;
 
 use rivven_sim::checkers::Rule;
-use rivven_sim::faults::FaultKind;
+use rivven_sim::kit::faults::FaultKind;
 use rivven_sim::scenario::Scenario;
 
 /// Returns the current commit of the source tree from which this binary was built, if that tree still exists.
@@ -39,7 +39,7 @@ pub fn commit() -> String {
 /// Reads a scenario file, and warns of unknown fields.
 pub fn load(path: &Path) -> Result<Scenario, String> {
     let place = path.display();
-    let text = std::fs::read_to_string(path).map_err(|error| format!("cannot read {place}: {error}"))?;
+    let text = read(path)?;
     let text = text.trim_start_matches('\u{feff}');
     let scenario = Scenario::parse(text).map_err(|error| format!("{place}: {error}"))?;
     let warn =
@@ -64,4 +64,9 @@ pub fn flags(without: &[FaultKind], ignored: &[Rule]) -> String {
 pub fn replay(scenario: &Scenario) -> String {
     let (seed, world) = (scenario.seed, scenario.world);
     format!("cargo run --release -p rivven-sim -- run --seed {seed} --world {world}")
+}
+
+/// Reads a file of the project.
+pub fn read(path: &Path) -> Result<String, String> {
+    std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }

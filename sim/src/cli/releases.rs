@@ -6,10 +6,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use anstream::println;
-use rivven_sim::releases::{Release, upgrade};
-use rivven_sim::runtime::lock::lock;
-use rivven_sim::search::sweep::each_seed;
+use rivven_sim::cluster::releases::{Release, upgrade};
+use rivven_sim::cluster::search::sweep::each_seed;
+use rivven_sim::kit::runtime::lock::lock;
+use rivven_sim::kit::search::processors;
 use rivven_sim::world::{Options, run as run_scenario};
 
 /// The arguments of `releases`.
@@ -54,7 +54,7 @@ exclude = ["tree"]
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
     let end =
         arguments.from.checked_add(arguments.seeds).ok_or("--from plus --seeds must fit into 64 bits")?;
-    let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    let jobs = arguments.jobs.unwrap_or_else(processors);
     let named: Vec<&str> = arguments.release.iter().map(String::as_str).collect();
     let mut is_sound = true;
     for commit in if named.is_empty() { &RELEASES[..] } else { &named } {
@@ -95,13 +95,13 @@ fn build(commit: &str) -> Result<Release, String> {
         &folder.join("examples/released_node/main.rs"),
         include_str!("../../examples/released_node/main.rs"),
     )?;
-    write(&folder.join("src/releases/protocol.rs"), include_str!("../releases/protocol.rs"))?;
+    write(&folder.join("src/cluster/releases/protocol.rs"), include_str!("../cluster/releases/protocol.rs"))?;
     if !folder.join("Cargo.lock").exists() {
         std::fs::copy(tree.join("Cargo.lock"), folder.join("Cargo.lock"))
             .map_err(|error| error.to_string())?;
     }
-    let machine = std::fs::read_to_string(tree.join("src/application/state_machine/mod.rs"))
-        .map_err(|error| error.to_string())?;
+    let paths = ["src/state_machine.rs", "src/application/state_machine/mod.rs"].map(|path| tree.join(path));
+    let machine = super::read(&paths[0]).or_else(|_| super::read(&paths[1]))?;
     let target = root.join("target/releases/build");
     let mut cargo = Command::new("cargo");
     cargo.current_dir(&folder).args([

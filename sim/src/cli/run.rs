@@ -5,10 +5,9 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use anstream::println;
 use rivven_sim::checkers::Rule;
-use rivven_sim::faults::FaultKind;
-use rivven_sim::observe::trace::{TRACE_FORMAT, Trace};
+use rivven_sim::kit::faults::FaultKind;
+use rivven_sim::kit::trace::{TRACE_FORMAT, Trace};
 use rivven_sim::scenario::{Scenario, WorldKind};
 use rivven_sim::workload::default_app::DefaultApp;
 use rivven_sim::world::{self, Options, Report};

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use anstream::println;
 use rivven_sim::checkers::Rule;
+use rivven_sim::cluster::search::shrink::{as_test, blame, shrink};
 use rivven_sim::scenario::{Scenario, WorldKind};
-use rivven_sim::search::shrink::{as_test, blame, shrink};
 use rivven_sim::world::{Options, run as run_scenario};
 
 /// The arguments of `shrink`.

@@ -7,15 +7,15 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use anstream::println;
 use indicatif::{ProgressBar, ProgressStyle};
 use rivven_sim::checkers::Rule;
-use rivven_sim::faults::FaultKind;
-use rivven_sim::observe::coverage::Mark;
-use rivven_sim::observe::trace::TRACE_FORMAT;
+use rivven_sim::cluster::observe::coverage::Mark;
+use rivven_sim::cluster::search::shards::{Shard, parse_shard};
+use rivven_sim::cluster::search::sweep::{Order, Summary, sweep};
+use rivven_sim::kit::faults::FaultKind;
+use rivven_sim::kit::search::processors;
+use rivven_sim::kit::trace::TRACE_FORMAT;
 use rivven_sim::scenario::WorldKind;
-use rivven_sim::search::shards::{Shard, parse_shard};
-use rivven_sim::search::sweep::{Order, Summary, sweep};
 
 /// The arguments of `sweep`.
 #[derive(clap::Args)]
@@ -79,7 +79,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, String> {
     if let Some(kind) = arguments.only.iter().find(|kind| !kind.is_of(arguments.world)) {
         return Err(format!("the {} world has no fault {kind}; choose another --world", arguments.world));
     }
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    let processors = processors();
     let without: BTreeSet<FaultKind> = arguments.without.iter().copied().collect();
     let order = Order {
         world: arguments.world,

@@ -4,16 +4,15 @@ use core::time::Duration;
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use anstream::println;
 use clap::ValueEnum;
-use rivven_sim::swim::chaos;
-use rivven_sim::swim::gates::{
+use rivven_sim::components::swim::chaos;
+use rivven_sim::components::swim::theory::{
     self, Gate, detection, dissemination, false_deaths, false_suspicions, join, lifeguard, merge, pause,
     quiet_load,
 };
-use rivven_sim::swim::world::{Setting, World};
+use rivven_sim::components::swim::world::{Setting, World};
 
-use super::hunt::one_by_one;
+use super::component::Seeds;
 
 /// The arguments of `swim`.
 #[derive(clap::Args)]
@@ -21,18 +20,11 @@ pub struct Arguments {
     /// Number of members.
     #[arg(long, default_value_t = 1000)]
     members: usize,
-    /// Seed of all random draws.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
+    #[command(flatten)]
+    seeds: Seeds,
     /// Number of crashes over which the detection time is averaged.
     #[arg(long)]
     crashes: Option<usize>,
-    /// Instead of measuring, test a few members under random faults for this many seeds, starting at --seed.
-    #[arg(long, value_name = "SEEDS")]
-    chaos: Option<u64>,
-    /// Like --chaos, but stop at the first seed that fails, and print it as one line of JSON.
-    #[arg(long, value_name = "SEEDS")]
-    hunt: Option<u64>,
     /// Add experiments that take minutes: hours of simulated packet loss, and the experiment from the Lifeguard paper.
     #[arg(long)]
     long: bool,
@@ -64,12 +56,9 @@ enum Measurement {
 
 /// Runs the measurements. Returns whether all results are as expected.
 pub fn run(arguments: &Arguments) -> Result<bool, String> {
-    let Arguments { members, seed, crashes, chaos, hunt: prey, long, ref only } = *arguments;
-    if let Some(seeds) = chaos {
-        return Ok(run_with_faults(seed, seeds));
-    }
-    if let Some(seeds) = prey {
-        return one_by_one(seed, seeds, |seed| chaos::play(seed).violation);
+    let Arguments { members, seeds: Seeds { seed, .. }, crashes, long, ref only } = *arguments;
+    if arguments.seeds.are_requested() {
+        return arguments.seeds.run(&chaos::Chaos, 1000);
     }
     if members < 4 {
         return Err(format!("--members must be at least 4, but is {members}"));
@@ -118,7 +107,7 @@ fn measure(what: Measurement, members: usize, seed: u64, crashes: Option<usize>)
             let shares = [1, 2, members / 10, members / 4, members / 2].into_iter();
             let survivors: BTreeSet<usize> =
                 shares.filter(|survivors| (1..=500).contains(survivors)).collect();
-            survivors.into_iter().map(|survivors| gates::mass_failure(members, survivors, seed)).collect()
+            survivors.into_iter().map(|survivors| theory::mass_failure(members, survivors, seed)).collect()
         }
         Measurement::News => vec![dissemination(members, if is_large { 3 } else { 20 }, seed)],
         Measurement::Join => join(members, seed),
@@ -127,25 +116,8 @@ fn measure(what: Measurement, members: usize, seed: u64, crashes: Option<usize>)
             let cuts: &[u64] = if members <= 1000 { &[60, 150] } else { &[60] };
             cuts.iter().flat_map(|cut| merge(members, *cut, seed)).collect()
         }
-        Measurement::Churn => gates::churn(members, if is_large { 1 } else { 3 }, seed),
+        Measurement::Churn => theory::churn(members, if is_large { 1 } else { 3 }, seed),
     }
-}
-
-/// Tests a few members with random faults from each seed. Returns whether all invariants held.
-fn run_with_faults(from: u64, seeds: u64) -> bool {
-    std::panic::set_hook(Box::new(|_| {}));
-    let began = Instant::now();
-    let mut broken = 0;
-    for seed in from..from + seeds {
-        if let Some(violation) = chaos::play(seed).violation {
-            broken += 1;
-            println!(
-                "seed {seed}: {violation}\n  replay: cargo run --release -p rivven-sim -- swim --chaos 1 --seed {seed}"
-            );
-        }
-    }
-    println!("{seeds} seeds in {:.1} s: {broken} broken", began.elapsed().as_secs_f64());
-    broken == 0
 }
 
 /// Shortest real time of the speed measurement. A small world simulates ten seconds in a few milliseconds, which is too

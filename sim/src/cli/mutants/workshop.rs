@@ -7,13 +7,13 @@ use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
 use indicatif::ProgressBar;
-use rivven_sim::faults::FaultKind;
+use rivven_sim::kit::faults::FaultKind;
 use rivven_sim::scenario::kind::FIRST_SHORT;
 
 use super::joined::{Change, VARIABLE, join};
-use super::{Arguments, Mutant, Stage, Verdict, find};
+use super::list::{Mutant, Stage, find};
 use crate::cli::hunt::Catch;
-use crate::cli::save;
+use crate::cli::{read, save};
 
 /// Parts of the source tree that are copied.
 const COPIED: &[&str] = &[
@@ -70,7 +70,7 @@ impl Stage {
     fn control_seeds(self) -> u64 {
         match self {
             Stage::Turmoil => 10,
-            Stage::Links => rivven_sim::links::CORNERS,
+            Stage::Links => rivven_sim::components::links::CORNERS,
             Stage::Pure
             | Stage::Swim
             | Stage::Replicas
@@ -282,7 +282,7 @@ impl Workshop {
         match mutant.world {
             Stage::Pure => hunt.args(["hunt", "--seeds", &seeds, "--world", "pure"]),
             Stage::Turmoil => hunt.args(["hunt", "--seeds", &seeds, "--world", "turmoil"]),
-            Stage::Swim => hunt.args(["swim", "--hunt", &seeds]),
+            Stage::Swim => hunt.args(["swim", "--hunt", "--seeds", &seeds]),
             Stage::Replicas => hunt.args(["replicas", "--hunt", "--seeds", &seeds]),
             Stage::Group => hunt.args(["groups", "--hunt", "--seeds", &seeds]),
             Stage::Links => hunt.args(["links", "--hunt", "--seeds", &seeds]),
@@ -432,9 +432,46 @@ fn write_if_new(path: &Path, bytes: &[u8]) -> Result<(), String> {
     written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
-/// Reads a file of the project.
-pub fn read(path: &Path) -> Result<String, String> {
-    std::fs::read_to_string(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+/// The arguments of `mutants`.
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// File that lists the mutants. The default is sim/mutants.toml in the source tree.
+    #[arg(long, value_name = "FILE")]
+    pub(super) file: Option<PathBuf>,
+    /// Test only the mutant with this ID; may be repeated.
+    #[arg(long, value_name = "ID")]
+    pub(super) only: Vec<String>,
+    /// Maximum number of seeds for each mutant.
+    #[arg(long, default_value_t = 1000)]
+    pub(super) seeds: u64,
+    /// Maximum number of runs to spend on shrinking; 0 disables shrinking, which is much faster.
+    #[arg(long, default_value_t = 300)]
+    pub(super) runs: u64,
+    /// Source tree to copy. The default is the tree from which this binary was built.
+    #[arg(long, value_name = "DIR")]
+    pub(super) tree: Option<PathBuf>,
+    /// Show which mutants escape detection if one kind of fault in their shrunk plan is left out.
+    #[arg(long)]
+    pub(super) ablate: bool,
+    /// Skip the control run without mutants. Use this if the tree has just passed its tests.
+    #[arg(long)]
+    pub(super) without_control: bool,
+    /// Use a release build, which takes longer to compile but pays off for many mutants.
+    #[arg(long)]
+    pub(super) release: bool,
+    /// Show the CPU time needed to detect each mutant, and its distribution. Runs each search on one thread.
+    #[arg(long)]
+    pub(super) cost: bool,
+    /// Write each shrunk scenario to this directory.
+    #[arg(long, value_name = "DIR")]
+    pub(super) plans: Option<PathBuf>,
+}
+
+/// Result for one mutant.
+pub(super) struct Verdict {
+    pub(super) catch: Catch,
+    /// Whether it was still found without each kind of fault.
+    pub(super) ablated: BTreeMap<FaultKind, bool>,
 }
 
 #[cfg(test)]

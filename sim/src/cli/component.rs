@@ -1,0 +1,87 @@
+//! `replicas`, `stores`, `groups`, `load`, `links` and `swim`: run many seeds of one component world.
+
+use std::sync::Mutex;
+use std::time::Instant;
+
+use rivven_sim::components::{Component, Counts};
+use rivven_sim::kit::runtime::lock::lock;
+use rivven_sim::kit::search::{each_seed, processors};
+
+use super::hunt::one_by_one;
+
+/// The arguments that all component worlds share.
+#[derive(clap::Args)]
+pub struct Seeds {
+    /// First seed.
+    #[arg(long, visible_alias = "from", default_value_t = 1)]
+    pub seed: u64,
+    /// Number of seeds. The default is 1000, and 10000 for `replicas`.
+    #[arg(long, alias = "chaos")]
+    seeds: Option<u64>,
+    /// Number of runs in parallel. The default is the number of CPUs.
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Stop at the first seed that fails, and print it as one line of JSON.
+    #[arg(long, value_name = "SEEDS")]
+    hunt: Option<Option<u64>>,
+    /// Run only the first seed, and print what happens in it.
+    #[arg(long, conflicts_with = "hunt")]
+    pub narrate: bool,
+}
+
+impl Seeds {
+    /// Returns whether an argument asks for seeds to be run.
+    pub fn are_requested(&self) -> bool {
+        self.seeds.is_some() || self.hunt.is_some() || self.narrate
+    }
+
+    /// Runs the seeds, by default `seeds` of them. Returns whether all invariants held.
+    pub fn run(&self, world: &dyn Component, seeds: u64) -> Result<bool, String> {
+        let (from, seeds) = (self.seed, self.seeds.or(self.hunt.flatten()).unwrap_or(seeds));
+        // Panics are reported as violations, so they are not printed.
+        std::panic::set_hook(Box::new(|_| {}));
+        if self.narrate {
+            let outcome = world.play(from, true);
+            if outcome.trace != 0 {
+                println!("trace-hash: {:016x}", outcome.trace);
+            }
+            return Ok(report(world, outcome.violation.map(|text| (from, text)).as_slice()));
+        }
+        let end = from.checked_add(seeds).filter(|end| *end > from);
+        let end = end.ok_or("--seeds must be at least 1, and the last seed must fit into 64 bits")?;
+        if self.hunt.is_some() {
+            return one_by_one(from, seeds, |seed| world.play(seed, false).violation);
+        }
+        let began = Instant::now();
+        let found = Mutex::new((Counts::default(), Vec::new()));
+        each_seed(from..end, (1, 1), self.jobs.unwrap_or_else(processors), |seed| {
+            let outcome = world.play(seed, false);
+            let mut found = lock(&found);
+            found.0.absorb(&outcome.marks);
+            found.1.extend(outcome.violation.map(|text| (seed, text)));
+            true
+        });
+        let (marks, mut broken) = found.into_inner().unwrap_or_default();
+        broken.sort_unstable();
+        marks.iter().for_each(|(name, count)| println!("{count:>12} {name}"));
+        println!("{seeds} seeds in {:.1} s", began.elapsed().as_secs_f64());
+        let idle: Vec<&str> = marks.iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect();
+        let is_covered = idle.is_empty() || seeds < world.covering_seeds();
+        if !is_covered {
+            println!("never happened: {}", idle.join(", "));
+        }
+        Ok(report(world, &broken) && is_covered)
+    }
+}
+
+fn report(world: &dyn Component, broken: &[(u64, String)]) -> bool {
+    for (seed, text) in broken {
+        println!("seed {seed}: {text}");
+        println!(
+            "  replay: cargo run --release -p rivven-sim -- {} --narrate --seed {seed}",
+            world.command()
+        );
+    }
+    println!("{}", if broken.is_empty() { "no violation" } else { "VIOLATED" });
+    broken.is_empty()
+}

@@ -1,0 +1,274 @@
+//! (Ours) No request succeeds without permission.
+//!
+//! A command or a query needs it at its position in the log. Any other request needs it under every change that its
+//! node knows to be committed, with no delay: when it arrives, and again when records are returned. A node that has applied a
+//! removal serves the removed node no more.
+
+mod model;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::access::{Access, Change, Principal, Resource, Sender};
+use rivven_cluster::id::{LogIndex, NodeId, RequestId};
+use rivven_cluster::node::{Caller, Durable, Event, Input, Output, Rejection, Reply, Request};
+use rivven_cluster::partition::metadata::{Command, Refusal};
+use rivven_cluster::partition::replicas::exchange::Question;
+use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, PartitionRequestError};
+use rivven_cluster::raft::{BIRTH, Content};
+use rivven_cluster::session::{Proposal, caller_in, command_in};
+
+use self::model::{Model, Need, needs_of_command, needs_of_query};
+use super::{Rule, Verdict, broken};
+use crate::cluster::observe::questions::questions;
+use crate::cluster::workload::tenants::{PROGRAMS, TOPIC};
+
+/// Follows the policy in the committed log, and the requests of callers with a name.
+#[derive(Clone, Default)]
+pub struct Permissions {
+    /// The policy after each committed change, with the number of requested changes that are settled by then.
+    history: BTreeMap<LogIndex, (Model, usize)>,
+    /// All changes that have reached a node, in that order. One of them may be in a log without being committed.
+    requested: Vec<Change>,
+    /// Last committed index.
+    known: LogIndex,
+    /// Callers of the committed entries that have opened sessions.
+    owners: BTreeMap<LogIndex, Principal>,
+    /// Callers of the other committed entries of tenants.
+    callers: BTreeMap<LogIndex, Principal>,
+    /// Successes at indexes that are not known to be committed yet.
+    claims: BTreeMap<LogIndex, Vec<Asked>>,
+    nodes: BTreeMap<u64, Process>,
+    /// Whether a committed entry was not seen, so that the policy is unknown.
+    is_blind: bool,
+}
+
+#[derive(Clone, Default)]
+struct Process {
+    sender: Option<Sender>,
+    commit: LogIndex,
+    removed: BTreeSet<NodeId>,
+    asked: BTreeMap<RequestId, Asked>,
+}
+
+#[derive(Clone, Debug)]
+struct Asked {
+    sender: Sender,
+    needs: Vec<Need>,
+    session: Option<LogIndex>,
+    /// Whether it is a proposal, or a query of the state machine.
+    is_in_order: bool,
+    is_proposal: bool,
+    /// Why the node had to refuse it when it arrived.
+    objection: Option<String>,
+}
+
+impl Permissions {
+    pub fn started(&mut self, node: u64) {
+        self.nodes.remove(&node);
+    }
+
+    pub fn settled(&mut self, node: u64, commit: LogIndex) {
+        self.nodes.entry(node).or_default().commit = commit;
+    }
+
+    /// Continues with the policy in the log of the only survivor.
+    pub fn goes_on_alone(&mut self, durable: &Durable) {
+        let at = durable.snapshot.as_ref().map(|snapshot| snapshot.at.index).unwrap_or_default();
+        let mut model = self.model_at(at).0;
+        durable
+            .entries
+            .iter()
+            .filter_map(|entry| Change::in_entry(entry.command()?))
+            .for_each(|it| model.apply(&it));
+        // A backup may be from before an earlier recovery, so the history stays.
+        self.history.insert(self.known.next(), (model, self.requested.len()));
+        (self.owners, self.claims) = Default::default();
+    }
+
+    fn model_at(&self, index: LogIndex) -> (Model, usize) {
+        self.history.range(..=index).next_back().map(|(_, found)| found.clone()).unwrap_or_default()
+    }
+
+    /// Returns why a node that knows this commit index has to refuse a request.
+    fn objection(&self, commit: LogIndex, sender: &Sender, needs: &[Need]) -> Option<String> {
+        let (mut model, settled) = self.model_at(commit.min(self.known));
+        self.requested[settled..].iter().for_each(|change| model.widen(change));
+        model.objection(sender, needs)
+    }
+
+    pub fn input(&mut self, node: u64, input: &Input) {
+        let Input::Request { id, from, request } = input else { return };
+        let process = self.nodes.entry(node).or_default();
+        if let Some(sender) = input.announced_sender() {
+            return process.sender = Some(sender);
+        }
+        let sender =
+            process.sender.filter(|it| it.principal.role() == *from).unwrap_or_else(|| (*from).into());
+        let (commit, is_repeated) = (process.commit, process.asked.contains_key(id));
+        let is_removed =
+            matches!(from, Caller::Node(other) if other.value() != node && process.removed.contains(other));
+        self.requested.extend(Change::in_request(request));
+        if is_repeated || (sender.principal.name().is_none() && !is_removed) {
+            return;
+        }
+        let mut asked = Asked::of(sender, request);
+        let needs = if asked.is_in_order { &[][..] } else { &asked.needs };
+        asked.objection = match is_removed {
+            true => (*request != Request::Members).then(|| format!("{} is removed", sender.principal)),
+            false => self.objection(commit, &sender, needs),
+        };
+        self.nodes.entry(node).or_default().asked.insert(*id, asked);
+    }
+
+    pub fn output(&mut self, node: u64, output: &Output) -> Verdict {
+        let process = self.nodes.entry(node).or_default();
+        if let Output::Event(Event::Membership(members)) = output {
+            process.removed = members.removed().iter().copied().filter(|it| !members.contains(*it)).collect();
+        }
+        let Output::Reply { id, reply } = output else { return Ok(()) };
+        // The driver holds a watch back, and passes it to the node again.
+        if matches!(reply, Reply::Answer { answer, .. } if answer.is_empty()) {
+            return Ok(());
+        }
+        let (commit, Some(asked)) = (process.commit, process.asked.remove(id)) else { return Ok(()) };
+        let fail =
+            |why: String| broken(Rule::Access, format!("node {node} answers {reply:?}, although {why}"));
+        // The programs also send what is malformed, and what only a later release understands.
+        if matches!(reply, Reply::Rejected(Rejection::Denied(why)) if !why.contains("cannot decode"))
+            && asked.sender.principal.name() == Some(PROGRAMS)
+        {
+            return fail("the client has the permission".to_owned());
+        }
+        if self.is_blind || !is_success(reply) {
+            return Ok(());
+        }
+        let of_records =
+            has_records(reply).then(|| self.objection(commit, &asked.sender, &[READS])).flatten();
+        if let Some(why) = of_records.or_else(|| asked.objection.clone()) {
+            return fail(why);
+        }
+        let index = if let Reply::Done { at, .. } | Reply::Ordered { at, .. } = reply {
+            at.index
+        } else if let (Reply::Answer { applied, .. }, true) = (reply, asked.is_in_order) {
+            *applied
+        } else {
+            return Ok(());
+        };
+        self.claims.entry(index).or_default().push(asked);
+        self.judge_claims()
+    }
+
+    /// Checks the next committed entry.
+    pub fn committed(&mut self, index: LogIndex, content: Option<&Content>) -> Verdict {
+        self.known = self.known.max(index);
+        self.is_blind |= content.is_none() && index > BIRTH.index;
+        let Some(Content::Command(entry)) = content.filter(|_| !self.is_blind) else { return Ok(()) };
+        if let Some(change) = Change::in_entry(entry) {
+            let (mut model, settled) = self.model_at(index);
+            let place = self.requested[settled..].iter().position(|requested| *requested == change);
+            model.apply(&change);
+            // A later copy of the same request may still follow.
+            self.history.insert(index, (model, settled + place.unwrap_or_default()));
+        }
+        match (caller_in(entry), command_in(entry)) {
+            (Some(caller), None) => _ = self.owners.insert(index, caller),
+            (Some(caller), Some((_, command))) if caller.name().is_some_and(|name| name != PROGRAMS) => {
+                self.callers.insert(index, caller);
+                if let Some(why) =
+                    self.model_at(index).0.objection(&Sender::new(caller, None), &needs_of_command(command))
+                {
+                    return broken(
+                        Rule::Access,
+                        format!("the command at index {index} is committed, although {why}"),
+                    );
+                }
+            }
+            (Some(_) | None, _) => {}
+        }
+        self.judge_claims()
+    }
+
+    fn judge_claims(&mut self) -> Verdict {
+        while let Some(first) = self.claims.first_entry().filter(|first| *first.key() <= self.known) {
+            let (index, all) = first.remove_entry();
+            let model = self.model_at(index).0;
+            for Asked { sender, needs, session, is_proposal, .. } in all {
+                let owner = session.and_then(|session| self.owners.get(&session));
+                let other = owner
+                    .or(self.callers.get(&index).filter(|_| is_proposal))
+                    .filter(|it| **it != sender.principal);
+                let of_other = other.map(|other| format!("the entry or its session belongs to {other}"));
+                if let Some(why) = model.objection(&sender, &needs).or(of_other) {
+                    let what = format!(
+                        "a request of {} succeeds at index {index}, although {why}",
+                        sender.principal
+                    );
+                    return broken(Rule::Access, what);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Tenants have their grants for all topics or for none, so one name stands for each.
+const READS: Need = (Access::Read, Resource::Topic, TOPIC);
+const WRITES: Need = (Access::Write, Resource::Topic, TOPIC);
+
+impl Asked {
+    fn of(sender: Sender, request: &Request) -> Asked {
+        let is_write = |question: &Question| {
+            matches!(question, Question::Delete(_))
+                || matches!(question.plain(), PartitionRequest::Produce(_))
+        };
+        let (mut session, is_proposal) = (None, matches!(request, Request::Propose(_)));
+        let (needs, is_in_order) = if let Request::Propose(proposal) = request {
+            if let Proposal::Once { ticket, .. } = proposal {
+                session = Some(ticket.session);
+            }
+            let is_of_topic = matches!(proposal, Proposal::Metadata(command) if matches!(**command, Command::ConfigureTopic { .. }));
+            let needs = proposal.command().map(|command| needs_of_command(command));
+            (needs.unwrap_or_else(|| Vec::from_iter(is_of_topic.then_some(WRITES))), true)
+        } else if request.is_of_records() {
+            (
+                questions(request).iter().map(|(.., it)| if is_write(it) { WRITES } else { READS }).collect(),
+                false,
+            )
+        } else if let Request::Query { query } | Request::QueryStale { query } = request {
+            let needs = needs_of_query(query);
+            let is_of_state = !needs.is_empty();
+            (needs, is_of_state)
+        } else {
+            (Vec::new(), false)
+        };
+        Asked { sender, needs, session, is_in_order, is_proposal, objection: None }
+    }
+}
+
+/// Returns the results of the questions that a reply answers.
+fn results(reply: &Reply) -> Option<Vec<Result<Answer, PartitionRequestError>>> {
+    if let Reply::Told(result) = reply {
+        return Some(vec![result.clone()]);
+    }
+    Some(reply.exchanged()?.answers.into_iter().map(|(_, result)| result).collect())
+}
+
+/// Returns whether a request has passed the checks. Tenants write only what is invalid, so that they change no topic.
+fn is_success(reply: &Reply) -> bool {
+    match (results(reply), reply) {
+        (Some(results), _) => {
+            results.iter().any(|it| matches!(it, Ok(_) | Err(PartitionRequestError::Malformed(_))))
+        }
+        (None, Reply::Ordered { answer, .. }) => {
+            !matches!(**answer, Err(Refusal::TopicUnknown(_) | Refusal::TooManyPartitions(_)))
+        }
+        (None, _) => !matches!(reply, Reply::Rejected(_) | Reply::Unknown | Reply::Expired),
+    }
+}
+
+fn has_records(reply: &Reply) -> bool {
+    results(reply)
+        .iter()
+        .flatten()
+        .any(|it| matches!(it, Ok(Answer::Consumed { batches, .. }) if !batches.is_empty()))
+}

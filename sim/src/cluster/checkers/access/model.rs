@@ -1,0 +1,103 @@
+//! (Ours) A model of the access policy, and of the permissions that the requests of tenants need.
+//!
+//! It shares no logic with the library: a request needs the permission for each of a few known keys that it touches.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::access::{Access, Change, Grant, Principal, Resource, Revocation, Sender};
+use rivven_cluster::kv::{Command, Operation, Query, Range, Transaction};
+use rivven_cluster::wire::codec;
+
+use crate::cluster::workload::tenants::KEYS;
+
+/// A permission that a request needs.
+pub(super) type Need = (Access, Resource, &'static str);
+
+/// The restrictions and revocations at one position of the log.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Model {
+    grants: BTreeMap<Principal, Vec<Grant>>,
+    revoked: BTreeSet<Revocation>,
+}
+
+impl Model {
+    pub(super) fn apply(&mut self, change: &Change) {
+        match change.clone() {
+            Change::Restrict(client, grants) => _ = self.grants.insert(client, grants),
+            Change::Revoke(revocation) => _ = self.revoked.insert(revocation),
+            Change::Unrestrict(_) | Change::Reinstate(_) | _ => self.widen(change),
+        }
+    }
+
+    /// Applies only what a change allows, for one that may or may not be in effect.
+    pub(super) fn widen(&mut self, change: &Change) {
+        match change {
+            Change::Restrict(client, grants) => {
+                self.grants.get_mut(client).into_iter().for_each(|own| own.extend(grants.iter().cloned()));
+            }
+            Change::Unrestrict(client) => _ = self.grants.remove(client),
+            Change::Reinstate(revocation) => _ = self.revoked.remove(revocation),
+            Change::Revoke(_) | _ => {}
+        }
+    }
+
+    /// Returns why a sender may not make a request with these needs.
+    pub(super) fn objection(&self, sender: &Sender, needs: &[Need]) -> Option<String> {
+        let own = [Some(Revocation::Name(sender.principal)), sender.certificate.map(Revocation::Certificate)];
+        if let Some(revocation) = own.into_iter().flatten().find(|it| self.revoked.contains(it)) {
+            return Some(format!("{revocation} is revoked"));
+        }
+        let grants = self.grants.get(&sender.principal)?;
+        let is_granted = |(access, resource, name): &Need| {
+            let covers = |grant: &Grant| grant.access == Access::Write || *access == Access::Read;
+            grants.iter().any(|it| covers(it) && it.resource == *resource && name.starts_with(&it.prefix))
+        };
+        let missing = needs.iter().find(|need| !is_granted(need))?;
+        Some(format!("{} lacks {missing:?}", sender.principal))
+    }
+}
+
+fn touched(access: Access, range: &Range) -> impl Iterator<Item = Need> {
+    // Only a range that begins among the system keys includes them.
+    let is_system = !range.contains(b"") && !range.contains(b"r");
+    let keys = KEYS.iter().filter(move |(key, resource, _)| {
+        range.contains(key.as_bytes()) && (is_system || *resource == Resource::Key)
+    });
+    keys.map(move |(_, resource, name)| (access, *resource, *name))
+}
+
+pub(super) fn needs_of_command(command: &[u8]) -> Vec<Need> {
+    let mut ranges = Vec::new();
+    match codec::decode(command) {
+        Ok(Command::Get { key }) => ranges.push((Access::Read, Range::key(key))),
+        Ok(Command::Put { key, .. } | Command::CompareAndSet { key, .. }) => {
+            ranges.push((Access::Write, Range::key(key)))
+        }
+        Err(_) => {
+            let Transaction { conditions, then, otherwise } =
+                codec::decode(command.get(1..).unwrap_or_default()).unwrap_or_default();
+            ranges.extend(conditions.into_iter().map(|(key, _)| (Access::Read, Range::key(key))));
+            ranges.extend(then.into_iter().chain(otherwise).filter_map(|operation| match operation {
+                Operation::Put { key, .. } => Some((Access::Write, Range::key(key))),
+                Operation::Delete(range) => Some((Access::Write, range)),
+                Operation::Scan(scan) => Some((Access::Read, scan.range)),
+                _ => None,
+            }));
+        }
+    }
+    ranges.iter().flat_map(|(access, range)| touched(*access, range)).collect()
+}
+
+pub(super) fn needs_of_query(query: &[u8]) -> Vec<Need> {
+    const MARK_BYTES: usize = 16;
+    let decoded =
+        query.get(MARK_BYTES..).filter(|_| rivven_cluster::kv::looks_like_a_query(query)).map(codec::decode);
+    let range = match decoded {
+        None => Range::key(query.to_vec()),
+        Some(Ok(Query::Scan(scan))) => scan.range,
+        Some(Ok(Query::Count(range) | Query::Watch { range, .. })) => range,
+        Some(Ok(Query::Version(key))) => Range::key(key),
+        Some(_) => return Vec::new(),
+    };
+    touched(Access::Read, &range).collect()
+}

@@ -1,0 +1,103 @@
+//! (Ours) The state in which a run may end: every node has caught up, and all work is done.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::{LogIndex, NodeId};
+use rivven_cluster::kv::TRANSACTIONS;
+
+use super::{Checkers, Coordination, Rule};
+use crate::cluster::scenario::shape::Shape;
+
+impl Checkers {
+    /// Describes a record that the consumer group has yet to process. `others` are the nodes that are not lost.
+    pub fn backlog(&self, others: &BTreeSet<u64>) -> Option<String> {
+        let is_judged = self.feature_level() >= TRANSACTIONS && !self.ignored.contains(&Rule::Groups);
+        self.groups.backlog(self.metadata.newest().filter(|_| is_judged)?, others, &self.records)
+    }
+
+    /// Checks that the cluster has recovered after the faults. `others` are the nodes that are not lost.
+    /// - The cluster has formed.
+    /// - All nodes that are not lost are members, and voters unless they are configured as learners or were demoted.
+    /// - They have applied everything that any node has applied.
+    /// - No membership change is half done, and no removal is pending.
+    /// - The sessions of the coordination workload have ended.
+    /// - Nodes that gossip see each other as live.
+    /// - Metadata and partitions have settled.
+    ///
+    /// # Errors
+    ///
+    /// Returns a description of what is missing.
+    pub fn have_converged(&mut self, shape: &Shape, others: &BTreeSet<u64>) -> Result<(), String> {
+        if !self.has_formed() {
+            return Err("no cluster has formed".to_owned());
+        }
+        let members = self.committed.members();
+        let has_its_place = |node: u64| {
+            let votes =
+                |id| members.voters().contains(&id) || !shape.votes(node) || self.committed.is_demoted(id);
+            NodeId::new(node).is_some_and(|id| members.contains(id) && votes(id))
+        };
+        if members.is_joint() {
+            return Err("a change of the members is half done".to_owned());
+        }
+        if let Some(node) = self.to_remove.iter().find(|node| members.contains(**node)) {
+            return Err(format!("node {node} is still a member, which an operator wants to remove"));
+        }
+        if let Some(node) = others.iter().find(|node| !has_its_place(**node)) {
+            return Err(format!("node {node} has not got its place among the members"));
+        }
+        if let Some(node) = others.iter().find(|node| self.commands.first_gap(**node).is_some()) {
+            return Err(format!("node {node} has not executed what others have"));
+        }
+        if let Some(session) = self.coordination.as_ref().and_then(Coordination::lasting_session) {
+            return Err(format!("session {session} has not ended, although no client renews it"));
+        }
+        match self.gossip.blind(others) {
+            Some((by, of)) if shape.gossip_period > 0 => {
+                return Err(format!("node {by} does not hold node {of} live"));
+            }
+            Some(_) | None => {}
+        }
+        if shape.beat_interval == 0 {
+            return Ok(());
+        }
+        if let Some(id) = self.survivor.unled() {
+            return Err(format!("{id} has no leader, though the remaining node has a copy"));
+        }
+        let is_missing = self.metadata.unsettled(others, self.removed());
+        let records = &mut self.records;
+        let are_judged = !self.ignored.contains(&Rule::Records);
+        let unsettled = || records.unsettled(self.metadata.newest().filter(|_| are_judged)?, others);
+        let is_missing = is_missing.or_else(unsettled);
+        is_missing.map_or(Ok(()), Err)
+    }
+
+    /// Checks that nodes that have applied the same entries have equal states.
+    pub fn compare_states<S: PartialEq>(&mut self, states: &BTreeMap<u64, (LogIndex, S)>) {
+        let mut first = BTreeMap::new();
+        for (node, (applied, state)) in states {
+            let (other, expected) = *first.entry(applied).or_insert((node, state));
+            if state != expected {
+                self.broken(
+                    Rule::StateMachineSafety,
+                    format!("nodes {other} and {node} executed the same commands and differ"),
+                );
+            }
+        }
+    }
+
+    /// Adds the newcomers that cannot join the cluster: they are not members, or have lost their state, and all
+    /// addresses that they know belong to lost nodes.
+    pub fn with_stranded(&self, shape: &Shape, mut lost: BTreeSet<u64>) -> BTreeSet<u64> {
+        let members = self.committed.members();
+        let is_member = |node: u64| NodeId::new(node).is_some_and(|node| members.contains(node));
+        let has_no_peer = |node: &u64| shape.peers(*node).iter().all(|peer| lost.contains(peer));
+        let has_nothing = |node: &u64| {
+            !is_member(*node) || self.forgetful.contains(node) || self.commands.has_executed_nothing(*node)
+        };
+        let newcomers = (shape.founders() + 1..=shape.nodes).filter(has_nothing);
+        let stranded: Vec<u64> = newcomers.filter(has_no_peer).collect();
+        lost.extend(stranded);
+        lost
+    }
+}

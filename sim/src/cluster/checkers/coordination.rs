@@ -1,0 +1,321 @@
+//! (Ours) Reads the committed log for the invariants of the [coordination workload](crate::cluster::workload::coordination).
+//!
+//! These checks compare the log with what the state machines did and what the clients observed. They run at the end,
+//! when every node has applied the whole log.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::history::Change;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::kv::{Entry, Page, Range, SYSTEM_KEYS, Transacted};
+use rivven_cluster::raft::{BIRTH, Content};
+use rivven_cluster::session::{LEASES, command_in};
+use rivven_cluster::wire::codec;
+
+use super::leases::{Leases, Renewed};
+use super::mutual_exclusion::{MutualExclusion, Tenure};
+use super::transactions::{Applied, Found, Times, Transactions};
+use super::watches::{Watched, Watches};
+use super::{Verdict, groups};
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::scenario::shape::Shape;
+use crate::cluster::workload::app::{Executed, SessionEnd, Ticket};
+use crate::cluster::workload::coordination::{LIFETIME_MAX, is_transaction, transaction_in};
+
+/// Longest time for which the end of a session may be late in a healthy cluster, beside two election timeouts: a slow
+/// disk holds back the entry before it.
+const DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// Something that a client of the coordination workload has learned. Times are in nanoseconds.
+#[derive(Clone, Debug)]
+pub enum Observation {
+    /// A transaction was executed.
+    Transacted {
+        /// The answer.
+        done: Transacted,
+        /// Time when the client first sent it.
+        called: u64,
+        /// Time when the client got the answer.
+        returned: u64,
+    },
+    /// Keys were read.
+    Scanned {
+        /// The keys.
+        range: Range,
+        /// The answer.
+        page: Page,
+        /// Time when the client first sent the query.
+        called: u64,
+        /// Time when the client got the answer.
+        returned: u64,
+    },
+    /// A watch was answered.
+    Watched(Watched),
+    /// A watch could not continue, because the history lacks its position.
+    Compacted {
+        /// The keys.
+        range: Range,
+        /// Its position.
+        after: LogIndex,
+        /// Last index of the longest log by then.
+        until: LogIndex,
+    },
+    /// Keys were read by a request whose result has no index.
+    Read {
+        /// The keys.
+        range: Range,
+        /// The result.
+        found: Found,
+        /// Highest commit index when the client sent the request.
+        from: LogIndex,
+        /// Last index of the longest log when it got the result.
+        until: LogIndex,
+    },
+    /// A command of a session was executed.
+    Executed {
+        /// ID of the session.
+        session: LogIndex,
+        /// Index of the command.
+        at: LogIndex,
+    },
+    /// A client may rely on its lease until some time.
+    Relies {
+        /// ID of the session.
+        session: LogIndex,
+        /// That time.
+        until: u64,
+    },
+    /// A place in a queue was held until now.
+    Held(Tenure),
+}
+
+/// The log of a run with the coordination workload, and all observations.
+#[derive(Clone, Default)]
+pub struct Coordination {
+    are_clocks_even: bool,
+    /// Simulated time in nanoseconds.
+    now: u64,
+    /// Index up to which the log was read, and the feature level there.
+    read: LogIndex,
+    level: u16,
+    /// Highest index that some state machine has applied.
+    applied: LogIndex,
+    /// Whether an entry is missing, so that nothing can be judged. That happens if a newcomer gets a snapshot of
+    /// entries that are not on the leader's own disk yet. The same holds after a full session table has evicted a session.
+    is_incomplete: bool,
+    leases: Leases,
+    transactions: Transactions,
+    watches: Watches,
+    locks: MutualExclusion,
+    /// Session of each transaction that has one.
+    sessions: BTreeMap<LogIndex, LogIndex>,
+}
+
+impl Coordination {
+    /// Begins before the first entry of the log. The clocks are even if none of them jumps or drifts.
+    pub fn new(are_clocks_even: bool) -> Coordination {
+        Coordination { are_clocks_even, read: BIRTH.index, ..Coordination::default() }
+    }
+
+    /// Sets the simulated time, in nanoseconds since the run began.
+    pub fn note_time(&mut self, now: u64) {
+        self.now = now;
+    }
+
+    /// Reads the committed entry at `index`. `level` is the feature level before it.
+    pub fn committed(&mut self, index: LogIndex, content: Option<&Content>, level: u16) {
+        if index <= self.read {
+            return;
+        }
+        self.is_incomplete |= content.is_none() || index != self.read.next();
+        (self.read, self.level) = (index, level);
+        // A new leader begins its term with an empty entry.
+        if let Some(Content::Command(entry)) = content.filter(|_| !self.is_incomplete)
+            && !entry.is_empty()
+        {
+            self.read_entry(index, entry);
+        }
+    }
+
+    fn read_entry(&mut self, index: LogIndex, entry: &[u8]) {
+        for session in self.leases.pass(index, entry, self.level, self.now) {
+            self.transactions.session_ended(index, session);
+        }
+        self.is_incomplete |= self.leases.evicts(entry, self.level);
+        let Some((ticket, command)) = command_in(entry) else {
+            return self.leases.open(index, entry);
+        };
+        if ticket.is_some_and(|ticket| self.leases.is_foreign(entry, ticket.session)) {
+            return;
+        }
+        let renewed = ticket.map(|ticket| self.leases.renew(index, &ticket, command, self.level));
+        if let (Some(Renewed::Ends), Some(ticket)) = (renewed, ticket) {
+            self.transactions.session_ended(index, ticket.session);
+        }
+        if renewed.is_some_and(|renewed| renewed != Renewed::Executes) || Ticket::unwrap(command).is_some() {
+            return;
+        }
+        let applied = Applied { at: index, session: ticket.map(|ticket| ticket.session), level: self.level };
+        if let Some(transaction) = transaction_in(command) {
+            self.sessions.extend(applied.session.map(|session| (index, session)));
+            self.locks.executed(index, &transaction);
+            self.transactions.execute(applied, transaction);
+        } else if let Ok(command) = codec::decode(command) {
+            self.transactions.execute_plain(applied, command);
+        }
+    }
+
+    /// Records a command that a state machine has executed.
+    pub fn executed(&mut self, executed: &Executed) {
+        self.applied = self.applied.max(executed.index);
+        if is_transaction(&executed.command) {
+            self.transactions.record_answer(executed.index, &executed.answer);
+        }
+    }
+
+    /// Records that a state machine has learned of the end of a session.
+    pub fn session_ended(&mut self, end: SessionEnd) {
+        self.applied = self.applied.max(end.index);
+        self.leases.record_end(end);
+    }
+
+    /// Records what a client has learned.
+    pub fn observed(&mut self, observation: Observation) {
+        match observation {
+            Observation::Transacted { done, called, returned } => {
+                self.transactions.transacted(done, Times { called, returned });
+            }
+            Observation::Scanned { range, page, called, returned } => {
+                self.transactions.scanned(range, page, Times { called, returned });
+            }
+            Observation::Watched(watched) => self.watches.watched(watched),
+            Observation::Executed { .. } => {}
+            Observation::Held(tenure) => self.locks.held(tenure),
+            Observation::Compacted { range, after, until } => self.watches.compacted(range, after, until),
+            Observation::Read { range, found, from, until } => {
+                self.transactions.read(range, found, (from, until))
+            }
+            Observation::Relies { session, until } => self.leases.relies(session, until),
+        }
+    }
+
+    /// Returns a session that still has to end, although no client uses it any more. The leader ends it without being
+    /// asked. The sessions of other clients may last for hours.
+    pub fn lasting_session(&self) -> Option<LogIndex> {
+        let is_known = !self.is_incomplete && self.level >= LEASES;
+        self.leases.short_one(Duration::from_secs(LIFETIME_MAX)).filter(|_| is_known)
+    }
+
+    /// Returns all changes of the keys, in the order of the log.
+    pub fn changes(&self) -> &[Change<Entry>] {
+        self.transactions.changes()
+    }
+
+    /// Judges all rules. Returns nothing if an entry is missing.
+    pub fn judge(&self, shape: &Shape) -> Vec<Verdict> {
+        if self.is_incomplete {
+            return Vec::new();
+        }
+        let changes = self.transactions.changes();
+        let healthy_since = (shape.quorum_until + shape.service_bound()) * 1_000_000;
+        let delay_max = shape.timing().election_timeout.end * 2 + DELAY_MAX;
+        // Otherwise the store cannot tell which keys the compacted changes had.
+        let knows_keys = self.transactions.first().is_some_and(|first| first.level >= SYSTEM_KEYS)
+            && !shape.knobs.contains_key(&Knob::ChangeGroups);
+        vec![
+            self.leases.judge(self.read, self.applied),
+            if self.are_clocks_even { self.leases.judge_promises() } else { Ok(()) },
+            if knows_keys { self.watches.judge_rejections(changes, self.read) } else { Ok(()) },
+            groups::judge_owners(changes),
+            groups::judge_commits(changes, &self.sessions),
+            self.leases.judge_delays(healthy_since, delay_max),
+            self.transactions.judge(self.read, self.applied),
+            self.watches.judge(changes, self.read),
+            self.locks.judge(changes, self.read, self.are_clocks_even),
+        ]
+    }
+
+    /// Returns the rare branches that the log and the observations show, and how often.
+    pub fn marks(&self) -> [(Mark, u64); 5] {
+        let ends: BTreeSet<LogIndex> = self.leases.ends();
+        let passed_on = self.locks.passed_on(self.transactions.changes(), &ends);
+        let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+        [
+            (Mark::LeaseRenewed, self.leases.renewals()),
+            (Mark::LeaseEnded, count(ends.len())),
+            (Mark::LockPassedOn, count(passed_on)),
+            (Mark::ConditionUnmet, count(self.transactions.unmet())),
+            (Mark::ChangeWatched, count(self.watches.changes())),
+        ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use rivven_cluster::id::{BootId, NodeId, Term, Token};
+    use rivven_cluster::kv::{KeyValue, Operation, Transaction};
+    use rivven_cluster::ledger::ClusterState;
+    use rivven_cluster::partition::metadata::Command;
+    use rivven_cluster::partition::metadata::command::Registration;
+    use rivven_cluster::raft::Position;
+    use rivven_cluster::session::{ClusterTime, Proposal, Ticket};
+
+    use crate::cluster::workload::app::Recorded;
+
+    /// Entries from index 2 on, each with its time in seconds. They raise the feature level, and open a session at
+    /// index 4, which ends at index 8.
+    fn log() -> Vec<(u64, Proposal)> {
+        let hold = || Transaction::new().then(Operation::hold("k", "v")).encode();
+        let in_session = |number, command| {
+            let ticket = Ticket { session: LogIndex::new(4), number, oldest: 1 };
+            Proposal::Once { ticket, command }
+        };
+        let address = "node1:1".parse().unwrap();
+        let node = Registration::new(NodeId::new(1).unwrap(), Token::new(0), BootId::new(1), address);
+        let register = Command::RegisterNode(Registration { features: LEASES, ..node });
+        vec![
+            (0, Proposal::Metadata(Box::new(register))),
+            (0, Proposal::Metadata(Box::new(Command::SetFeatureLevel { from: 1, to: LEASES }))),
+            (1, Proposal::Open { lifetime: Duration::from_secs(1) }),
+            (1, in_session(1, hold())),
+            (1, in_session(1, hold())),
+            (1, in_session(2, Bytes::new())),
+            (3, Proposal::Command(Transaction::new().encode())),
+            (3, in_session(3, hold())),
+        ]
+    }
+
+    /// The goal: that the checker reads the log as the nodes do. The method: a node applies the same entries.
+    #[test]
+    fn checker_interprets_the_log_like_a_node() {
+        let (mut state, mut machine) = (ClusterState::default(), Recorded::new(KeyValue::default(), true));
+        let mut checker = Coordination::new(true);
+        for (index, (seconds, proposal)) in (2..).map(LogIndex::new).zip(log()) {
+            let entry = proposal.seal(ClusterTime::default().after(Duration::from_secs(seconds)));
+            let level = state.metadata().feature_level();
+            state.apply_to(Position { index, term: Term::new(2) }, &entry, &mut machine);
+            checker.committed(index, Some(&Content::Command(entry)), level);
+        }
+        let executed = machine.take_executed();
+        let indexes: Vec<u64> = executed.iter().map(|executed| executed.index.value()).collect();
+        assert_eq!(indexes, [5, 8], "one command came twice, one too late");
+        executed.iter().for_each(|executed| checker.executed(executed));
+        let shape = Shape::light(1);
+        assert!(
+            checker.judge(&shape).iter().any(Result::is_err),
+            "no state machine has learned of the end of the session"
+        );
+        let ended = machine.take_ended();
+        assert_eq!(ended, [SessionEnd { session: LogIndex::new(4), index: LogIndex::new(8) }]);
+        ended.into_iter().for_each(|end| checker.session_ended(end));
+        assert_eq!(checker.judge(&shape), vec![Ok(()); 9]);
+        assert_eq!(checker.lasting_session(), None);
+        assert_eq!(checker.marks()[..2], [(Mark::LeaseRenewed, 1), (Mark::LeaseEnded, 1)]);
+        checker.committed(LogIndex::new(11), Some(&Content::Command(Bytes::new())), LEASES);
+        assert_eq!(checker.judge(&shape), [], "an entry is missing");
+    }
+}

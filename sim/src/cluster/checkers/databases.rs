@@ -1,0 +1,115 @@
+//! (Ours, after etcd's data inconsistency in 3.5) After a crash, a database has exactly the rows that its journal claims.
+//!
+//! It also still has the state that the log continues from, so that the node need not fetch it. The checker applies the same calls to a new database on a disk without faults, and compares the rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::state_machine::{Context, StateGap, StateMachine, Stored};
+
+use super::{Rule, Verdict, broken};
+use crate::cluster::storage::block_device::Device;
+use crate::cluster::workload::app::Application;
+use crate::cluster::workload::recorded::Change;
+
+/// What a database holds.
+#[derive(Debug, PartialEq)]
+pub struct Contents {
+    calls: u64,
+    /// Index of the last call.
+    index: LogIndex,
+    rows: BTreeMap<Bytes, Bytes>,
+}
+
+impl Contents {
+    /// Reads the database of a state machine. Returns `None` if it has none, or if that is incomplete or fails.
+    pub fn of(machine: &impl StateMachine) -> Option<Contents> {
+        let ((calls, index, view), mut rows) = (machine.stored()?.contents()?, BTreeMap::new());
+        let mut add = |key: &[u8], value: &[u8]| {
+            rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            true
+        };
+        view.rows(None, &mut add).ok()?;
+        Some(Contents { calls, index, rows })
+    }
+}
+
+/// Remembers the calls of each log entry.
+#[derive(Clone, Default)]
+pub struct Databases {
+    calls: BTreeMap<LogIndex, Vec<(Context, Change)>>,
+    /// Nodes that have applied a command since they last restored a snapshot, and since their disks were changed.
+    with_state: BTreeSet<u64>,
+}
+
+impl Databases {
+    /// Records calls that a node has made.
+    pub(crate) fn changed(&mut self, node: u64, changes: &[(Context, Change)]) {
+        self.with_state.extend(changes.first().map(|_| node));
+        for of_entry in changes.chunk_by(|(one, _), (other, _)| one.index == other.index) {
+            let known = self.calls.entry(of_entry[0].0.index).or_default();
+            if known.len() < of_entry.len() {
+                *known = of_entry.to_vec();
+            }
+        }
+    }
+
+    /// Records that a node may lack its state for a good reason.
+    pub fn may_lack_state(&mut self, node: u64) {
+        self.with_state.remove(&node);
+    }
+
+    /// Checks a node that finds that it lacks its state.
+    pub fn lacks_state(&self, node: u64, gap: StateGap) -> Verdict {
+        if !self.with_state.contains(&node) {
+            return Ok(());
+        }
+        broken(
+            Rule::Database,
+            format!("node {node} had its state before a crash, but now {gap}; was a synced commit lost?"),
+        )
+    }
+
+    /// Forgets the calls after an index, because the cluster continues with a node that may lack them.
+    pub fn forget_after(&mut self, index: LogIndex) {
+        self.calls.split_off(&index.next());
+    }
+
+    /// Checks what a node has found in its database when it started.
+    pub fn check(&self, app: &impl Application, node: u64, found: &Contents) -> Verdict {
+        let Ok(mut oracle) = app.machine_on(app.releases(), Device::default()) else { return Ok(()) };
+        let calls_of =
+            |oracle: &dyn StateMachine| oracle.stored().and_then(Stored::contents).map(|(calls, ..)| calls);
+        for (context, change) in self.calls.range(..=found.index).flat_map(|(_, calls)| calls) {
+            if context.index < found.index || calls_of(&oracle) < Some(found.calls) {
+                change.make(context, &mut oracle);
+            }
+        }
+        let Some(expected) = Contents::of(&oracle).filter(|expected| expected != found) else {
+            return Ok(());
+        };
+        let claim = format!(
+            "after a crash, the journal of node {node} says that its database is at index {}, after {} calls",
+            found.index, found.calls
+        );
+        let mut keys = expected.rows.keys().chain(found.rows.keys());
+        let Some(key) = keys.find(|key| expected.rows.get(*key) != found.rows.get(*key)) else {
+            return broken(
+                Rule::Database,
+                format!("{claim}, but the log has {} calls up to there", expected.calls),
+            );
+        };
+        let show = |contents: &Contents| {
+            contents.rows.get(key).map_or("missing".to_owned(), |value| format!("{value:?}"))
+        };
+        let (found, expected) = (show(found), show(&expected));
+        broken(
+            Rule::Database,
+            format!(
+                "{claim}; but row {key:?} is {found}, and at that index it should be {expected}. `Database::commit` must \
+                 write the rows and the journal in one atomic transaction"
+            ),
+        )
+    }
+}

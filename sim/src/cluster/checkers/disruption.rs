@@ -1,0 +1,127 @@
+//! Raft thesis §9.6 and §6.2: no node disrupts a working leader, and no leader outlasts its quorum.
+//!
+//! A candidate raises its term only after another node has granted it a pre-vote. A leader whose heartbeats a quorum has
+//! left unanswered for several election timeouts steps down, so that its clients go elsewhere. It proposes no membership
+//! whose quorum needs such silent members, and promotes no learner that lags (§4.2.1).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::{LogIndex, NodeId, Term};
+use rivven_cluster::raft::{Body, Change, Content, Entry, Membership, Message, Position};
+
+use super::{Rule, Verdict, broken};
+use crate::cluster::scenario::shape::Shape;
+
+/// Remembers the pre-votes and the unanswered heartbeats of each node.
+#[derive(Clone, Default)]
+pub struct Disruption {
+    /// Number of heartbeats after which a leader must have noticed that nobody answers; `None` if it is not known.
+    heartbeats_max: Option<u64>,
+    /// Terms for which each node was granted a pre-vote.
+    encouraged: BTreeSet<(u64, Term)>,
+    /// Number of periodic heartbeats that each leader has sent to a follower in a term since it last heard from it.
+    unanswered: BTreeMap<(u64, u64), (Term, u64)>,
+    /// For each leader and follower: the term, an index that the follower has yet to reach, and the heartbeats since then.
+    rounds: BTreeMap<(u64, u64), (Term, LogIndex, u64)>,
+    /// Position of the latest membership change that a leader has proposed.
+    last_change: Option<Position>,
+    /// That change with its leader and term, until it is checked.
+    proposed: Option<((u64, Term), Change)>,
+}
+
+impl Disruption {
+    /// Creates the checker for nodes with the timing of a shape.
+    pub fn new(shape: &Shape) -> Disruption {
+        Disruption {
+            heartbeats_max: Some(4 * shape.election_max / shape.heartbeat + 10),
+            ..Disruption::default()
+        }
+    }
+
+    /// Records a message that `node` receives.
+    pub fn hears(&mut self, node: u64, from: u64, message: &Message) {
+        self.unanswered.remove(&(node, from));
+        if let Body::AppendAccepted { index, .. } = message.body
+            && self.rounds.get(&(node, from)).is_some_and(|(_, due, _)| index >= *due)
+        {
+            self.rounds.remove(&(node, from));
+        }
+        if matches!(&message.body, Body::PreVoteResponse(verdict) if verdict.granted) {
+            // raft-rs also counts a late pre-vote for the next election.
+            self.encouraged
+                .extend([(node, message.term), (node, Term::new(message.term.value().saturating_add(1)))]);
+        }
+    }
+
+    /// Records entries that `node` writes or sends. The first node that has a membership change has proposed it.
+    pub fn note_entries(&mut self, node: u64, entries: &[Entry]) {
+        for Entry { at, content, .. } in entries {
+            if let Content::Change(change) = content
+                && self.last_change.is_none_or(|last| (last.term, last.index) < (at.term, at.index))
+            {
+                (self.last_change, self.proposed) = (Some(*at), Some(((node, at.term), change.clone())));
+            }
+        }
+    }
+
+    /// Checks a message that `node` sends.
+    pub fn sends(&mut self, node: u64, message: &Message) -> Verdict {
+        let term = message.term;
+        if matches!(&message.body, Body::Heartbeat { context, .. } if context.is_empty()) {
+            let count = self.unanswered.entry((node, message.to.value())).or_default();
+            *count = (term, if count.0 == term { count.1 + 1 } else { 1 });
+            self.rounds.entry((node, message.to.value())).and_modify(|(_, _, heartbeats)| *heartbeats += 1);
+        }
+        if let Body::Append { entries, .. } = &message.body {
+            if let Some(last) = entries.last() {
+                let round = self.rounds.entry((node, message.to.value())).or_default();
+                *round = if round.0 == term { *round } else { (term, last.at.index, 0) };
+            }
+            self.note_entries(node, entries);
+        }
+        if matches!(&message.body, Body::Vote(ballot) if !ballot.transfer)
+            && !self.encouraged.contains(&(node, term))
+        {
+            return broken(
+                Rule::Disruption,
+                format!("node {node} campaigns in term {term} without a pre-vote"),
+            );
+        }
+        Ok(())
+    }
+
+    /// Checks that the leader of a term has heard from a quorum, also of a membership that it has just proposed.
+    pub fn leads(&mut self, node: u64, term: Term, members: &Membership) -> Verdict {
+        let proposed =
+            self.proposed.take_if(|(leader, change)| *leader == (node, term) && *change != Change::Leave);
+        let Some(most) = self.heartbeats_max else { return Ok(()) };
+        let lags = |learner: &NodeId| {
+            self.rounds.get(&(node, learner.value())).is_some_and(|round| round.0 == term && round.2 > most)
+        };
+        if let Some(learner) = proposed.iter().flat_map(|(_, change)| change.promoted()).find(lags) {
+            return broken(
+                Rule::Disruption,
+                format!("node {node} promotes node {learner}, which has lagged for {most} heartbeats"),
+            );
+        }
+        let is_silent = |(of, count): &(Term, u64)| *of == term && *count > most;
+        if !self.unanswered.range((node, 0)..=(node, u64::MAX)).any(|(_, count)| is_silent(count)) {
+            return Ok(());
+        }
+        let answers = |other: &NodeId| !self.unanswered.get(&(node, other.value())).is_some_and(is_silent);
+        let active = members.members().filter(answers).collect();
+        if members.is_quorum(&active) {
+            return match proposed.and_then(|(_, change)| members.after(&change, term).ok()) {
+                Some(next) if !next.is_quorum(&active) => broken(
+                    Rule::Disruption,
+                    format!("node {node} proposes {next:?}, although only {active:?} answer"),
+                ),
+                Some(_) | None => Ok(()),
+            };
+        }
+        broken(
+            Rule::Disruption,
+            format!("node {node} leads term {term} after {most} heartbeats without a quorum"),
+        )
+    }
+}

@@ -1,0 +1,163 @@
+//! (Ours, features) No node receives a message that it cannot decode, and no upgrade locks a member out.
+//!
+//! A node that was rolled back is exempt. It is expected to halt, and the messages that it receives until then were
+//! meant for its newer version. A new node that runs an earlier version cannot join either.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::node::Message;
+use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
+use rivven_cluster::raft::Content;
+use rivven_cluster::session::{command_in, time_in};
+use rivven_cluster::state_machine::StateMachine as _;
+
+use super::{Rule, Verdict, broken};
+use crate::cluster::scenario::Scenario;
+use crate::cluster::workload::app::Application;
+
+/// Time in which no founder restarts. One that has does not know that its cluster is new.
+const UNDISTURBED: Duration = Duration::from_millis(1500);
+
+/// Remembers the feature levels of the nodes.
+#[derive(Clone, Default)]
+pub struct Features {
+    /// Feature level that each node supports, and the highest that it ever supported.
+    nodes: BTreeMap<u64, (u16, u16)>,
+    /// Nodes that have been members.
+    members: BTreeSet<u64>,
+    /// Cluster time before which no command may run at a lower level than all founders support.
+    holds_until: Duration,
+    /// Latest version of the state machine that all founders support.
+    version: u16,
+}
+
+/// Returns the lowest feature level at which a message may be sent.
+pub fn level_of(message: &Message) -> u16 {
+    match message {
+        Message::Forwards { .. } => 2,
+        Message::Formation(_)
+        | Message::Raft(_)
+        | Message::Forward { .. }
+        | Message::Forwarded { .. }
+        | Message::Transfer(_)
+        | Message::ReadIndex(_)
+        | Message::ReadIndexAt { .. }
+        | Message::Announce { .. }
+        | Message::Notice { .. }
+        | Message::Meet { .. }
+        | Message::Dismissed { .. }
+        | Message::Beat(_)
+        | Message::Alterations(_)
+        | Message::Records(_) => FEATURE_LEVEL_FIRST,
+    }
+}
+
+impl Features {
+    /// Creates the checker for a scenario.
+    pub fn of(Scenario { shape, faults, .. }: &Scenario, app: &impl Application) -> Features {
+        // Upgrades of the application begin after a third of the time with faults.
+        let disturbed_at = faults
+            .iter()
+            .map(|window| window.begins)
+            .filter(|at| *at > 0)
+            .fold(shape.faults_until / 3, u64::min);
+        let is_judged = shape.upgrade_at == 0 && Duration::from_millis(disturbed_at) >= UNDISTURBED;
+        let holds_until = Duration::from_millis(if is_judged { shape.election_min } else { 0 });
+        let version = *app.machine_of(1).rules().versions().end();
+        Features { holds_until, version, ..Features::default() }
+    }
+
+    /// Checks that a new cluster executes its first commands at its own level and version, which are those before the entry.
+    pub fn committed(
+        &self,
+        content: Option<&Content>,
+        (level, version): (u16, u16),
+        now: Duration,
+    ) -> Verdict {
+        let is_low = level < FEATURE_LEVEL || version < self.version;
+        let Some(Content::Command(entry)) = content.filter(|_| is_low && now < UNDISTURBED) else {
+            return Ok(());
+        };
+        if command_in(entry).is_some() && time_in(entry).is_some_and(|time| time.elapsed() < self.holds_until)
+        {
+            return broken(
+                Rule::Features,
+                format!("a new cluster executes a command at level {level} and version {version}"),
+            );
+        }
+        Ok(())
+    }
+
+    /// Records the feature level that a new process of `node` supports.
+    pub fn started(&mut self, node: u64, understood: u16) {
+        let most = self.nodes.get(&node).map_or(0, |(_, most)| *most);
+        self.nodes.insert(node, (understood, most.max(understood)));
+    }
+
+    /// Checks whether the process of `node` supports the latest feature level.
+    pub fn is_current(&self, node: u64) -> bool {
+        self.nodes.get(&node).is_some_and(|(understood, _)| *understood == FEATURE_LEVEL)
+    }
+
+    /// Checks that `node`, which has not halted, supports the feature level of its state.
+    pub fn runs_at(&self, node: u64, level: u16) -> Verdict {
+        match self.nodes.get(&node).filter(|(understood, _)| *understood < level) {
+            None => Ok(()),
+            Some((understood, _)) => broken(
+                Rule::Features,
+                format!("node {node} supports level {understood}, and runs at level {level}"),
+            ),
+        }
+    }
+
+    /// Records that `node` has become a member.
+    pub fn joined(&mut self, node: u64) {
+        self.members.insert(node);
+    }
+
+    /// Checks that `node` supports a message that it receives.
+    pub fn hears(&self, node: u64, message: &Message) -> Verdict {
+        let (Some((understood, most)), needed) = (self.nodes.get(&node), level_of(message)) else {
+            return Ok(());
+        };
+        if needed <= *understood || most > understood {
+            return Ok(());
+        }
+        let what =
+            format!("node {node} understands level {understood} and is sent what came with level {needed}");
+        broken(Rule::Features, what)
+    }
+
+    /// Checks a report of `node` that the cluster uses a feature level that it does not support.
+    pub fn outdated(&self, node: u64) -> Verdict {
+        match self.nodes.get(&node) {
+            Some((understood, most)) if most > understood => Ok(()),
+            _ if !self.members.contains(&node) => Ok(()),
+            _ => broken(Rule::Features, format!("the level was raised over the head of node {node}")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::id::Term;
+
+    use super::*;
+
+    #[test]
+    fn unsupported_message_is_a_violation_unless_the_receiver_was_rolled_back() {
+        let (news, later) = (Message::Forwards { term: Term::new(1), wanted: Vec::new() }, 2);
+        let mut checker = Features::default();
+        checker.started(1, FEATURE_LEVEL_FIRST);
+        assert_eq!(checker.outdated(1), Ok(()), "it is new");
+        checker.joined(1);
+        assert!(checker.hears(1, &news).is_err());
+        assert!(checker.outdated(1).is_err());
+        checker.started(1, later);
+        assert_eq!(checker.hears(1, &news), Ok(()));
+        assert!(checker.outdated(1).is_err(), "it understands everything");
+        checker.started(1, FEATURE_LEVEL_FIRST);
+        assert_eq!((checker.hears(1, &news), checker.outdated(1)), (Ok(()), Ok(())));
+    }
+}

@@ -1,0 +1,232 @@
+//! KIP-429 and the delivery guarantees of the manual: a consumer group processes every record, and as often as promised.
+//!
+//! At the end of a run, the group must drain its backlog: each committed record that retention has left must be processed.
+//! After a restore or an unclean election, that holds for the records of the final log, which are compared by their values.
+//! With at-most-once and exactly-once delivery, no record may be processed twice. A partition never has two owners.
+
+use core::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rivven_cluster::client::{GroupKeys, RecordPosition};
+use rivven_cluster::history::Change;
+use rivven_cluster::id::{LogIndex, Offset, PartitionId, TopicId};
+use rivven_cluster::kv::Entry;
+use rivven_cluster::partition::metadata::Metadata;
+
+use super::{Records, Rule, Verdict, broken};
+use crate::cluster::workload::admin::FIRST_TOPIC;
+use crate::cluster::workload::formats::GROUP;
+
+/// Something that a member of the group reports.
+#[derive(Clone, Debug)]
+pub enum Delivery {
+    /// The run has a group.
+    Expected {
+        /// Whether it skips the records from before its creation.
+        begins_at_end: bool,
+    },
+    /// The member has marked records as processed, in time for any rebalance.
+    Finished {
+        /// Name of the member.
+        member: String,
+        /// Position after the records.
+        position: RecordPosition,
+        /// Last index of the longest log by then.
+        at: LogIndex,
+    },
+    /// The member has processed records with these values, or may have.
+    Values(Vec<Bytes>),
+    /// The member has processed records.
+    Processed {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// Their offsets.
+        offsets: Range<Offset>,
+        /// What the member can rely on.
+        how: Processed,
+    },
+}
+
+/// What a member knows about records that it has processed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Processed {
+    /// They may come again.
+    AtLeastOnce,
+    /// Their position is committed, so they must not come again.
+    Once,
+    /// The outcome of their commit is unknown.
+    Perhaps,
+}
+
+/// Remembers the records that the group has processed.
+#[derive(Clone, Default)]
+pub struct Groups {
+    /// Whether the group skips the records from before its creation; `None` if there is no group.
+    begins_at_end: Option<bool>,
+    /// Partitions of each topic that had records when the group first processed one of that topic.
+    begun: BTreeMap<TopicId, BTreeSet<u32>>,
+    /// Whether the cluster may have lost committed positions.
+    has_lost: bool,
+    /// The processed records, each with whether its position was committed.
+    processed: BTreeMap<PartitionId, BTreeMap<Offset, bool>>,
+    values: BTreeSet<Bytes>,
+    /// The positions that each member has finished in each partition, by the last index of the log at that time.
+    finished: BTreeMap<(String, u32), BTreeMap<LogIndex, RecordPosition>>,
+}
+
+impl Groups {
+    /// Records that the cluster continues with one node.
+    pub fn goes_on_alone(&mut self) {
+        self.has_lost = true;
+    }
+
+    /// Checks a report of a member.
+    pub fn delivered(&mut self, delivery: Delivery, records: &Records) -> Verdict {
+        let (partition, offsets, how) = match delivery {
+            Delivery::Processed { partition, offsets, how } => (partition, offsets, how),
+            Delivery::Finished { member, position, at } => {
+                self.finished.entry((member, position.partition().number)).or_default().insert(at, position);
+                return Ok(());
+            }
+            Delivery::Values(values) => {
+                self.values.extend(values);
+                return Ok(());
+            }
+            Delivery::Expected { begins_at_end } => {
+                self.begins_at_end = Some(begins_at_end);
+                return Ok(());
+            }
+        };
+        self.begun.entry(partition.topic).or_insert_with(|| records.written_partitions(partition.topic));
+        let may_repeat = self.has_lost || records.may_have_lost(partition);
+        for offset in (offsets.start.value()..offsets.end.value()).map(Offset::new) {
+            let is_committed = self.processed.entry(partition).or_default().entry(offset).or_default();
+            if how == Processed::Once && core::mem::replace(is_committed, true) && !may_repeat {
+                return broken(
+                    Rule::Groups,
+                    format!("the group has committed the record at {offset} of {partition} twice"),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a member that gives up a partition commits what it has finished since it got that partition.
+    pub fn judge_revocations(&self, changes: &[Change<Entry>], records: &Records) -> Verdict {
+        let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
+        let (members, positions) = (keys.members(), keys.positions());
+        let (mut stored, mut since) = (BTreeMap::new(), BTreeMap::new());
+        let member = |entry: &Option<Entry>| keys.decode_member(&entry.as_ref()?.value).ok();
+        for Change { at, key, before, after } in changes {
+            if positions.contains(key) {
+                stored.insert(key, after.as_ref().and_then(|entry| keys.decode_position(&entry.value).ok()?));
+            }
+            let Some(now) = members.contains(key).then(|| member(after)).flatten() else { continue };
+            let earlier = member(before).unwrap_or_default().partitions;
+            since.extend(now.partitions.difference(&earlier).map(|number| (*number, *at)));
+            for number in earlier.difference(&now.partitions) {
+                let finished = self.finished.get(&(now.name.clone(), *number)).zip(since.get(number));
+                let due = finished.and_then(|(finished, since)| finished.range(since..at).next_back());
+                let found = stored.get(&keys.position(*number)).and_then(Option::as_ref);
+                if let Some(((_, due), found)) = due.zip(found)
+                    && found.partition() == due.partition()
+                    && found.offset() < due.offset()
+                    && !records.may_have_lost(due.partition())
+                {
+                    let what =
+                        format!("at index {at}, {} gives up {due:?}, and has committed {found:?}", now.name);
+                    return broken(Rule::Groups, what);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes a record that the group has yet to process. `members` are the running nodes.
+    pub fn backlog(&self, metadata: &Metadata, members: &BTreeSet<u64>, records: &Records) -> Option<String> {
+        let begins_at_end = self.begins_at_end?;
+        let (topic, record) = metadata.topic_named(FIRST_TOPIC)?;
+        let none = BTreeMap::new();
+        (0..).take(record.partitions.len()).find_map(|number| {
+            let id = PartitionId { topic, number };
+            if let Some(left) = records.left_after_loss(metadata, members, id).filter(|_| !begins_at_end) {
+                let (missing, _) = left.into_iter().find(|(_, value)| !self.values.contains(value))?;
+                return Some(format!(
+                    "the group has not processed the record at {missing} of {id}, which has lost others"
+                ));
+            }
+            let (due, processed) =
+                (records.readable(metadata, members, id)?, self.processed.get(&id).unwrap_or(&none));
+            let is_newer =
+                self.begun.get(&topic).is_some_and(|begun| !begun.contains(&number) && !self.has_lost);
+            let start = if begins_at_end && !is_newer {
+                due.start.max(*processed.keys().next().filter(|_| !self.has_lost)?)
+            } else {
+                due.start
+            };
+            let missing = (start.value()..due.end.value())
+                .find(|offset| !processed.contains_key(&Offset::new(*offset)))?;
+            Some(format!(
+                "the group has not processed the record at {missing} of {id}, which ends at {}",
+                due.end
+            ))
+        })
+    }
+}
+
+/// Checks that no partition is in the keys of two members, after any change of the log.
+pub fn judge_owners(changes: &[Change<Entry>]) -> Verdict {
+    let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
+    let (members, mut owned) = (keys.members(), BTreeMap::<&Bytes, BTreeSet<u32>>::new());
+    for Change { at, key, after, .. } in changes.iter().filter(|change| members.contains(&change.key)) {
+        owned.remove(key);
+        let Some(member) = after.as_ref().and_then(|entry| keys.decode_member(&entry.value).ok()) else {
+            continue;
+        };
+        if let Some(number) = owned.values().flatten().find(|number| member.partitions.contains(number)) {
+            return broken(Rule::Groups, format!("at index {at}, partition {number} has two owners"));
+        }
+        owned.insert(key, member.partitions);
+    }
+    Ok(())
+}
+
+/// Checks that only members commit positions (KIP-447). `sessions` has the session of each transaction that has one.
+pub fn judge_commits(changes: &[Change<Entry>], sessions: &BTreeMap<LogIndex, LogIndex>) -> Verdict {
+    let keys = GroupKeys::new(GROUP, FIRST_TOPIC);
+    let (members, positions, mut joined) = (keys.members(), keys.positions(), BTreeMap::new());
+    for Change { at, key, after, .. } in changes {
+        if members.contains(key) {
+            joined.insert(key, after.as_ref().and_then(|entry| entry.session));
+        } else if let Some(session) = sessions.get(at).filter(|_| positions.contains(key))
+            && !joined.values().any(|member| *member == Some(*session))
+        {
+            return broken(
+                Rule::Groups,
+                format!("at index {at}, session {session} commits, and is no member"),
+            );
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn committing_a_record_twice_is_a_violation() {
+        let (mut groups, partition) = (Groups::default(), PartitionId { topic: TopicId::new(1), number: 0 });
+        let mut passes = |start, end, how| {
+            let offsets = Offset::new(start)..Offset::new(end);
+            groups.delivered(Delivery::Processed { partition, offsets, how }, &Records::default()).is_ok()
+        };
+        assert!(
+            passes(0, 5, Processed::Perhaps)
+                && passes(5, 8, Processed::Once)
+                && passes(0, 5, Processed::Once)
+        );
+        assert!(!passes(7, 9, Processed::Once));
+    }
+}

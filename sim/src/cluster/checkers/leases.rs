@@ -1,0 +1,321 @@
+//! (Ours, session) A session expires after its lifetime without use, in cluster time: not earlier, nor much later.
+//!
+//! The checker reads the times, sessions and commands from the committed log to compute the entry that ends each
+//! session. It compares that entry with the one at which the state machines were notified of the end.
+//!
+//! A session may expire late while there is no leader or the leader is paused. Once the cluster is healthy again, the
+//! leader must append an entry in time, even if no client sends a command.
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::access::Principal;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::session::{
+    ANSWERS_MAX, ENDED_AT_ONCE, LEASES, LEASES_MAX, SESSIONS_END, Ticket, time_in,
+};
+use rivven_cluster::wire::codec;
+
+use super::{Rule, Verdict, broken};
+use crate::cluster::workload::app::SessionEnd;
+
+/// Number of the kind of entry that opens a session.
+const OPENS: u32 = 2;
+/// First byte of an entry that begins with its caller.
+const NAMES_CALLER: u8 = 7;
+
+/// The sessions, as the committed log describes them.
+#[derive(Clone, Default)]
+pub struct Leases {
+    /// Latest cluster time in the log.
+    time: Duration,
+    open: BTreeMap<LogIndex, Open>,
+    /// Ends of sessions that the state machines have to learn of.
+    ended: BTreeMap<SessionEnd, Ended>,
+    /// Ends of sessions that a state machine has learned of.
+    learned: BTreeSet<SessionEnd>,
+    /// Number of commands that only renewed a session.
+    renewals: u64,
+    /// Simulated time until which the client of each session has relied on it, in nanoseconds.
+    relied_on: BTreeMap<LogIndex, u64>,
+}
+
+/// What a command of a session does, beside renewing the session.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Renewed {
+    /// Nothing: the session has ended, or the command is a copy or empty.
+    Nothing,
+    /// It is executed.
+    Executes,
+    /// It ends the session.
+    Ends,
+}
+
+#[derive(Clone)]
+struct Open {
+    owner: Option<Principal>,
+    lifetime: Duration,
+    ends: Duration,
+    /// Lowest number of a command that may still be executed.
+    oldest: u64,
+    executed: BTreeSet<u64>,
+}
+
+#[derive(Clone)]
+struct Ended {
+    /// Cluster time between the end of the lifetime and the entry that ended the session.
+    delay: Duration,
+    /// Simulated time when the entry was committed, in nanoseconds; 0 if the client has ended the session.
+    committed: u64,
+}
+
+impl Leases {
+    /// Reads the time in the committed entry at `index`. Returns the sessions that end there, in order. `now` is the
+    /// simulated time in nanoseconds.
+    pub fn pass(&mut self, index: LogIndex, entry: &[u8], level: u16, now: u64) -> Vec<LogIndex> {
+        let time = time_in(entry).map(|time| time.elapsed()).unwrap_or_default();
+        self.time = self.time.max(time);
+        let due = self.open.iter().filter(|(_, open)| open.ends <= self.time);
+        let mut due: Vec<(Duration, LogIndex)> = due.map(|(session, open)| (open.ends, *session)).collect();
+        due.sort_unstable();
+        if level >= LEASES {
+            due.truncate(Knob::SessionsPerEntry.or(ENDED_AT_ONCE));
+        }
+        for (ends, session) in &due {
+            self.open.remove(session);
+            if level >= LEASES {
+                let ended = Ended { delay: self.time - *ends, committed: now };
+                self.ended.insert(SessionEnd { session: *session, index }, ended);
+            }
+        }
+        due.into_iter().map(|(_, session)| session).collect()
+    }
+
+    /// Checks whether an entry ends a session that may be in use, as a full table does below feature level 4.
+    pub fn evicts(&self, entry: &[u8], level: u16) -> bool {
+        level < SESSIONS_END
+            && self.open.len() >= Knob::Sessions.or(usize::MAX)
+            && lifetime_in(entry).is_some()
+    }
+
+    /// Opens a session if the entry at `index` does so, and the session table has room.
+    pub fn open(&mut self, index: LogIndex, entry: &[u8]) {
+        if let Some(lifetime) = lifetime_in(entry).filter(|_| self.open.len() < Knob::Sessions.or(LEASES_MAX))
+        {
+            let ends = self.time + lifetime;
+            let owner = split(entry).0.map(|(caller, _)| caller);
+            self.open.insert(index, Open { owner, lifetime, ends, oldest: 0, executed: BTreeSet::new() });
+        }
+    }
+
+    /// Checks whether the caller of an entry may not use a session, so that the entry has no effect.
+    pub fn is_foreign(&self, entry: &[u8], session: LogIndex) -> bool {
+        let (Some((caller, is_restricted)), Some(open)) = (split(entry).0, self.open.get(&session)) else {
+            return false;
+        };
+        match open.owner {
+            Some(owner) if owner == caller => false,
+            Some(owner) => is_restricted || owner.name().is_some() || caller.name().is_some(),
+            None => is_restricted,
+        }
+    }
+
+    /// Renews the session of the command at an index, or ends it.
+    pub fn renew(&mut self, index: LogIndex, ticket: &Ticket, command: &[u8], level: u16) -> Renewed {
+        let time = self.time;
+        let Some(open) = self.open.get_mut(&ticket.session).filter(|open| open.ends > time) else {
+            return Renewed::Nothing;
+        };
+        open.ends = time + open.lifetime;
+        if !command.is_empty() || level >= SESSIONS_END {
+            open.oldest = open.oldest.max(ticket.oldest);
+            open.executed = open.executed.split_off(&open.oldest);
+        }
+        if !command.is_empty() {
+            let is_new = ticket.number >= open.oldest && open.executed.insert(ticket.number);
+            if open.executed.len() > Knob::SessionAnswers.or(ANSWERS_MAX) {
+                open.oldest = open.executed.pop_first().map_or(open.oldest, |oldest| oldest + 1);
+            }
+            return if is_new { Renewed::Executes } else { Renewed::Nothing };
+        }
+        if level >= SESSIONS_END && ticket.number == Ticket::END {
+            self.open.remove(&ticket.session);
+            let end = SessionEnd { session: ticket.session, index };
+            self.ended.insert(end, Ended { delay: Duration::ZERO, committed: 0 });
+            return Renewed::Ends;
+        }
+        self.renewals += 1;
+        Renewed::Nothing
+    }
+
+    /// Records that a state machine has learned of the end of a session.
+    pub fn record_end(&mut self, end: SessionEnd) {
+        self.learned.insert(end);
+    }
+
+    /// Records that a client may rely on a session until a simulated time, in nanoseconds.
+    pub fn relies(&mut self, session: LogIndex, until: u64) {
+        self.relied_on.insert(session, until);
+    }
+
+    /// Checks that no session has expired before the time that its client was promised.
+    pub fn judge_promises(&self) -> Verdict {
+        let expired = self.ended.iter().filter(|(_, ended)| ended.committed > 0);
+        let mut early = expired.filter_map(|(end, ended)| {
+            Some((end, self.relied_on.get(&end.session)?.checked_sub(ended.committed)?))
+        });
+        match early.next() {
+            None => Ok(()),
+            Some((SessionEnd { session, index }, early)) => {
+                let early = Duration::from_nanos(early);
+                broken(
+                    Rule::Leases,
+                    format!(
+                        "session {session} expired at index {index}, {early:?} before its client expected that"
+                    ),
+                )
+            }
+        }
+    }
+
+    /// Returns an open session whose lifetime is not longer than `lifetime_max`.
+    pub fn short_one(&self, lifetime_max: Duration) -> Option<LogIndex> {
+        let mut short = self.open.iter().filter(|(_, open)| open.lifetime <= lifetime_max);
+        short.next().map(|(session, _)| *session)
+    }
+
+    /// Returns the indexes at which sessions have ended.
+    pub fn ends(&self) -> BTreeSet<LogIndex> {
+        self.ended.keys().map(|end| end.index).collect()
+    }
+
+    /// Returns the number of commands that only renewed a session.
+    pub fn renewals(&self) -> u64 {
+        self.renewals
+    }
+
+    /// Compares the ends in the log with those that the state machines have learned of. The log was read up to `read`, and
+    /// some state machine has applied it up to `applied`.
+    pub fn judge(&self, read: LogIndex, applied: LogIndex) -> Verdict {
+        if let Some(end) = self.learned.iter().find(|end| end.index <= read && !self.ended.contains_key(*end))
+        {
+            let SessionEnd { session, index } = end;
+            let due = self.ended.keys().find(|ended| ended.session == *session).map(|ended| ended.index);
+            let what = format!(
+                "session {session} ended at index {index}, by the times in the log it ends at {due:?}"
+            );
+            return broken(Rule::Leases, what);
+        }
+        let known = read.min(applied);
+        match self.ended.keys().find(|end| end.index <= known && !self.learned.contains(*end)) {
+            None => Ok(()),
+            Some(SessionEnd { session, index }) => {
+                let what =
+                    format!("no state machine has learned that session {session} ended at index {index}");
+                broken(Rule::Leases, what)
+            }
+        }
+    }
+
+    /// Checks that no session ended later than `delay_max` after its lifetime, once the cluster was healthy. `since` is
+    /// the simulated time of that, in nanoseconds.
+    pub fn judge_delays(&self, since: u64, delay_max: Duration) -> Verdict {
+        let late = |ended: &Ended| ended.committed >= since && ended.delay > delay_max;
+        match self.ended.iter().find(|(_, ended)| late(ended)) {
+            None => Ok(()),
+            Some((SessionEnd { session, .. }, Ended { delay, .. })) => {
+                let what = format!("session {session} of a healthy cluster ended {delay:?} too late");
+                broken(Rule::Leases, what)
+            }
+        }
+    }
+}
+
+/// Splits an entry into its caller, with whether that is restricted, and the rest.
+fn split(entry: &[u8]) -> (Option<(Principal, bool)>, &[u8]) {
+    match entry.strip_prefix(&[NAMES_CALLER]).and_then(|rest| codec::decode_prefix(rest).ok()) {
+        Some((caller, length)) => (Some(caller), &entry[1 + length..]),
+        None => (None, entry),
+    }
+}
+
+/// Returns the lifetime in an entry that opens a session: the kind of the entry, its time, and the lifetime.
+fn lifetime_in(entry: &[u8]) -> Option<Duration> {
+    let (kind, _, lifetime): (u32, u64, u64) = codec::decode(split(entry).1).ok()?;
+    (kind == OPENS).then_some(Duration::from_millis(lifetime))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use rivven_cluster::session::{ClusterTime, Proposal};
+
+    const SESSION: LogIndex = LogIndex::new(2);
+
+    fn seconds(seconds: u64) -> Duration {
+        Duration::from_secs(seconds)
+    }
+
+    fn at(elapsed: Duration) -> ClusterTime {
+        ClusterTime::default().after(elapsed)
+    }
+
+    /// A log in which a session of two seconds is opened at second 1 and renewed at second 2. It ends at index 5, which
+    /// has the time `ends`.
+    fn log(ends: Duration) -> Leases {
+        let mut leases = Leases::default();
+        let open = Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(1)));
+        leases.pass(SESSION, &open, LEASES, 0);
+        leases.open(SESSION, &open);
+        let ticket = Ticket { session: SESSION, number: 1, oldest: 1 };
+        let renewal = Proposal::Once { ticket, command: Bytes::new() }.seal(at(seconds(2)));
+        assert_eq!(leases.pass(LogIndex::new(3), &renewal, LEASES, 0), []);
+        assert_eq!(leases.renew(LogIndex::new(3), &ticket, b"", LEASES), Renewed::Nothing);
+        let command = |time| Proposal::Command(Bytes::from("a")).seal(at(time));
+        assert_eq!(leases.pass(LogIndex::new(4), &command(seconds(3)), LEASES, 0), []);
+        assert_eq!(leases.pass(LogIndex::new(5), &command(ends), LEASES, 7), [SESSION]);
+        leases
+    }
+
+    fn judge(ends: &[u64]) -> Verdict {
+        let mut leases = log(seconds(4));
+        ends.iter().for_each(|index| {
+            leases.record_end(SessionEnd { session: SESSION, index: LogIndex::new(*index) })
+        });
+        leases.judge(LogIndex::new(5), LogIndex::new(5))
+    }
+
+    #[test]
+    fn early_or_unnoticed_session_expiry_is_a_violation() {
+        assert_eq!(judge(&[5]), Ok(()));
+        assert!(judge(&[4]).is_err(), "it was renewed");
+        assert!(judge(&[5, 4]).is_err(), "one node was too early");
+        assert!(judge(&[]).is_err(), "its keys are never deleted");
+    }
+
+    #[test]
+    fn late_session_expiry_in_a_healthy_cluster_is_a_violation() {
+        assert_eq!(log(seconds(5)).judge_delays(0, seconds(1)), Ok(()));
+        assert_eq!(log(seconds(6)).judge_delays(8, seconds(1)), Ok(()), "the cluster was not healthy yet");
+        assert!(log(seconds(6)).judge_delays(7, seconds(1)).is_err());
+    }
+
+    #[test]
+    fn duplicate_command_is_not_applied() {
+        let mut leases = Leases::default();
+        leases.open(SESSION, &Proposal::Open { lifetime: seconds(2) }.seal(at(seconds(0))));
+        let index = LogIndex::new(9);
+        let renew = |leases: &mut Leases, number, oldest, command: &[u8]| {
+            leases.renew(index, &Ticket { session: SESSION, number, oldest }, command, SESSIONS_END)
+        };
+        assert_eq!(renew(&mut leases, 1, 1, b"a"), Renewed::Executes);
+        assert_eq!(renew(&mut leases, 1, 1, b"a"), Renewed::Nothing);
+        assert_eq!(renew(&mut leases, 3, 3, b"a"), Renewed::Executes);
+        assert_eq!(renew(&mut leases, 2, 2, b"a"), Renewed::Nothing, "its client has given it up");
+        assert_eq!(renew(&mut leases, Ticket::END, 4, b""), Renewed::Ends);
+        assert_eq!(renew(&mut leases, 4, 4, b"d"), Renewed::Nothing);
+        assert_eq!(leases.ends(), BTreeSet::from([index]));
+    }
+}

@@ -1,0 +1,27 @@
+//! Herlihy and Wing 1990: the history of each register of the application is linearizable.
+
+use core::ops::Range;
+
+use crate::cluster::workload::app::Application;
+use crate::cluster::workload::history::{History, Operation, Outcome};
+use crate::kit::linearizability::{RegisterCall, Undecided, linearizable_calls};
+use crate::kit::rule::Verdict;
+
+/// Checks each register of a history. The application defines which calls are operations on a register.
+///
+/// # Errors
+///
+/// [`Undecided`] if the search gave up on a register and no other register shows a violation.
+pub fn linearizable<A: Application>(app: &A, history: &History) -> Result<Verdict, Undecided> {
+    linearizable_calls(history.operations().iter().filter_map(|operation| as_call(app, operation)))
+}
+
+/// Returns the call of an operation, with its times. There is none for a failed operation.
+fn as_call<A: Application>(app: &A, operation: &Operation) -> Option<(Range<u64>, RegisterCall)> {
+    let (answer, returned) = match &operation.outcome {
+        Outcome::Done { answer, .. } => (Some(&answer[..]), operation.returned?),
+        Outcome::Failed { .. } => return None,
+        Outcome::Unknown => (None, u64::MAX),
+    };
+    Some((operation.called..returned, app.register(&operation.call, answer)?))
+}

@@ -1,0 +1,98 @@
+//! (Ours) A slow or failing state machine costs its cluster as little as possible.
+//!
+//! A leader whose state machine is behind appends no further command. A node that cannot restore a snapshot does not take
+//! the next one at once.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::node::{Event, Message, Node, Output};
+use rivven_cluster::raft::{self, Body, Entry};
+use rivven_cluster::session::command_in;
+use rivven_cluster::state_machine::StateMachine;
+use rivven_cluster::time::Instant;
+
+use super::{Rule, Verdict, broken};
+use crate::cluster::workload::recorded::INJECTED;
+
+/// Shortest time between two attempts to restore a snapshot.
+const RESTORE_PAUSE: Duration = Duration::from_secs(2);
+
+/// Remembers the last step of each node.
+#[derive(Clone, Default)]
+pub struct Machines {
+    /// The longest election timeout; `None` if it is not known.
+    lag_max: Option<Duration>,
+    nodes: BTreeMap<u64, Process>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Process {
+    /// End of the log after the previous step, if no admitted command waited to be appended.
+    last: Option<LogIndex>,
+    /// Index of a command that the node has appended and sent in this step.
+    appended: Option<LogIndex>,
+    has_failed_to_restore: bool,
+    /// Time of the failure before this step, by the node's clock.
+    failed_at: Option<Instant>,
+}
+
+impl Machines {
+    /// Creates the checker for nodes with this longest election timeout.
+    pub fn new(election_max: Duration) -> Machines {
+        Machines { lag_max: Some(election_max), nodes: BTreeMap::new() }
+    }
+
+    /// Records that a process of `node` started.
+    pub fn started(&mut self, node: u64) {
+        self.nodes.remove(&node);
+    }
+
+    /// Records an output of `node`.
+    pub fn output(&mut self, node: u64, output: &Output) {
+        let process = self.nodes.entry(node).or_default();
+        if let Output::Send {
+            message: Message::Raft(raft::Message { body: Body::Append { entries, .. }, .. }),
+            ..
+        } = output
+        {
+            let is_new = |entry: &&Entry| process.last.is_some_and(|last| entry.at.index > last);
+            let is_command = |entry: &&Entry| {
+                entry
+                    .command()
+                    .and_then(|content| command_in(content))
+                    .is_some_and(|(_, command)| !command.is_empty())
+            };
+            process.appended = entries.iter().filter(is_new).find(is_command).map(|entry| entry.at.index);
+        } else if let Output::Event(Event::SnapshotUnreadable { reason }) = output {
+            process.has_failed_to_restore |= reason.contains(INJECTED);
+        }
+    }
+
+    /// Checks the step that `node` has completed at this time of its own clock.
+    pub fn ended<S: StateMachine>(&mut self, node: u64, machine: &Node<S>, local: Instant) -> Verdict {
+        let process = self.nodes.entry(node).or_default();
+        process.last =
+            machine.indexes().filter(|_| machine.commands_waiting() == 0).map(|indexes| indexes.last);
+        if core::mem::take(&mut process.has_failed_to_restore)
+            && process.failed_at.replace(local).is_some_and(|before| local < before + RESTORE_PAUSE)
+        {
+            return broken(
+                Rule::Efficiency,
+                format!("node {node} fails to restore one snapshot right after another"),
+            );
+        }
+        let Some(index) = process.appended.take().filter(|_| machine.pending_order().is_some()) else {
+            return Ok(());
+        };
+        let lag = machine.health().apply_lag;
+        if self.lag_max.is_some_and(|most| lag >= most) {
+            return broken(
+                Rule::Resources,
+                format!("node {node} appends a command at {index} while it is {lag:?} behind"),
+            );
+        }
+        Ok(())
+    }
+}

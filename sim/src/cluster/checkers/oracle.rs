@@ -1,0 +1,202 @@
+//! Herlihy and Wing 1990, with Raft §8: the log is the linearization, so linearizability is checked in linear time.
+//!
+//! Each response contains the log index of its command, or the applied index at which its query ran, so no search is
+//! needed. The checker replays the commands and queries in that order on a new state machine, and compares each result
+//! with the one that the client received. It also checks real-time order: a call that completed before another one
+//! started must come first in the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::partition::metadata::FEATURE_LEVEL_FIRST;
+use rivven_cluster::state_machine::{Context, StateMachine};
+
+use super::{Rule, StateMachineSafety, Verdict, broken};
+use crate::cluster::workload::app::{Application, Call, Executed, Ticket};
+use crate::cluster::workload::coordination::is_transaction;
+use crate::cluster::workload::history::{History, Operation, Outcome};
+
+/// The rule. It works on the history of the clients and the applied commands.
+pub struct Oracle;
+
+/// Time and ticket of the latest call among all operations that come earlier in the log.
+type LatestCall = (u64, Ticket);
+
+impl Oracle {
+    /// Compares the history of the clients with the log.
+    pub fn judge<A: Application>(app: &A, history: &History, commands: &StateMachineSafety) -> Verdict {
+        let (mut machine, mut version) = (app.machine_of(app.releases()), 1);
+        let mut seen = BTreeSet::new();
+        let mut queries = queries(history);
+        queries.retain(|index, _| !commands.may_be_lost(*index));
+        let mut latest = (0, Ticket { client: 0, operation: 0 });
+        for Executed { index, command: ticketed, version: in_force, .. } in commands.in_order() {
+            let index = *index;
+            let later = queries.split_off(&index);
+            judge_queries(&machine, &queries, &mut latest)?;
+            queries = later;
+            if is_transaction(ticketed) {
+                // The coordination workload has keys and rules of its own.
+                continue;
+            }
+            let mut context = Context::new(index, FEATURE_LEVEL_FIRST);
+            context.version = *in_force;
+            if core::mem::replace(&mut version, *in_force) != *in_force {
+                machine.raised(&context);
+            }
+            if app.coordinates() && Ticket::unwrap(ticketed).is_none() {
+                // The command of a program has no history, but may change what the clients see.
+                machine.apply_in(&context, ticketed);
+                continue;
+            }
+            let sent = Ticket::unwrap(ticketed).and_then(|(ticket, command)| {
+                let is_it = |call: &Call| matches!(call, Call::Command(sent) if sent == command);
+                let operation = history.find(ticket).filter(|operation| is_it(&operation.call))?;
+                seen.insert(ticket).then_some((command, operation))
+            });
+            let Some((command, operation)) = sent else {
+                let what = format!("index {index} holds what no client sent, or what stands elsewhere, too");
+                return broken(Rule::Oracle, what);
+            };
+            let answer = machine.apply_in(&context, command);
+            if !is_of_lost(operation, index, commands) {
+                judge_answer(index, operation, &answer, latest)?;
+            }
+            latest = latest.max((operation.called, operation.ticket));
+        }
+        judge_queries(&machine, &queries, &mut latest)
+    }
+}
+
+/// Checks whether the client was answered for an earlier execution of its command, which was lost in a recovery.
+fn is_of_lost(operation: &Operation, index: LogIndex, commands: &StateMachineSafety) -> bool {
+    let Outcome::Done { index: told, .. } = &operation.outcome else { return false };
+    *told != index && commands.may_be_lost(*told)
+}
+
+/// Returns the answered queries, by the index at which each one was answered.
+fn queries(history: &History) -> BTreeMap<LogIndex, Vec<&Operation>> {
+    let mut queries: BTreeMap<LogIndex, Vec<&Operation>> = BTreeMap::new();
+    for operation in history.operations() {
+        if let (Call::Query(_), Outcome::Done { index, .. }) = (&operation.call, &operation.outcome) {
+            queries.entry(*index).or_default().push(operation);
+        }
+    }
+    queries
+}
+
+/// Checks queries against the present state of the state machine. Queries at the same index commute.
+fn judge_queries<M: StateMachine>(
+    machine: &M,
+    queries: &BTreeMap<LogIndex, Vec<&Operation>>,
+    latest: &mut LatestCall,
+) -> Verdict {
+    for (index, queries) in queries {
+        let before = *latest;
+        for operation in queries {
+            judge_answer(*index, operation, &machine.query(operation.call.bytes()), before)?;
+            *latest = (*latest).max((operation.called, operation.ticket));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the answer that the client of `operation` received.
+fn judge_answer(index: LogIndex, operation: &Operation, answer: &Bytes, latest: LatestCall) -> Verdict {
+    let Outcome::Done { answer: told, .. } = &operation.outcome else { return Ok(()) };
+    let ticket = operation.ticket;
+    if told != answer {
+        let what = format!("{ticket:?} at index {index} was answered {told:?}, the log says {answer:?}");
+        return broken(Rule::Oracle, what);
+    }
+    if operation.returned.is_some_and(|returned| returned < latest.0) {
+        let what = format!(
+            "{ticket:?} at index {index} was answered before {:?} was called, which stands before it",
+            latest.1
+        );
+        return broken(Rule::Oracle, what);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::scenario::shape::Shape;
+    use crate::cluster::workload::default_app::DefaultApp;
+    use rivven_cluster::kv::{Command, KeyValue};
+
+    fn ticket(client: u64) -> Ticket {
+        Ticket { client, operation: 1 }
+    }
+
+    fn put() -> Bytes {
+        Command::Put { key: Bytes::from("k"), value: Bytes::from("v") }.encode()
+    }
+
+    fn get() -> Bytes {
+        Command::Get { key: Bytes::from("k") }.encode()
+    }
+
+    /// Checks a write and a read that were applied at the given indexes. The read returns the value that a read after
+    /// the write finds.
+    fn judge(write_at: u64, write: (u64, u64), read_at: u64, read: (u64, u64)) -> Verdict {
+        let (mut commands, mut history) = (StateMachineSafety::default(), History::default());
+        let mut map = KeyValue::default();
+        map.apply(LogIndex::new(2), &put());
+        let (stored, found) = (map.apply(LogIndex::new(3), &put()), map.apply(LogIndex::new(4), &get()));
+        let mut executed = [(write_at, 1, put(), write, stored), (read_at, 2, get(), read, found)];
+        executed.sort_by_key(|(index, ..)| *index);
+        for (index, client, command, (called, returned), answer) in executed {
+            let index = LogIndex::new(index);
+            commands.executes((1, index), ticket(client).wrap(&command), "").unwrap();
+            history.call(ticket(client), Call::Command(command), called);
+            history.end(ticket(client), returned, Outcome::Done { index, answer });
+        }
+        Oracle::judge(&DefaultApp::new(&Shape::light(1)), &history, &commands)
+    }
+
+    #[test]
+    fn result_that_does_not_follow_from_the_log_is_a_violation() {
+        assert_eq!(judge(2, (1, 9), 3, (1, 9)), Ok(()));
+        assert!(judge(3, (1, 9), 2, (1, 9)).is_err(), "it read what was written later");
+    }
+
+    #[test]
+    fn log_order_that_contradicts_real_time_is_a_violation() {
+        assert_eq!(judge(2, (1, 2), 3, (3, 4)), Ok(()));
+        assert!(judge(2, (3, 4), 3, (1, 2)).is_err());
+    }
+
+    #[test]
+    fn query_sees_all_previously_acknowledged_commands() {
+        let read_at = |index: u64, called: u64| {
+            let (mut commands, mut history) = (StateMachineSafety::default(), History::default());
+            let mut map = KeyValue::default();
+            let stored = map.apply(LogIndex::new(5), &put());
+            commands.executes((1, LogIndex::new(5)), ticket(1).wrap(&put()), "").unwrap();
+            history.call(ticket(1), Call::Command(put()), 1);
+            history.end(ticket(1), 10, Outcome::Done { index: LogIndex::new(5), answer: stored });
+            history.call(ticket(2), Call::Query(Bytes::from("k")), called);
+            let state = if index < 5 { KeyValue::default() } else { map };
+            let answer = state.query(b"k");
+            history.end(ticket(2), 20, Outcome::Done { index: LogIndex::new(index), answer });
+            Oracle::judge(&DefaultApp::new(&Shape::light(1)), &history, &commands)
+        };
+        assert_eq!(read_at(5, 11), Ok(()));
+        assert_eq!(read_at(4, 9), Ok(()), "they overlap");
+        assert!(read_at(4, 11).is_err(), "the write had been acknowledged");
+    }
+
+    #[test]
+    fn a_command_that_no_client_sent_is_a_violation() {
+        let (mut commands, mut history) = (StateMachineSafety::default(), History::default());
+        let app = DefaultApp::new(&Shape::light(1));
+        history.call(ticket(1), Call::Command(put()), 1);
+        commands.executes((1, LogIndex::new(2)), ticket(1).wrap(&put()), "").unwrap();
+        assert_eq!(Oracle::judge(&app, &history, &commands), Ok(()));
+        commands.executes((1, LogIndex::new(3)), ticket(1).wrap(&get()), "").unwrap();
+        assert!(Oracle::judge(&app, &history, &commands).is_err());
+    }
+}

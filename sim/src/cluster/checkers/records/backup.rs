@@ -1,0 +1,76 @@
+//! (Ours) A backup of a running cluster has everything that was committed before it began, unless the cluster has deleted it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rivven_cluster::id::{LogIndex, NodeId, Offset, PartitionId};
+use rivven_cluster::partition::log::Logs;
+use rivven_cluster::partition::metadata::{Holding, Metadata};
+
+use super::Records;
+use crate::cluster::checkers::{Rule, Verdict, broken};
+
+/// A node that was restored from a backup and has started.
+pub struct Restored {
+    /// Its ID.
+    pub node: NodeId,
+    /// Last index of the backup.
+    pub last: LogIndex,
+    /// Its metadata.
+    pub metadata: Metadata,
+    /// Its partition logs.
+    pub logs: Logs<Bytes>,
+    /// Partitions that the backup has reported as incomplete.
+    pub gaps: BTreeSet<PartitionId>,
+}
+
+/// What was committed when a backup began.
+#[derive(Clone, Default)]
+pub(super) struct Owed {
+    index: LogIndex,
+    ends: BTreeMap<PartitionId, Offset>,
+}
+
+impl Records {
+    /// Records that a backup begins while the log is committed up to `index`.
+    pub fn backup_begins(&mut self, index: LogIndex) {
+        self.owed =
+            Owed { index, ends: self.committed.iter().map(|(id, committed)| (*id, committed.end)).collect() };
+    }
+
+    /// Checks the last backup. `newest` is the latest metadata of the cluster.
+    pub fn restored(&self, restored: &Restored, newest: Option<&Metadata>) -> Verdict {
+        let violation = |what: String| broken(Rule::Survivor, format!("a backup of the cluster {what}"));
+        if restored.last < self.owed.index {
+            return violation(format!("ends at index {}, before {}", restored.last, self.owed.index));
+        }
+        for (id, end) in &self.owed.ends {
+            if restored.gaps.contains(id) || self.given_up.contains(id) {
+                continue;
+            }
+            let Some(partition) = restored.metadata.partition(*id) else {
+                if newest.is_some_and(|newest| newest.partition(*id).is_some()) {
+                    return violation(format!("lacks partition {id}"));
+                }
+                continue;
+            };
+            let trimmed = self.trimmed.get(id).copied().unwrap_or_default();
+            let log = restored.logs.get(*id).filter(|log| log.start() <= trimmed && *end <= log.end());
+            let Some(log) = log.filter(|_| partition.holding(restored.node) == Holding::Complete) else {
+                return violation(format!(
+                    "lacks some of the records of {id} from offset {trimmed} to {end}"
+                ));
+            };
+            let other = log.batches().find(|batch| {
+                let is_written = self.written.get(&(*id, batch.first, batch.epoch)) == Some(&batch.records);
+                let committed =
+                    self.committed.get(id).and_then(|committed| committed.batches.get(&batch.first));
+                !is_written || committed.is_some_and(|(place, _)| place.epoch != batch.epoch)
+            });
+            if let Some(batch) = other {
+                return violation(format!("has other records at offset {} of {id}", batch.first));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,706 @@
+//! In-sync replication (KIP-101, 497, 966): a committed record never changes, and every later leader has it.
+//!
+//! ```text
+//!   write batches ─► log of each replica ─┐                                       ┌─ followers, new leaders
+//!                                         ├─► committed records ◄─ compared with ─┤
+//!   high watermarks of leaders ───────────┘                                       └─ answers to producers, consumers
+//! ```
+//!
+//! A partition is not checked after an unclean leader election, or after it has lost `min_in_sync` disks, which may
+//! have held the only copies of a record.
+
+use core::ops::Range;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rivven_cluster::id::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TopicId};
+use rivven_cluster::node::{Durable, Input, WriteBatch};
+use rivven_cluster::partition::log::{Change, Entry, Log, Logs, What};
+use rivven_cluster::partition::metadata::{Delta, Metadata, Partition};
+use rivven_cluster::partition::replica::Replica;
+use rivven_cluster::partition::replica::io::{Batch, Stamp};
+use rivven_cluster::partition::replicas::Replicas;
+use rivven_cluster::partition::replicas::exchange::Question;
+use rivven_cluster::partition::replicas::io::{PartitionRequest, Produce};
+use rivven_cluster::time::WallSeconds;
+
+pub use self::backup::Restored;
+use super::retained::Retained;
+use super::{Rule, Verdict, broken};
+use crate::cluster::observe::questions::questions;
+use crate::cluster::scenario::shape::RETRIES_WITHIN;
+use crate::cluster::workload::formats::records_in;
+use crate::kit::quic::clock::WALL;
+
+mod answers;
+mod backup;
+mod loss;
+mod moves;
+
+/// Seconds for which a leader ignores that its wall clock is wrong.
+const PROVES_AFTER: u64 = 90;
+
+/// The records of all partitions, as the checker knows them.
+#[derive(Clone, Default)]
+pub struct Records {
+    /// Partition logs of each node, with all writes that the node has submitted to its disk.
+    logs: BTreeMap<u64, Logs<()>>,
+    /// Records that were written at each offset in each leader epoch.
+    written: BTreeMap<(PartitionId, Offset, LeaderEpoch), Bytes>,
+    /// Time of each write since the run began, or `None` if retention by time may fail for it. Empty once a node's
+    /// monotonic clock has jumped or drifted.
+    born: BTreeMap<(PartitionId, Offset, LeaderEpoch), Option<Duration>>,
+    /// Time at which each batch of a producer first reached a node.
+    sent: BTreeMap<(PartitionId, ProducerId, u64), Duration>,
+    /// Simulated time, if this world checks the age of records.
+    now: Option<Duration>,
+    are_clocks_uneven: bool,
+    /// Latest time that the wall clock has shown to the process of each node.
+    readings: BTreeMap<u64, WallSeconds>,
+    committed: BTreeMap<PartitionId, Committed>,
+    /// Highest offset up to which each node has ever written each partition.
+    reached: BTreeMap<(PartitionId, u64), Offset>,
+    /// Offset up to which each node's log was compared with `committed`.
+    judged: BTreeMap<(u64, PartitionId), Offset>,
+    /// Batches that each node has dropped from the start of its logs since its last check.
+    dropped: BTreeMap<(u64, PartitionId), Vec<Entry<()>>>,
+    /// Retention of the topics.
+    retained: Retained,
+    /// Leader epoch in which each node was the leader at its last check.
+    leads: BTreeMap<(u64, PartitionId), LeaderEpoch>,
+    /// State of each replica at its last check. One that has not changed since needs no other.
+    checked: BTreeMap<(u64, PartitionId), ReplicaState>,
+    /// Partitions that are no longer checked.
+    given_up: BTreeSet<PartitionId>,
+    /// Partitions that lost records when the cluster continued with one node. Clients that received those records may
+    /// still report them.
+    has_lost: BTreeSet<PartitionId>,
+    /// Number of disks that each partition has lost.
+    lost: BTreeMap<PartitionId, u64>,
+    /// Partitions that have ever lost a disk.
+    ever_lost: BTreeSet<PartitionId>,
+    /// Lowest `min_in_sync` that each partition ever had.
+    minimum: BTreeMap<PartitionId, usize>,
+    /// Answers to producers and consumers, from nodes that were not checked since.
+    told: Vec<(u64, Told)>,
+    /// Answers for records that no known leader has committed yet. At the end of the run, one must have.
+    unproved: Vec<Told>,
+    /// Values that producers have reported as not written.
+    unwritten: BTreeSet<Bytes>,
+    /// Highest offset before which any node has deleted the records of each partition.
+    trimmed: BTreeMap<PartitionId, Offset>,
+    /// Highest offset before which a client has asked to delete the records of each partition.
+    deletable: BTreeMap<PartitionId, Offset>,
+    /// Target of each reassignment, as each node with a replica last knew it.
+    placed: BTreeMap<(u64, PartitionId), Vec<NodeId>>,
+    /// What the backup in progress must contain.
+    owed: backup::Owed,
+    /// Number of acknowledged batches.
+    acknowledged: u64,
+}
+
+/// What the checks of a replica depend on, apart from its log.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct ReplicaState {
+    /// Epoch in which it leads the partition, if it does.
+    pub leads: Option<LeaderEpoch>,
+    /// Offset up to which it knows the records to be committed.
+    pub high_watermark: Offset,
+    /// Offset up to which its log is on the disk.
+    pub durable: Offset,
+    /// Offset of its first record.
+    pub start: Offset,
+    /// Number of replicas that must be in sync.
+    pub min_in_sync: usize,
+}
+
+/// The committed records of a partition.
+#[derive(Clone, Default)]
+struct Committed {
+    end: Offset,
+    /// Batches by their first offset, with the leader epoch in which each was committed.
+    batches: BTreeMap<Offset, (Place, LeaderEpoch)>,
+    stamps: BTreeMap<(ProducerId, u64), Offset>,
+    /// Offset of each value. No value is produced twice.
+    values: BTreeMap<Bytes, Offset>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct Place {
+    epoch: LeaderEpoch,
+    count: u32,
+    stamp: Option<Stamp>,
+}
+
+fn violation(what: String) -> Verdict {
+    broken(Rule::Records, what)
+}
+
+impl Records {
+    /// Sets the simulated time.
+    pub fn note_time(&mut self, now: Duration) {
+        self.now = Some(now).filter(|_| !self.are_clocks_uneven);
+    }
+
+    /// Stops judging ages: a node's monotonic clock has jumped or drifted.
+    pub fn clocks_are_uneven(&mut self) {
+        (self.are_clocks_uneven, self.now) = (true, None);
+        self.born.clear();
+    }
+
+    /// Records that a process of `node` started with this durable state.
+    pub fn started(&mut self, node: u64, durable: &Durable) {
+        self.logs.insert(node, durable.logs.clone());
+        self.judged.retain(|(of, _), _| *of != node);
+        self.checked.retain(|(of, _), _| *of != node);
+        self.leads.retain(|(of, _), _| *of != node);
+        self.placed.retain(|(of, _), _| *of != node);
+        self.dropped.retain(|(of, _), _| *of != node);
+        self.told.retain(|(of, _)| *of != node);
+        self.retained.started(node);
+        self.readings.remove(&node);
+    }
+
+    /// Records an input of any node.
+    pub fn input(&mut self, input: &Input) {
+        let Input::Request { request, .. } = input else { return };
+        for (_, partition, question) in questions(request) {
+            if let (PartitionRequest::Produce(Produce { stamp: Some(stamp), .. }), Some(now)) =
+                (question.plain(), self.now)
+            {
+                self.sent.entry((partition, stamp.producer, stamp.sequence)).or_insert(now);
+            } else if let Question::Delete(offset) = question {
+                let deletable = self.deletable.entry(partition).or_default();
+                *deletable = offset.max(*deletable);
+            }
+        }
+    }
+
+    /// Records a reading of the wall clock.
+    pub fn reads_clock(&mut self, node: u64, wall: WallSeconds) {
+        let latest = self.readings.entry(node).or_default();
+        *latest = wall.max(*latest);
+    }
+
+    /// Records changes of the metadata on `node`.
+    pub fn changed(&mut self, node: u64, deltas: &[Delta]) {
+        for delta in deltas {
+            if let Delta::MayHaveLost(partition) = delta {
+                self.given_up.insert(*partition);
+            }
+            if let Delta::Topic(topic) = delta {
+                self.retained.changed(node, *topic);
+            }
+        }
+    }
+
+    /// Checks a batch that `node` writes.
+    pub fn write(&mut self, node: u64, batch: &WriteBatch) -> Verdict {
+        let mut verdict = Ok(());
+        self.retained.written(node);
+        for change in &batch.logs {
+            verdict = verdict.and_then(|()| self.judge_change(node, change));
+            self.keep_dropped(node, change);
+            self.logs.entry(node).or_default().note(change);
+            self.checked.remove(&(node, change.partition));
+            let judged = self.judged.entry((node, change.partition)).or_default();
+            match change.what {
+                What::Truncate(to) | What::Restart(to) => *judged = (*judged).min(to),
+                What::Remove => *judged = Offset::default(),
+                What::Trim(start) => {
+                    let trimmed = self.trimmed.entry(change.partition).or_default();
+                    *trimmed = start.max(*trimmed);
+                }
+                What::Append(_) | What::Committed(_) => {}
+            }
+            let end = self.logs.get(&node).and_then(|logs| logs.get(change.partition)).map(Log::end);
+            let reached = self.reached.entry((change.partition, node)).or_default();
+            *reached = end.unwrap_or_default().max(*reached);
+        }
+        verdict
+    }
+
+    /// Keeps the batches that a trim drops, since a leader may commit and drop a batch before its next check.
+    fn keep_dropped(&mut self, node: u64, change: &Change) {
+        let (id, log) = (change.partition, self.logs.get(&node).and_then(|logs| logs.get(change.partition)));
+        if let (What::Trim(start), Some(log)) = (&change.what, log) {
+            let dropped = log.batches().take_while(|batch| batch.end() <= *start).cloned();
+            self.dropped.entry((node, id)).or_default().extend(dropped);
+        }
+    }
+
+    /// Returns whether `written` is far too early and the node has no later record: then a new node with a wrong clock
+    /// has written it. The guide names this limit.
+    fn is_by_new_clock(&self, node: u64, written: WallSeconds, now: Duration) -> bool {
+        let is_early = u64::from(written.0) + PROVES_AFTER < WALL + now.as_secs();
+        let is_later = |batch: &Entry<()>| batch.time > written && batch.time != WallSeconds::UNKNOWN;
+        let mut logs = self.logs.get(&node).into_iter().flat_map(Logs::iter);
+        is_early && !logs.any(|(_, log)| log.batches().any(is_later))
+    }
+
+    /// Stops judging the age of the last batches of a partition that have no timestamp. They take that of the next batch,
+    /// which is wrong.
+    fn forget_births_without_a_time(&mut self, node: u64, id: PartitionId) {
+        let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return };
+        let has_time = |batch: &&Entry<()>| batch.time != WallSeconds::UNKNOWN;
+        let last = log.batches().filter(has_time).map(|batch| batch.first).max();
+        for batch in log.batches().filter(|batch| Some(batch.first) > last) {
+            self.born.insert((id, batch.first, batch.epoch), None);
+        }
+    }
+
+    /// Checks log matching: batches of the same leader epoch at the same offset are equal.
+    fn judge_change(&mut self, node: u64, change: &Change) -> Verdict {
+        let What::Append(batch) = &change.what else { return Ok(()) };
+        let id = change.partition;
+        if let Some(now) = self.now {
+            let is_by_new_clock = self.is_by_new_clock(node, batch.time, now);
+            if is_by_new_clock {
+                self.forget_births_without_a_time(node, id);
+            }
+            let leads = self.leads.get(&(node, id)) == Some(&batch.epoch);
+            let is_beyond =
+                |read: &WallSeconds| read.plus(now + Duration::from_secs(PROVES_AFTER)) < batch.time;
+            if leads && batch.time != WallSeconds::UNKNOWN && self.readings.get(&node).is_some_and(is_beyond)
+            {
+                return broken(
+                    Rule::Records,
+                    format!("node {node} gives a batch of {id} a time far beyond its clock"),
+                );
+            }
+            let born = Some(now).filter(|_| !is_by_new_clock);
+            let noted = self.born.entry((id, batch.first, batch.epoch)).or_insert(born);
+            if leads && is_by_new_clock {
+                // A follower that has later records may write the batch before its leader.
+                *noted = None;
+            }
+        }
+        let written = self.written.entry((id, batch.first, batch.epoch));
+        if *written.or_insert_with(|| batch.records.clone()) != batch.records {
+            let (first, epoch) = (batch.first, batch.epoch);
+            return violation(format!(
+                "node {node} writes another batch of epoch {epoch} at {first} of {id} than was there"
+            ));
+        }
+        let end = self.logs.get(&node).and_then(|logs| logs.get(id)).map(Log::end).unwrap_or_default();
+        if end != batch.first {
+            return violation(format!(
+                "node {node} writes a batch at {} of {id}, whose log ends at {end}",
+                batch.first
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks the replicas of `node` and its answers since the last check.
+    pub fn settled(&mut self, node: u64, replicas: &Replicas, metadata: &Metadata) -> Verdict {
+        self.retained.note(node, metadata);
+        for (id, replica) in replicas.iter() {
+            let (view, log) = (replica.view(), replica.log());
+            let now = ReplicaState {
+                leads: replica.leads(),
+                high_watermark: replica.high_watermark(),
+                durable: log.durable,
+                start: log.start,
+                min_in_sync: view.min_in_sync,
+            };
+            if !self.has_changed(node, id, now) {
+                continue;
+            }
+            self.judge_leader(node, id, now.leads)?;
+            let topic = metadata.topic(id.topic);
+            if let Some(topic) = topic {
+                self.retained.knows(id.topic, topic.version, topic.spec.retention);
+            }
+            let version = topic.map_or(u32::MAX, |topic| topic.version);
+            self.judge_drop(node, id, version, replica)?;
+            // A leader reports its new start before it has written it, and may crash in between.
+            if now.leads.is_some() {
+                let trimmed = self.trimmed.entry(id).or_default();
+                *trimmed = now.start.max(*trimmed);
+            }
+            self.judge_log(node, id, now)?;
+        }
+        self.retained.settled(node, metadata);
+        self.judge_answers(node, replicas, metadata)
+    }
+
+    /// Checks the replicas of a node of an earlier release, which shows only these states. Its answers are checked at the end
+    /// of the run.
+    pub fn shown(&mut self, node: u64, replicas: &[(PartitionId, ReplicaState)]) -> Verdict {
+        for (id, now) in replicas {
+            if self.has_changed(node, *id, *now) {
+                self.judge_leader(node, *id, now.leads)?;
+                self.judge_log(node, *id, *now)?;
+            }
+        }
+        let told = core::mem::take(&mut self.told);
+        let (now, later): (Vec<_>, Vec<_>) = told.into_iter().partition(|(of, _)| *of == node);
+        self.told = later;
+        self.unproved.extend(now.into_iter().map(|(_, told)| told));
+        Ok(())
+    }
+
+    /// Records the state of a replica. Returns whether it has to be checked.
+    fn has_changed(&mut self, node: u64, id: PartitionId, now: ReplicaState) -> bool {
+        if self.checked.insert((node, id), now) == Some(now) || self.given_up.contains(&id) {
+            return false;
+        }
+        let minimum = self.minimum.entry(id).or_insert(now.min_in_sync);
+        *minimum = (*minimum).min(now.min_in_sync);
+        true
+    }
+
+    /// Checks that a new leader has all records that were committed in earlier epochs, except those that were
+    /// trimmed. Records of its own epoch or later ones are not required: a node may learn that it is the leader after
+    /// it was replaced.
+    fn judge_leader(&mut self, node: u64, id: PartitionId, leads: Option<LeaderEpoch>) -> Verdict {
+        let Some(epoch) = leads else { return Ok(()) };
+        if self.leads.get(&(node, id)) == Some(&epoch) {
+            return Ok(());
+        }
+        let Some(committed) = self.committed.get(&id) else { return Ok(()) };
+        let log = self.logs.get(&node).and_then(|logs| logs.get(id));
+        let (has, start) = log.map(|log| (places(log), log.start())).unwrap_or_default();
+        let lacks = |(first, (place, since)): &(&Offset, &(Place, LeaderEpoch))| {
+            let is_kept = first.plus(place.count.into()) > start;
+            *since < epoch && is_kept && has.get(first) != Some(place)
+        };
+        match committed.batches.iter().find(lacks) {
+            None => Ok(()),
+            Some((first, (place, _))) => violation(format!(
+                "node {node} leads {id} in epoch {epoch}, and has {:?} at {first}, where {place:?} is committed",
+                has.get(first)
+            )),
+        }
+    }
+
+    /// Checks that a leader drops only records that the retention of its topic allows. A node that became or ceased
+    /// to be the leader in this step is not judged, since it may have dropped the records as a follower, on the order
+    /// of its leader.
+    fn judge_drop(&self, node: u64, id: PartitionId, version: u32, replica: &Replica) -> Verdict {
+        let leads = replica.leads().is_some() && self.leads.contains_key(&(node, id));
+        let dropped = self.dropped.get(&(node, id)).filter(|_| leads).into_iter().flatten();
+        let deletable = self.deletable.get(&id).copied().unwrap_or_default();
+        let dropped: Vec<&Entry<()>> = dropped.filter(|batch| deletable < batch.end()).collect();
+        if dropped.is_empty() {
+            return Ok(());
+        }
+        let sent = |stamp: Stamp| self.sent.get(&(id, stamp.producer, stamp.sequence));
+        if let Some((now, sent)) = self.now.zip(dropped.iter().filter_map(|batch| sent(batch.stamp?)).max())
+            && now < *sent + RETRIES_WITHIN
+        {
+            return violation(format!(
+                "node {node} has dropped a batch of {id} that its producer may still repeat"
+            ));
+        }
+        let born = |batch: &&Entry<()>| *self.born.get(&(id, batch.first, batch.epoch))?;
+        let age =
+            self.now.zip(dropped.iter().filter_map(born).max()).map(|(now, born)| now.saturating_sub(born));
+        let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
+        let is_committed = |batch: &&Entry<()>| batch.end() <= replica.high_watermark();
+        let left: u64 = log.batches().filter(is_committed).map(|batch| u64::from(batch.length)).sum();
+        if self.retained.allows((node, id.topic), version, left, age) {
+            return Ok(());
+        }
+        let wanted = replica.view().retention;
+        violation(format!(
+            "node {node} has dropped what was to be kept of {id}: {left} bytes are left, and some was written \
+             {age:?} ago, of {wanted:?}"
+        ))
+    }
+
+    /// Checks the records below the high watermark of `node`. The leader's watermark defines what is committed, and
+    /// all other replicas must agree.
+    fn judge_log(&mut self, node: u64, id: PartitionId, now: ReplicaState) -> Verdict {
+        let before = match now.leads {
+            Some(epoch) => self.leads.insert((node, id), epoch),
+            None => self.leads.remove(&(node, id)),
+        };
+        let dropped = self.dropped.remove(&(node, id)).unwrap_or_default();
+        let Some(log) = self.logs.get(&node).and_then(|logs| logs.get(id)) else { return Ok(()) };
+        // A former leader may have committed records before it learned that it was replaced.
+        let leads = now.leads.max(before);
+        // Records that are not on the disk yet are checked later, since they may have been truncated in the meantime.
+        let end = now.high_watermark.min(now.durable).min(log.end());
+        let from = self.judged.get(&(node, id)).copied().unwrap_or_default();
+        if end <= from {
+            return Ok(());
+        }
+        // The log of a follower may restart beyond the records that its disk still holds.
+        let from = if leads.is_some() { from } else { from.max(now.start) };
+        let committed = self.committed.entry(id).or_default();
+        let batches = dropped.iter().chain(log.batches());
+        for batch in batches.filter(|batch| batch.end() > from && batch.end() <= end) {
+            let place = Place { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
+            match committed.batches.get(&batch.first) {
+                Some((before, _)) if *before == place => {}
+                Some((before, _)) => {
+                    return violation(format!(
+                        "at {} of {id}, {before:?} was committed, and at node {node} {place:?} is",
+                        batch.first
+                    ));
+                }
+                // The batch was committed earlier and is trimmed on the node that committed it first.
+                None if batch.first < committed.end => {}
+                None => match leads {
+                    Some(epoch) => {
+                        let copies = self
+                            .reached
+                            .range((id, 0)..=(id, u64::MAX))
+                            .filter(|(_, end)| **end >= batch.end())
+                            .count();
+                        if self.minimum.get(&id).is_some_and(|minimum| copies < *minimum)
+                            && !self.has_lost.contains(&id)
+                        {
+                            return violation(format!(
+                                "node {node} commits {} of {id} with only {copies} copies",
+                                batch.first
+                            ));
+                        }
+                        committed.add(id, batch.first, place, epoch)?;
+                        let written = self.written.get(&(id, batch.first, batch.epoch));
+                        committed.add_values(id, batch.first, place.count, written)?;
+                    }
+                    None => {
+                        return violation(format!(
+                            "node {node}, which follows in {id}, holds {} to be committed, and no leader does",
+                            batch.first
+                        ));
+                    }
+                },
+            }
+        }
+        self.judged.insert((node, id), end);
+        Ok(())
+    }
+
+    /// Returns a description of what is missing at the end of the run. Every replica in sync must have all records of
+    /// its leader, and all of them must be committed.
+    pub fn unsettled(&mut self, metadata: &Metadata, members: &BTreeSet<u64>) -> Option<String> {
+        if let Some(unproved) = self.unproved(metadata, members) {
+            return Some(unproved);
+        }
+        for (id, record) in metadata.all_partitions() {
+            let ends = |node: &NodeId| {
+                let log = self.logs.get(&node.value()).and_then(|logs| logs.get(id));
+                log.map(Log::end).unwrap_or_default()
+            };
+            let Some(leader) = who_commits(metadata, members, id, record) else { continue };
+            if let Some(node) = record.in_sync.iter().find(|node| ends(node) != ends(&leader)) {
+                let (has, all) = (ends(node), ends(&leader));
+                return Some(format!("node {node} has {id} up to {has}, its leader {leader} up to {all}"));
+            }
+            let judged = self.judged.get(&(leader.value(), id)).copied().unwrap_or_default();
+            if judged < ends(&leader) && !self.given_up.contains(&id) {
+                return Some(format!("of {id} {judged} are committed, and {} written", ends(&leader)));
+            }
+        }
+        None
+    }
+}
+
+impl Records {
+    /// Returns the partitions of a topic to which any node has written.
+    pub fn written_partitions(&self, topic: TopicId) -> BTreeSet<u32> {
+        self.written.keys().filter(|(id, ..)| id.topic == topic).map(|(id, ..)| id.number).collect()
+    }
+
+    /// Checks whether a partition may have lost committed records, as the manual allows.
+    pub fn may_have_lost(&self, id: PartitionId) -> bool {
+        self.given_up.contains(&id) || self.has_lost.contains(&id)
+    }
+
+    /// Returns the offsets of the committed records that no node has deleted, unless the partition cannot serve them.
+    pub fn readable(
+        &self,
+        metadata: &Metadata,
+        members: &BTreeSet<u64>,
+        id: PartitionId,
+    ) -> Option<Range<Offset>> {
+        who_commits(metadata, members, id, metadata.partition(id)?).filter(|_| !self.may_have_lost(id))?;
+        Some(self.trimmed.get(&id).copied().unwrap_or_default()..self.committed.get(&id)?.end)
+    }
+}
+
+impl Records {
+    /// Returns the offsets and values in the leader's log that no node has deleted, for a partition that may have lost records.
+    pub fn left_after_loss(
+        &self,
+        metadata: &Metadata,
+        members: &BTreeSet<u64>,
+        id: PartitionId,
+    ) -> Option<Vec<(Offset, Bytes)>> {
+        let leader =
+            who_commits(metadata, members, id, metadata.partition(id)?).filter(|_| self.may_have_lost(id))?;
+        let (log, start) =
+            (self.logs.get(&leader.value())?.get(id)?, self.trimmed.get(&id).copied().unwrap_or_default());
+        let values = |batch: &Entry<()>| {
+            let records = records_in(self.written.get(&(id, batch.first, batch.epoch))?, batch.count)?;
+            Some((batch.first.value()..).map(Offset::new).zip(records.into_iter().map(|record| record.value)))
+        };
+        Some(log.batches().filter(|batch| start <= batch.first).filter_map(values).flatten().collect())
+    }
+}
+
+impl Committed {
+    /// Forgets the first committed batch that is missing in `log`, and all batches after it. Returns `true` if none
+    /// is missing.
+    fn keep_what_is_in(&mut self, log: &Log<()>) -> bool {
+        let has = places(log);
+        let lacks = |(first, (place, _)): &(&Offset, &(Place, LeaderEpoch))| {
+            first.plus(place.count.into()) > log.start() && has.get(first) != Some(place)
+        };
+        let Some(end) = self.batches.iter().find(lacks).map(|(first, _)| *first) else { return true };
+        self.batches.split_off(&end);
+        self.stamps.retain(|_, first| *first < end);
+        self.values.retain(|_, offset| *offset < end);
+        self.end = end;
+        false
+    }
+
+    /// Adds a committed batch. No batch of a producer may be committed twice.
+    fn add(&mut self, id: PartitionId, first: Offset, place: Place, epoch: LeaderEpoch) -> Verdict {
+        self.end = self.end.max(first.plus(place.count.into()));
+        self.batches.insert(first, (place, epoch));
+        let Some(stamp) = place.stamp else { return Ok(()) };
+        match self.stamps.insert((stamp.producer, stamp.sequence), first) {
+            None => Ok(()),
+            Some(before) => violation(format!("{stamp:?} is committed at {before} and at {first} of {id}")),
+        }
+    }
+
+    /// Adds the values of a committed batch. No record may be committed twice, even if another producer sends it
+    /// again.
+    fn add_values(&mut self, id: PartitionId, first: Offset, count: u32, written: Option<&Bytes>) -> Verdict {
+        let all = written.and_then(|written| records_in(written, count)).unwrap_or_default();
+        for (record, place) in all.into_iter().zip(0..) {
+            let (value, offset) = (record.value, first.plus(place));
+            if let Some(before) = self.values.insert(value.clone(), offset) {
+                return violation(format!("{value:?} is committed at {before} and at {offset} of {id}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the leader of a partition if it can commit: all replicas in sync are running, and they are enough.
+fn who_commits(
+    metadata: &Metadata,
+    members: &BTreeSet<u64>,
+    id: PartitionId,
+    record: &Partition,
+) -> Option<NodeId> {
+    let minimum = record.min_in_sync(metadata.topic(id.topic)?.spec.min_in_sync);
+    let is_there = |node: &NodeId| members.contains(&node.value());
+    let are_enough = record.in_sync.len() >= minimum && record.in_sync.iter().all(is_there);
+    record.leader.filter(is_there).filter(|_| are_enough)
+}
+
+fn places(log: &Log<()>) -> BTreeMap<Offset, Place> {
+    let place = |batch: &Entry<()>| Place { epoch: batch.epoch, count: batch.count, stamp: batch.stamp };
+    log.batches().map(|batch| (batch.first, place(batch))).collect()
+}
+
+/// An answer that a producer or a consumer received.
+#[derive(Clone, Debug)]
+pub enum Told {
+    /// A batch is acknowledged: it is on every replica in sync.
+    Acknowledged {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// Offset of the first record of the batch.
+        first: Offset,
+        /// Producer ID and sequence number of the batch.
+        stamp: Stamp,
+    },
+    /// A consumer has read committed batches.
+    Read {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// Offset that the consumer asked for.
+        from: Offset,
+        /// The batches that it received.
+        batches: Vec<Batch>,
+    },
+    /// A record is committed.
+    Record {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// Offset of the record.
+        offset: Offset,
+        /// Value of the record.
+        value: Bytes,
+    },
+    /// The record with this value was not written, and never will be.
+    Unwritten(Bytes),
+    /// Retention has deleted the records before an offset.
+    Trimmed {
+        /// Partition of the records.
+        partition: PartitionId,
+        /// That offset.
+        start: Offset,
+    },
+    /// The log of a partition lacks records that a consumer has read.
+    Diverged(PartitionId),
+    /// The offsets of two acknowledged records are not in the order in which their producer has sent them.
+    Reordered(PartitionId),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rivven_cluster::id::TopicId;
+    use rivven_cluster::partition::replica::io::Batch;
+    use rivven_cluster::time::WallSeconds;
+
+    const PARTITION: PartitionId = PartitionId { topic: TopicId::new(1), number: 0 };
+
+    fn append(first: u64, epoch: u64, records: &'static [u8]) -> WriteBatch {
+        let batch = Batch {
+            first: Offset::new(first),
+            epoch: LeaderEpoch::new(epoch),
+            count: 1,
+            stamp: None,
+            time: WallSeconds::default(),
+            records: Bytes::from_static(records),
+        };
+        let logs = vec![Change { partition: PARTITION, what: What::Append(batch) }];
+        WriteBatch { logs, ..WriteBatch::default() }
+    }
+
+    #[test]
+    fn two_batches_from_one_leader_at_the_same_offset_are_a_violation() {
+        let mut records = Records::default();
+        assert_eq!(records.write(1, &append(0, 1, b"a")), Ok(()));
+        assert_eq!(records.write(2, &append(0, 1, b"a")), Ok(()));
+        assert_eq!(records.write(2, &append(1, 1, b"b")), Ok(()));
+        assert!(records.write(1, &append(1, 1, b"c")).is_err());
+        assert!(records.write(1, &append(7, 1, b"d")).is_err(), "a gap");
+    }
+
+    #[test]
+    fn batch_committed_twice_is_a_violation() {
+        let stamp = Some(Stamp { producer: ProducerId::new(7), sequence: 0 });
+        let place = Place { epoch: LeaderEpoch::new(1), count: 1, stamp };
+        let mut committed = Committed::default();
+        assert_eq!(committed.add(PARTITION, Offset::new(0), place, place.epoch), Ok(()));
+        assert!(committed.add(PARTITION, Offset::new(1), place, place.epoch).is_err());
+    }
+
+    #[test]
+    fn acknowledging_an_uncommitted_batch_is_a_violation() {
+        let mut records = Records::default();
+        let stamp = Stamp { producer: ProducerId::new(7), sequence: 0 };
+        let told = Told::Acknowledged { partition: PARTITION, first: Offset::new(0), stamp };
+        assert!(records.judge_told(1, &told).is_err());
+        let place = Place { epoch: LeaderEpoch::new(1), count: 1, stamp: Some(stamp) };
+        let committed = records.committed.entry(PARTITION).or_default();
+        assert_eq!(committed.add(PARTITION, Offset::new(0), place, place.epoch), Ok(()));
+        assert_eq!(records.judge_told(1, &told), Ok(()));
+        records.changed(1, &[Delta::MayHaveLost(PARTITION)]);
+        records.committed.clear();
+        assert_eq!(records.judge_told(1, &told), Ok(()), "nothing is asked of it any more");
+    }
+}

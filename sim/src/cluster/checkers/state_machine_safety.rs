@@ -1,0 +1,234 @@
+//! Raft §5.4.3, state machine safety: no two nodes apply different commands at one index.
+//!
+//! All nodes must also get the same results. Each node applies the commands in order and without gaps, and resumes
+//! from its snapshot after a restart.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::node::WriteBatch;
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{Rule, Verdict, broken};
+use crate::cluster::workload::app::{Application, Executed, Ticket};
+
+/// Remembers the commands that were applied.
+#[derive(Clone, Default)]
+pub struct StateMachineSafety {
+    /// Applied command at each index, with its answer and the version of the rules.
+    executed: BTreeMap<LogIndex, Executed>,
+    /// First and last index of the range that each running node has applied.
+    reached: BTreeMap<u64, (LogIndex, LogIndex)>,
+    /// Index of each command, by the hash of the command. No two commands with a ticket are equal.
+    places: BTreeMap<u128, LogIndex>,
+    /// Index of a snapshot that a node has installed in this step. It may have applied earlier commands before that.
+    installed: BTreeMap<u64, LogIndex>,
+    /// Range of indexes whose commands were lost when the cluster continued with one node.
+    lost: Option<(LogIndex, LogIndex)>,
+}
+
+impl StateMachineSafety {
+    /// Records that `node` started. Its state machine begins after its snapshot.
+    pub fn started(&mut self, node: u64, snapshot: Option<LogIndex>) {
+        let start = snapshot.unwrap_or_default();
+        self.installed.remove(&node);
+        self.reached.insert(node, (start, start));
+    }
+
+    /// Records that the cluster continues with one node, which has the committed log up to `shared`. The commands
+    /// after that, up to `last`, are lost.
+    pub fn goes_on_alone(&mut self, shared: LogIndex, last: LogIndex) {
+        for lost in self.executed.split_off(&shared.next()).into_values() {
+            self.places.remove(&xxh3_128(&lost.command));
+        }
+        self.reached.clear();
+        self.lost = Some((shared, last));
+    }
+
+    /// Checks whether the command at an index may have been lost after its client received the answer.
+    pub fn may_be_lost(&self, index: LogIndex) -> bool {
+        self.lost.is_some_and(|(shared, last)| shared < index && index <= last)
+    }
+
+    /// Checks whether the cluster has continued with one node.
+    pub fn has_gone_on_alone(&self) -> bool {
+        self.lost.is_some()
+    }
+
+    /// Records a batch that `node` writes. A snapshot in it replaces the state machine.
+    pub fn write(&mut self, node: u64, batch: &WriteBatch) {
+        self.installed.extend(batch.snapshot.as_ref().map(|snapshot| (node, snapshot.at.index)));
+    }
+
+    /// Records that all commands of a step of `node` have been checked.
+    pub fn settled(&mut self, node: u64) {
+        if let Some(snapshot) = self.installed.remove(&node) {
+            self.started(node, Some(snapshot));
+        }
+    }
+
+    /// Checks a command that `node` has applied, and its answer. `app` describes them if something is wrong.
+    pub fn applied(&mut self, app: &impl Application, node: u64, executed: &Executed) -> Verdict {
+        let Executed { index, command, .. } = executed;
+        let index = *index;
+        let violation = |what: String| broken(Rule::StateMachineSafety, what);
+        if self.installed.get(&node).is_some_and(|snapshot| *snapshot < index) {
+            self.settled(node);
+        }
+        let (_, reached) = self.reached.entry(node).or_default();
+        if *reached >= index {
+            return violation(format!("node {node} went back to index {index}"));
+        }
+        let between = (Bound::Excluded(*reached), Bound::Excluded(index));
+        if let Some((skipped, _)) = self.executed.range(between).next() {
+            return violation(format!("node {node} left out the command at index {skipped}"));
+        }
+        *reached = index;
+        let is_new = !self.executed.contains_key(&index);
+        let left_out = |(start, reached): &(LogIndex, LogIndex)| *start < index && index < *reached;
+        if let Some((other, _)) = self.reached.iter().find(|(_, range)| is_new && left_out(range)) {
+            return violation(format!("node {other} left out the command at index {index}"));
+        }
+        let first = self.executed.entry(index).or_insert_with(|| executed.clone());
+        if first != executed {
+            return violation(difference(app, node, first, executed));
+        }
+        if Ticket::unwrap(command).is_none() {
+            // Programs may send equal commands twice. The rule about transactions checks which ones are executed.
+            return Ok(());
+        }
+        let place = *self.places.entry(xxh3_128(command)).or_insert(index);
+        if place != index {
+            return violation(format!("node {node} executed at index {index} what was executed at {place}"));
+        }
+        Ok(())
+    }
+
+    /// Returns the applied commands in the order of the log.
+    pub fn in_order(&self) -> impl Iterator<Item = &Executed> {
+        self.executed.values()
+    }
+
+    /// Returns the index at which a command was applied, if it was.
+    pub fn place_of(&self, command: &[u8]) -> Option<LogIndex> {
+        self.places.get(&xxh3_128(command)).copied()
+    }
+
+    /// Checks that `node` has neither applied a command nor started from a snapshot of applied commands.
+    pub fn has_executed_nothing(&self, node: u64) -> bool {
+        self.reached.get(&node).is_none_or(|(_, reached)| *reached == LogIndex::default())
+    }
+
+    /// Returns the first index that another node has applied and `node` has not.
+    pub fn first_gap(&self, node: u64) -> Option<LogIndex> {
+        let (_, reached) = self.reached.get(&node).copied().unwrap_or_default();
+        let beyond = (Bound::Excluded(reached), Bound::Unbounded);
+        self.executed.range(beyond).next().map(|(index, _)| *index)
+    }
+}
+
+/// Describes what `node` executed differently than a node before it.
+fn difference(app: &impl Application, node: u64, first: &Executed, now: &Executed) -> String {
+    let index = now.index;
+    let bare = |executed: &Executed| {
+        Ticket::unwrap(&executed.command)
+            .map_or(executed.command.clone(), |(_, bare)| executed.command.slice_ref(bare))
+    };
+    let command = |executed: &Executed| {
+        let bare = bare(executed);
+        app.describe_command(&bare).unwrap_or_else(|| format!("{bare:?}"))
+    };
+    if first.command != now.command {
+        let (first, now) = (command(first), command(now));
+        return format!(
+            "node {node} executed another command at index {index} than a node before it: {now}, not {first}"
+        );
+    }
+    if first.version != now.version {
+        return format!(
+            "node {node} executed the command at index {index} by version {}, and a node before it by version {}: {}",
+            now.version,
+            first.version,
+            command(now)
+        );
+    }
+    let answer = |executed: &Executed| {
+        let described = app.describe_answer(&bare(executed), &executed.answer);
+        described.unwrap_or_else(|| format!("{:?}", executed.answer))
+    };
+    let (what, first, now) = (command(now), answer(first), answer(now));
+    format!(
+        "node {node} got another answer at index {index} than a node before it: to {what}, {now}, not {first}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::cluster::scenario::shape::Shape;
+    use crate::cluster::workload::default_app::DefaultApp;
+
+    impl StateMachineSafety {
+        /// Records a command that a node of a key-value map has executed.
+        pub(in crate::cluster::checkers) fn executes(
+            &mut self,
+            (node, index): (u64, LogIndex),
+            command: impl Into<Bytes>,
+            answer: &'static str,
+        ) -> Verdict {
+            let (app, command) = (DefaultApp::new(&Shape::light(1)), command.into());
+            self.applied(&app, node, &Executed { index, version: 1, command, answer: answer.into() })
+        }
+    }
+
+    fn apply(checker: &mut StateMachineSafety, node: u64, index: u64, command: &'static str) -> Verdict {
+        checker.executes((node, LogIndex::new(index)), command, "done")
+    }
+
+    #[test]
+    fn different_commands_or_results_at_one_index_are_a_violation() {
+        let mut checker = StateMachineSafety::default();
+        assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
+        assert_eq!(apply(&mut checker, 2, 2, "a"), Ok(()));
+        assert!(apply(&mut checker, 3, 2, "b").is_err());
+        let other_answer = checker.executes((4, LogIndex::new(2)), "a", "not done").unwrap_err();
+        assert!(other_answer.what.ends_with("to b\"a\", b\"not done\", not b\"done\""), "{other_answer}");
+    }
+
+    #[test]
+    fn command_applied_twice_is_a_violation() {
+        let mut checker = StateMachineSafety::default();
+        let command = Ticket { client: 1, operation: 1 }.wrap(b"a");
+        assert_eq!(checker.executes((1, LogIndex::new(2)), command.clone(), "done"), Ok(()));
+        assert!(checker.executes((1, LogIndex::new(3)), command, "done").is_err());
+    }
+
+    #[test]
+    fn regression_without_a_restart_is_a_violation() {
+        let mut checker = StateMachineSafety::default();
+        assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
+        checker.started(1, None);
+        assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
+        assert!(apply(&mut checker, 1, 2, "a").is_err());
+    }
+
+    #[test]
+    fn skipped_command_is_a_violation() {
+        let mut checker = StateMachineSafety::default();
+        assert_eq!(apply(&mut checker, 1, 2, "a"), Ok(()));
+        assert_eq!(apply(&mut checker, 1, 3, "b"), Ok(()));
+        assert_eq!(checker.first_gap(2), Some(LogIndex::new(2)));
+        assert!(apply(&mut checker, 2, 3, "b").is_err());
+        assert_eq!(checker.first_gap(1), None);
+    }
+
+    #[test]
+    fn command_skipped_by_the_first_node_is_also_a_violation() {
+        let mut checker = StateMachineSafety::default();
+        assert_eq!(apply(&mut checker, 1, 3, "b"), Ok(()));
+        assert!(apply(&mut checker, 2, 2, "a").is_err(), "node 1 went past it");
+    }
+}

@@ -1,0 +1,105 @@
+//! Fits the bursts of faults to the shape of a cluster.
+
+use std::collections::BTreeSet;
+
+use rivven_cluster::rng::Stream;
+
+use crate::cluster::scenario::WorldKind;
+use crate::cluster::scenario::shape::{Shape, Store};
+use crate::kit::faults::bursts::{Plan, minority};
+use crate::kit::faults::{FaultKind, Window};
+
+/// Draws the faults of a run.
+pub fn plan(stream: Stream, world: WorldKind, shape: &Shape, without: &BTreeSet<FaultKind>) -> Vec<Window> {
+    let plan = Plan::new(world, shape.nodes, shape.founders(), shape.faults_until);
+    let mut windows = plan.complete(stream, |kind| kind.fits(world, shape), shape.quorum_until);
+    // The plan is filtered at the end, so that leaving out a kind does not change the other faults.
+    windows.retain(|window| !without.contains(&window.fault.kind()));
+    windows
+}
+
+/// Draws the faults of a brief run from the tape of a stream, as long as it has bytes.
+pub(crate) fn of_tape(mut stream: Stream, shape: &Shape) -> Vec<Window> {
+    let mut plan = Plan::new(WorldKind::Pure, shape.nodes, shape.founders(), shape.faults_until);
+    let (kinds, mut now) = (plan.kinds(|kind| kind.fits(WorldKind::Pure, shape)), 200);
+    while stream.tape_left() > 0 && now < shape.faults_until {
+        now += stream.below(256);
+        plan.add_some(&mut stream, &kinds, now, (now + 600).min(shape.faults_until - 200));
+    }
+    plan.windows
+}
+
+/// Returns the number of nodes that may be lost for good, if operators remove or demote `taken` founders.
+///
+/// Only the remaining founders count, because a newcomer may not have joined yet.
+pub fn budget(shape: &Shape, taken: usize) -> usize {
+    minority(shape.founders(), taken)
+}
+
+/// Returns the maximum number of voters that operators remove or demote in a plan. A demotion takes up to two.
+pub fn voters_taken(windows: &[Window]) -> usize {
+    let kinds = windows.iter().map(|window| window.fault.kind());
+    kinds.filter(|kind| kind.takes_a_voter()).map(|kind| 1 + usize::from(kind == FaultKind::Demotion)).sum()
+}
+
+/// Returns the nodes whose disks a plan wipes, rolls back or damages.
+pub fn damaged_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet<u64> {
+    let damaging = windows.into_iter().filter(|window| window.fault.kind().damages());
+    damaging.filter_map(|window| window.fault.target()).collect()
+}
+
+/// Returns the nodes that never come back under their IDs.
+///
+/// A node with a damaged disk is not among them: its disk is set aside, and it joins again. A node with a wiped disk is
+/// rejected.
+pub fn lost_nodes<'a>(windows: impl IntoIterator<Item = &'a Window>) -> BTreeSet<u64> {
+    let kinds = [FaultKind::DiskWiped, FaultKind::OldDisk, FaultKind::FounderEmptied];
+    let lasting = windows.into_iter().filter(|window| kinds.contains(&window.fault.kind()));
+    lasting.filter_map(|window| window.fault.target()).collect()
+}
+
+impl FaultKind {
+    /// Checks that the kind is possible in this world and on its disks.
+    pub fn fits(self, world: WorldKind, shape: &Shape) -> bool {
+        let has_files = world == WorldKind::Turmoil || shape.store != Store::Batches;
+        let has_segments = shape.store == Store::Segments;
+        (has_files || !self.needs_blocks()) && (has_segments || !self.needs_segments()) && self.is_of(world)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::scenario::Scenario;
+
+    #[test]
+    fn fault_plan_is_deterministic_and_preserves_a_quorum() {
+        for seed in 0..200 {
+            let scenario = Scenario::draw(seed, WorldKind::Pure);
+            assert_eq!(scenario, Scenario::draw(seed, WorldKind::Pure));
+            let budget = budget(&scenario.shape, voters_taken(&scenario.faults));
+            assert!(damaged_nodes(&scenario.faults).len() <= budget);
+            for window in &scenario.faults {
+                assert!(window.begins < window.ends && window.ends <= scenario.shape.quorum_until);
+                assert!(window.fault.nodes().iter().all(|node| (1..=scenario.shape.nodes).contains(node)));
+            }
+        }
+    }
+
+    #[test]
+    fn every_fault_kind_is_generated() {
+        let plans = (0..400).flat_map(|seed| Scenario::draw(seed, WorldKind::Pure).faults);
+        let kinds: BTreeSet<FaultKind> = plans.map(|window| window.fault.kind()).collect();
+        assert_eq!(kinds.len(), FaultKind::ALL.len(), "{kinds:?}");
+    }
+
+    #[test]
+    fn disabling_one_fault_kind_leaves_the_others_unchanged() {
+        let whole = Scenario::draw(5, WorldKind::Pure);
+        let off = whole.faults[0].fault.kind();
+        let rest = Scenario::draw_without(5, WorldKind::Pure, &BTreeSet::from([off]));
+        let expected: Vec<Window> =
+            whole.faults.into_iter().filter(|window| window.fault.kind() != off).collect();
+        assert_eq!(rest.faults, expected);
+    }
+}

@@ -1,0 +1,112 @@
+//! Adds the faults of a user's state machine to a plan: it is slow, it fails, or it is not the same on all nodes.
+
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::rng::Stream;
+
+use super::operations::Plan;
+use crate::cluster::scenario::WorldKind;
+use crate::cluster::scenario::conditions::Program;
+use crate::cluster::scenario::kind::Kind;
+use crate::cluster::scenario::shape::{Shape, pick};
+use crate::kit::faults::{Fault, FaultKind, Window};
+
+/// ID of the first of these faults.
+const FIRST_ID: u64 = 2000;
+/// Time by which a cluster without faults has formed, in milliseconds.
+const FORMED: u64 = 2500;
+/// Time for which the state of a node differs silently, in milliseconds. Large states are compared every five seconds.
+const SILENT: u64 = 9000;
+
+/// Decides how the state machine runs, and adds its faults.
+pub fn add_machine(
+    kind: Kind,
+    stream: &mut Stream,
+    world: WorldKind,
+    shape: &mut Shape,
+    faults: &mut Vec<Window>,
+) {
+    shape.offloads = stream.chance(1, 2);
+    shape.sets_alarms = stream.chance(1, 2) && shape.program == Program::Ledger;
+    if world != WorldKind::Pure || kind == Kind::Large {
+        return;
+    }
+    let mut plan = Plan::new(stream, shape, faults).numbered_from(FIRST_ID);
+    let has = |plan: &Plan<'_>, kind| plan.faults.iter().any(|window| window.fault.kind() == kind);
+    if has(&plan, FaultKind::Divergence) {
+        return plan.silence_divergence();
+    }
+    if kind == Kind::Short {
+        match plan.stream.below(24) {
+            0 | 1 => plan.poison(),
+            2 | 3 => plan.failing_restore(),
+            4 => return plan.wrong_founder(),
+            _ => {}
+        }
+    }
+    let needs_calm = [FaultKind::SplitBrain, FaultKind::Clone].into_iter().any(|kind| has(&plan, kind));
+    if plan.shape.offloads && !needs_calm && plan.stream.chance(1, 2) {
+        plan.slow_machines();
+    }
+}
+
+impl Plan<'_> {
+    /// Draws a period of up to `longest` milliseconds, after the cluster has formed and before the faults end.
+    pub(super) fn period(&mut self, longest: u64) -> (u64, u64) {
+        let begins = self.stream.between(FORMED, self.shape.faults_until - 1500);
+        (begins, (begins + self.stream.between(1000, longest)).min(self.shape.faults_until - 1))
+    }
+
+    /// Slows the state machines of all nodes down, or those of some.
+    fn slow_machines(&mut self) {
+        let ((begins, ends), is_everywhere) = (self.period(5000), self.stream.chance(1, 2));
+        let (command, query) = (*pick(self.stream, &[2, 30, 200, 700]), *pick(self.stream, &[1, 100, 3500]));
+        for node in 1..=self.shape.nodes {
+            if is_everywhere || self.stream.chance(1, 2) {
+                self.add(begins, ends, Fault::SlowMachine { node, command, query });
+            }
+        }
+    }
+
+    fn poison(&mut self) {
+        let (begins, ends) = self.period(3000);
+        self.add(begins, ends, Fault::Poison);
+    }
+
+    /// Lets a node miss so much that it needs a snapshot.
+    fn failing_restore(&mut self) {
+        let node = self.stream.between(1, self.shape.nodes + 1);
+        self.shape.snapshot_entries = self.shape.snapshot_entries.min(30);
+        self.shape.retained_entries = self.shape.retained_entries.min(2);
+        // The node waits for two seconds after the first failure, and for four after the second.
+        let begins = self.shape.faults_until - 7000;
+        self.add(begins, begins + 1500, Fault::Restart { node });
+        self.add(begins, begins + 5000, Fault::FailingRestore { node });
+    }
+
+    fn wrong_founder(&mut self) {
+        if self.shape.founders() > 1 {
+            self.need_calm(0, FORMED + 1000);
+            let node = self.stream.between(1, self.shape.founders() + 1);
+            let has_other_program = self.stream.chance(1, 2);
+            self.add(0, FORMED, Fault::WrongFounder { node, has_other_program });
+        }
+    }
+
+    /// Makes half of the divergences show only in a state that is too large for the frequent comparison.
+    fn silence_divergence(&mut self) {
+        if self.stream.chance(1, 2) {
+            return;
+        }
+        self.shape.diverges_silently = true;
+        self.shape.set_knob(Knob::ComparedBytes, 200);
+        self.shape.snapshot_entries = self.shape.snapshot_entries.max(300);
+        let shape = &mut *self.shape;
+        for time in [&mut shape.faults_until, &mut shape.quorum_until, &mut shape.work_until, &mut shape.ends]
+        {
+            *time += SILENT;
+        }
+        let until = self.shape.faults_until - 1;
+        self.faults.retain(|window| window.fault.kind() == FaultKind::Divergence);
+        self.faults.iter_mut().for_each(|window| window.ends = until);
+    }
+}

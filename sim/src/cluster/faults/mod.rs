@@ -1,0 +1,15 @@
+//! Plans the [faults](crate::kit::faults) that depend on the shape of a cluster, and the actions of its operators.
+
+mod ailment;
+mod database;
+mod draw;
+mod machine;
+mod operations;
+mod procedures;
+
+pub use self::database::add_database;
+pub(crate) use self::draw::of_tape;
+pub use self::draw::{budget, damaged_nodes, lost_nodes, plan, voters_taken};
+pub use self::machine::add_machine;
+pub use self::operations::add_operation;
+pub use self::procedures::{add_everything, add_maintenance};

@@ -1,0 +1,256 @@
+//! Adds a cluster operation, such as a recovery or a restore, to a fault plan.
+//!
+//! The operation is generated from its own random stream, after the other faults. Faults that would make it impossible
+//! are removed, such as a wiped disk when only one node will remain, or a network partition while the founding node
+//! searches for its cluster.
+
+use rivven_cluster::rng::Stream;
+
+use crate::cluster::scenario::WorldKind;
+use crate::cluster::scenario::kind::VARIANTS;
+use crate::cluster::scenario::shape::{NODES_MAX, Shape};
+use crate::kit::faults::{Fault, FaultKind, Window};
+
+/// First ID of these faults, above the IDs of all others.
+const FIRST_ID: u64 = 1001;
+/// Time by which newcomers have joined, in milliseconds.
+const ALL_ARE_THERE: u64 = 14_000;
+/// Time without faults in which all newcomers become voters, in milliseconds.
+const ALL_VOTE_WITHIN: u64 = 7000;
+/// Time after its start in which the founder finds its cluster, or founds another one, in milliseconds.
+const FOUNDING: u64 = 6000;
+/// Longest time that a wall clock is wrong, in milliseconds, and its largest error, in seconds.
+const SET_RIGHT_WITHIN: u64 = 3500;
+const WALL_CLOCK_MAX: u64 = 250_000_000;
+
+/// Adds the operation of this variant (see [`Kind::of`](crate::cluster::scenario::kind::Kind::of)). Changes the shape if the operation
+/// needs another one.
+#[expect(clippy::wildcard_enum_match_arm, reason = "what is left of the operations")]
+pub fn add_operation(
+    variant: u64,
+    stream: &mut Stream,
+    world: WorldKind,
+    shape: &mut Shape,
+    faults: &mut Vec<Window>,
+) {
+    let is_possible =
+        |kind: &FaultKind| (FaultKind::Recovery..=FaultKind::WallClock).contains(kind) && kind.is_of(world);
+    // A loss of data concerns every feature, so these two get twice as many runs.
+    let losses = [FaultKind::Recovery, FaultKind::Restore];
+    let kinds: Vec<FaultKind> = FaultKind::ALL.iter().copied().chain(losses).filter(is_possible).collect();
+    let place = variant * u64::try_from(kinds.len()).unwrap_or_default() / VARIANTS;
+    let Some(kind) = usize::try_from(place).ok().and_then(|place| kinds.get(place)) else { return };
+    let mut plan = Plan::new(stream, shape, faults);
+    match kind {
+        FaultKind::Recovery => plan.recovery(),
+        FaultKind::Restore => plan.restore(),
+        FaultKind::FounderEmptied => plan.founder(Fault::FounderEmptied { node: 1 }, world),
+        FaultKind::FounderDamaged => plan.founder(Fault::FounderDamaged { node: 1 }, world),
+        FaultKind::SplitBrain => plan.split_brain(),
+        FaultKind::TwoNames => plan.two_names(),
+        FaultKind::Relocation => plan.relocation(),
+        FaultKind::JointRemoval => plan.joint_removal(),
+        FaultKind::Clone => plan.clone_machine(),
+        FaultKind::WallClock => plan.wall_clocks(),
+        _ => plan.reassignments(),
+    }
+}
+
+/// A fault plan and a shape, to which operations are added.
+pub(super) struct Plan<'a> {
+    pub(super) stream: &'a mut Stream,
+    pub(super) shape: &'a mut Shape,
+    pub(super) faults: &'a mut Vec<Window>,
+    next_id: u64,
+}
+
+impl<'a> Plan<'a> {
+    pub(super) fn new(stream: &'a mut Stream, shape: &'a mut Shape, faults: &'a mut Vec<Window>) -> Plan<'a> {
+        Plan { stream, shape, faults, next_id: FIRST_ID }
+    }
+
+    pub(super) fn numbered_from(self, next_id: u64) -> Plan<'a> {
+        Plan { next_id, ..self }
+    }
+
+    pub(super) fn add(&mut self, begins: u64, ends: u64, fault: Fault) {
+        self.faults.push(Window { id: self.next_id, begins, ends, fault });
+        self.next_id += 1;
+    }
+
+    /// Ensures a minimum number of founders.
+    pub(super) fn need_founders(&mut self, least: u64) {
+        let missing = least.saturating_sub(self.shape.founders());
+        self.shape.nodes = (self.shape.nodes + missing).min(NODES_MAX);
+        self.shape.newcomers = self.shape.newcomers.min(self.shape.nodes - least);
+    }
+
+    /// Ensures that one node founds the cluster, and at least two others join it.
+    fn need_one_founder(&mut self) {
+        self.shape.nodes = self.shape.nodes.max(3);
+        self.shape.newcomers = self.shape.nodes - 1;
+        self.shape.replace_after = 0;
+    }
+
+    /// Removes faults that damage or remove a node, or leave it broken when a quorum is healed: all nodes are needed.
+    pub(super) fn need_all_nodes(&mut self) {
+        let healed = self.shape.faults_until;
+        self.faults.retain(|window| {
+            let kind = window.fault.kind();
+            !kind.damages() && !kind.takes_a_voter() && (window.begins < healed || kind.is_procedure())
+        });
+    }
+
+    /// Removes the other faults in this period.
+    pub(super) fn need_calm(&mut self, from: u64, until: u64) {
+        self.faults.retain(|window| window.ends < from || window.begins > until);
+    }
+
+    /// Adds up to two nodes that join the remaining one.
+    fn add_successors(&mut self, survivor: u64, goes_on_at: u64) {
+        let count = self.stream.below(3).min(NODES_MAX - self.shape.nodes);
+        self.shape.nodes += count;
+        self.shape.newcomers += count;
+        (self.shape.successors, self.shape.survivor) = (count, survivor);
+        self.shape.goes_on_at = goes_on_at;
+    }
+
+    fn recovery(&mut self) {
+        self.need_founders(3);
+        self.need_all_nodes();
+        let begins = self.stream.between(ALL_ARE_THERE, 22_000);
+        let ends = begins + self.stream.between(500, 3000);
+        self.need_calm(begins - 500, ends + 2000);
+        let node = self.stream.between(1, self.shape.nodes + 1);
+        self.add(begins, ends, Fault::Recovery { node });
+        self.add_successors(node, ends);
+    }
+
+    fn restore(&mut self) {
+        self.need_founders(3);
+        self.need_all_nodes();
+        let begins = self.stream.between(ALL_ARE_THERE, 20_000);
+        let ends = begins + self.stream.between(2000, 10_000);
+        let node = self.stream.between(1, self.shape.nodes + 1);
+        let starts = self.stream.below(6);
+        self.need_calm(begins - 500 * (starts + 1), begins + 1000);
+        self.need_calm(ends - 500, ends + 2000);
+        for start in 1..=starts {
+            let killed = begins - 500 * start;
+            self.add(killed, killed + 50, Fault::Restart { node });
+        }
+        self.add(begins, ends, Fault::Restore { node });
+        self.add_successors(node, ends);
+    }
+
+    fn founder(&mut self, fault: Fault, world: WorldKind) {
+        self.need_one_founder();
+        self.need_all_nodes();
+        let begins = self.stream.between(ALL_ARE_THERE + 2000, 25_000);
+        let ends = begins + FOUNDING;
+        self.need_calm(begins - 1000, ends + FOUNDING);
+        // A node that restarts with another version is absent for a moment, too.
+        (self.shape.upgrade_at, self.shape.downgrade_at) = (0, 0);
+        if world == WorldKind::Turmoil && self.stream.chance(3, 4) {
+            self.stall_founder(begins);
+        }
+        self.add(begins, ends, fault);
+    }
+
+    /// Delays the founder's last acknowledgements. That inflates its peers' round-trip estimates, and so QUIC's timeouts.
+    fn stall_founder(&mut self, until: u64) {
+        self.need_calm(until - 2400, until);
+        for to in 2..=self.shape.nodes {
+            self.add(until - 1400, until, Fault::Clog { from: 1, to });
+        }
+        self.add(until - 800, until, Fault::Pause { node: 1 });
+    }
+
+    fn split_brain(&mut self) {
+        self.need_one_founder();
+        self.need_all_nodes();
+        let begins = self.stream.between(ALL_ARE_THERE, 18_000);
+        self.need_calm(begins - ALL_VOTE_WITHIN, u64::MAX);
+        (self.shape.upgrade_at, self.shape.downgrade_at) = (0, 0);
+        self.shape.rest = None;
+        self.add(begins, begins + 3000, Fault::Partition { island: vec![1] });
+        self.add(begins, begins + 13_000, Fault::SplitBrain { node: 1 });
+    }
+
+    pub(super) fn two_names(&mut self) {
+        self.need_founders(2);
+        self.add(0, self.shape.faults_until - 1, Fault::TwoNames);
+    }
+
+    fn relocation(&mut self) {
+        if self.stream.chance(1, 2) {
+            self.need_one_founder();
+        } else {
+            self.need_founders(2);
+        }
+        self.need_all_nodes();
+        // With gossip, the members would find each other in another way.
+        self.shape.gossip_period = 0;
+        let begins = self.stream.between(ALL_ARE_THERE, 25_000);
+        let ends = begins + self.stream.between(300, 2000);
+        self.need_calm(begins - 500, ends + 1000);
+        self.add(begins, ends, Fault::Relocation);
+    }
+
+    fn joint_removal(&mut self) {
+        self.need_founders(5);
+        self.need_all_nodes();
+        self.shape.replace_after = 0;
+        // The leaders alone choose their successors.
+        self.faults.retain(|window| window.fault.kind() != FaultKind::HandOver);
+        let founders = self.shape.founders();
+        let count = self.stream.between(2, founders - 1);
+        let first = self.stream.below(founders);
+        let nodes = (first..first + count).map(|node| node % founders + 1).collect();
+        let begins = self.stream.between(ALL_ARE_THERE, 25_000);
+        self.add(begins, begins + 5000, Fault::JointRemoval { nodes });
+    }
+
+    fn clone_machine(&mut self) {
+        self.need_founders(3);
+        self.need_all_nodes();
+        let begins = self.stream.between(ALL_ARE_THERE, 25_000);
+        let ends = begins + self.stream.between(3000, 8000);
+        let node = self.stream.between(1, self.shape.founders() + 1);
+        self.need_calm(begins - 500, ends + 1000);
+        self.shape.gossip_period = 200;
+        self.add(begins, ends, Fault::Clone { node });
+    }
+
+    /// Ensures that the nodes have partitions.
+    pub(super) fn need_partitions(&mut self) {
+        if self.shape.beat_interval == 0 {
+            self.shape.beat_interval = 100;
+        }
+    }
+
+    /// Sets wall clocks wrong, one at a time. Monotonic clocks stay right, because the checker needs them to measure
+    /// ages.
+    fn wall_clocks(&mut self) {
+        self.need_partitions();
+        self.faults
+            .retain(|window| !matches!(window.fault.kind(), FaultKind::ClockJump | FaultKind::ClockDrift));
+        let mut begins = self.stream.between(6000, 10_000);
+        while begins < 30_000 {
+            let ends = begins + self.stream.between(200, SET_RIGHT_WITHIN);
+            let node = self.stream.between(1, self.shape.nodes + 1);
+            let seconds = i64::try_from(self.stream.between(100, WALL_CLOCK_MAX)).unwrap_or_default();
+            let ahead = if self.stream.chance(1, 2) { seconds } else { -seconds };
+            self.add(begins, ends, Fault::WallClock { node, ahead });
+            begins = ends + self.stream.between(200, 4000);
+        }
+    }
+
+    fn reassignments(&mut self) {
+        self.need_founders(4);
+        self.need_partitions();
+        let begins = self.stream.between(6000, 20_000);
+        let ends = begins + self.stream.between(5000, 15_000);
+        self.add(begins, ends, Fault::Reassignments);
+    }
+}

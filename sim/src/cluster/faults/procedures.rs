@@ -1,0 +1,169 @@
+//! Adds maintenance to a fault plan: the procedures of the operations manual, and trouble that only an operator or a
+//! repair ends.
+//!
+//! A procedure starts at the beginning of its window, or when the one before it is done, and takes as long as the cluster
+//! needs. The run continues until all of them are done.
+
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::rng::Stream;
+
+use super::operations::Plan;
+use crate::cluster::scenario::WorldKind;
+use crate::cluster::scenario::conditions::{Program, RecordLimits};
+use crate::cluster::scenario::kind::VARIANTS;
+use crate::cluster::scenario::shape::{NEVER, Shape, Store};
+use crate::kit::faults::{Fault, FaultKind, Window};
+
+/// Time that one procedure may take, in milliseconds.
+const PROCEDURE_MAX: u64 = 90_000;
+/// Times for which a member must be silent before a joining node replaces it, in milliseconds. The second one is much longer
+/// than a join.
+const SILENCES: [u64; 2] = [2000, 6000];
+
+/// The kinds of maintenance, in the order in which a run with several of them has them.
+const KINDS: [FaultKind; 10] = [
+    FaultKind::RollingUpgrade,
+    FaultKind::ScaleUp,
+    FaultKind::RollingRestart,
+    FaultKind::VolumeReplacement,
+    FaultKind::ScaleDown,
+    FaultKind::Decay,
+    FaultKind::UnreadableState,
+    FaultKind::DiskFills,
+    FaultKind::Divergence,
+    FaultKind::Ailment,
+];
+
+/// Adds the maintenance of this variant (see [`Kind::of`](crate::cluster::scenario::kind::Kind::of)), and adapts the shape to it.
+pub fn add_maintenance(
+    variant: u64,
+    stream: &mut Stream,
+    world: WorldKind,
+    shape: &mut Shape,
+    faults: &mut Vec<Window>,
+) {
+    let kinds: Vec<FaultKind> = KINDS.into_iter().filter(|kind| kind.is_of(world)).collect();
+    let place = variant * u64::try_from(kinds.len()).unwrap_or_default() / VARIANTS;
+    let kind = kinds[usize::try_from(place).unwrap_or_default()];
+    Plan::new(stream, shape, faults).maintain(kind);
+}
+
+/// Adds several cluster operations at once, and adapts the shape to them.
+pub fn add_everything(stream: &mut Stream, world: WorldKind, shape: &mut Shape, faults: &mut Vec<Window>) {
+    let mut plan = Plan::new(stream, shape, faults);
+    plan.need_founders(4);
+    let begins = plan.stream.between(2500, 4000);
+    plan.add(begins, plan.shape.faults_until - 1, Fault::Reassignments);
+    if plan.stream.chance(1, 3) {
+        plan.two_names();
+    }
+    // Full disks and a divergence need a period without other faults, which would leave too few of them.
+    let mut kinds: Vec<FaultKind> = KINDS[..7].iter().copied().filter(|kind| kind.is_of(world)).collect();
+    while kinds.len() > 3 {
+        let place = plan.stream.below(u64::try_from(kinds.len()).unwrap_or_default());
+        kinds.remove(usize::try_from(place).unwrap_or_default());
+    }
+    kinds.into_iter().for_each(|kind| plan.maintain(kind));
+}
+
+impl Plan<'_> {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the last of the kinds")]
+    fn maintain(&mut self, kind: FaultKind) {
+        self.need_founders(if kind == FaultKind::ScaleDown { 4 } else { 3 });
+        self.need_all_nodes();
+        (self.shape.replace_after, self.shape.downgrade_at) = (0, 0);
+        self.shape.renews_certificates = false;
+        let node = self.stream.between(1, self.shape.nodes + 1);
+        match kind {
+            FaultKind::RollingUpgrade => {
+                self.shape.upgrade_at = NEVER;
+                self.shape.knobs.remove(&Knob::Sessions);
+                self.procedure(Fault::RollingUpgrade);
+            }
+            FaultKind::ScaleUp => self.procedure(Fault::ScaleUp),
+            FaultKind::RollingRestart => self.procedure(Fault::RollingRestart),
+            FaultKind::VolumeReplacement => {
+                self.shape.set_knob(Knob::ReplacementMillis, SILENCES[usize::from(node.is_multiple_of(2))]);
+                let count = self.stream.between(1, 3);
+                let nodes = (0..count).map(|step| (node + step) % self.shape.nodes + 1).collect();
+                self.procedure(Fault::VolumeReplacement { nodes });
+            }
+            FaultKind::ScaleDown => self.procedure(Fault::ScaleDown { node }),
+            FaultKind::Decay => self.decay(),
+            FaultKind::DiskFills => self.full_disks(),
+            FaultKind::UnreadableState => self.unreadable_state(),
+            FaultKind::Ailment => self.ailment(node),
+            _ => self.divergence(node),
+        }
+    }
+
+    /// Adds a procedure. Half of them start during the other faults.
+    fn procedure(&mut self, fault: Fault) {
+        let healed = self.shape.faults_until;
+        let begins = if self.stream.chance(1, 2) { self.stream.between(healed / 2, healed) } else { healed };
+        if self.stream.chance(2, 3) {
+            self.need_partitions();
+        }
+        self.add(begins, begins + 1, fault);
+        self.extend_recovery();
+    }
+
+    fn extend_recovery(&mut self) {
+        for time in [&mut self.shape.quorum_until, &mut self.shape.work_until, &mut self.shape.ends] {
+            *time += PROCEDURE_MAX;
+        }
+    }
+
+    /// Lets old records decay. They must be large enough to fill segments, and be read from the disk.
+    fn decay(&mut self) {
+        self.need_partitions();
+        let shape = &mut *self.shape;
+        (shape.store, shape.rest) = (Store::Segments, None);
+        shape.record_bytes_max = 3000;
+        let (answer_bytes, unwritten_bytes) = (1_000_000, 1_000_000);
+        shape.record_limits =
+            Some(RecordLimits { tail_bytes: 0, answer_bytes, unwritten_bytes, waiting: 8192 });
+        let healed = shape.faults_until;
+        self.add(healed / 2, healed - 1, Fault::Decay);
+        self.extend_recovery();
+    }
+
+    /// Lets records fill the disks of some nodes, for long enough that these restart and work without room.
+    fn full_disks(&mut self) {
+        self.need_partitions();
+        let begins = self.stream.between(3000, 5000);
+        self.need_calm(begins, u64::MAX);
+        let shape = &mut *self.shape;
+        (shape.store, shape.rest, shape.record_limits) = (Store::Segments, None, None);
+        (shape.record_bytes_max, shape.upgrade_at) = (3000, 0);
+        for time in [&mut shape.faults_until, &mut shape.quorum_until, &mut shape.work_until, &mut shape.ends]
+        {
+            *time += 4000;
+        }
+        for node in 1..=self.stream.between(1, self.shape.nodes + 1) {
+            self.add(begins, self.shape.faults_until - 1, Fault::DiskFills { node });
+        }
+        self.extend_recovery();
+    }
+
+    fn unreadable_state(&mut self) {
+        if self.shape.upgrade_at != NEVER {
+            self.shape.program = Program::Ledger;
+        }
+        // A node cannot continue from an image whose state cannot be decoded.
+        (self.shape.snapshot_entries, self.shape.records_flights) = (30, false);
+        let begins = self.stream.between(1500, 3500);
+        let ends = begins + self.stream.between(1500, 3500);
+        self.add(begins, ends, Fault::UnreadableState);
+    }
+
+    /// Lets a node answer differently, while nothing keeps the nodes from comparing their answers.
+    fn divergence(&mut self, node: u64) {
+        let shape = &mut *self.shape;
+        (shape.program, shape.upgrade_at) = (Program::Ledger, 0);
+        (shape.retained_entries, shape.retained_bytes) = (100, 0);
+        let (begins, ends) = (shape.faults_until - 4500, shape.faults_until - 1);
+        self.need_calm(0, ends);
+        self.add(begins, ends, Fault::Divergence { node });
+    }
+}

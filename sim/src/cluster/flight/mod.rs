@@ -1,0 +1,191 @@
+//! Replays flight recordings of production nodes.
+//!
+//! A [`Flight`] contains the inputs and outputs of a node (see `rivven_cluster::proto::flight`). The replay feeds the
+//! inputs to a sans-IO node, which must produce the same outputs. It checks the node's invariants whenever the outputs
+//! are drained, and catches panics, because the file can contain anything.
+//!
+//! A replay has a trace and a timeline like any other run, and the timeline has a lane for each peer. Incoming
+//! messages appear at the time that the node received them, and outgoing messages at the time that it sent them.
+//!
+//! [`branch`](mod@branch) omits one input, for example to show what would have happened if a message had been lost.
+
+pub mod branch;
+
+use rivven_cluster::flight::{Difference, Flight, Player, Reason, StandIn, Step};
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::{Input, Node, Output, Peer};
+use rivven_cluster::time::Instant;
+
+use crate::cluster::world::caught;
+use crate::kit::report::NodeView;
+use crate::kit::trace::{Record, Trace};
+
+/// How a replay ended.
+#[derive(Debug)]
+pub enum Ending {
+    /// All outputs are the same.
+    Same,
+    /// The node panicked on the last step, as in the recording.
+    PanickedAgain(String),
+    /// All outputs are the same, up to a panic of the state machine. A flight does not contain the state machine.
+    PanickedOutside,
+    /// The recorded node panicked, and the replay did not.
+    PanicsNoMore,
+    /// The output of this step is different.
+    Differs(usize, Difference),
+    /// The node panicked or broke an invariant at this step.
+    Broken(usize, String),
+}
+
+/// Result of a replay.
+#[derive(Debug)]
+pub struct Played {
+    /// How it ended.
+    pub ending: Ending,
+    /// Number of steps that were replayed.
+    pub steps: usize,
+    /// Number of outputs that were the same.
+    pub outputs: usize,
+    /// Number of calls to the state machine for which the recording has no answer.
+    pub unsaid: u64,
+}
+
+impl Played {
+    /// Checks that the replay is the same as the recording.
+    #[must_use]
+    pub fn is_same(&self) -> bool {
+        let is_same =
+            matches!(self.ending, Ending::Same | Ending::PanickedAgain(_) | Ending::PanickedOutside);
+        is_same && self.unsaid == 0
+    }
+}
+
+/// Replays a flight from its beginning to its end.
+#[must_use]
+pub fn replay(flight: &Flight, trace: &mut Trace) -> Played {
+    let mut stage = Stage::new(flight, trace);
+    let mut player = match caught(|| flight.player()) {
+        Ok(player) => player,
+        Err(text) => {
+            let ending = Ending::Broken(0, format!("no node can be made of its image: {text}"));
+            return Played { ending, steps: 0, outputs: 0, unsaid: 0 };
+        }
+    };
+    stage.settles(player.node());
+    let mut played = Played { ending: Ending::Same, steps: 0, outputs: 0, unsaid: 0 };
+    for step in &flight.steps {
+        stage.before(step);
+        match caught(|| player.step(step)) {
+            Ok(Ok(None)) => {}
+            Ok(Ok(Some(output))) => {
+                played.outputs += 1;
+                stage.said(&output);
+            }
+            Ok(Err(difference)) => {
+                played.ending = Ending::Differs(played.steps, difference);
+                return played;
+            }
+            Err(text) => return panicked(flight, played, text),
+        }
+        if *step == Step::Settled {
+            if let Err(text) = caught(|| player.node().assert_invariants()) {
+                played.ending = Ending::Broken(played.steps, text);
+                return played;
+            }
+            stage.settles(player.node());
+        }
+        played.steps += 1;
+        played.unsaid = player.node().state_machine().missed();
+    }
+    if let Reason::Panicked(_) = flight.reason {
+        return at_the_panic(flight, played, player);
+    }
+    played
+}
+
+/// Handles a panic. It is expected if the recording ended with it.
+fn panicked(flight: &Flight, mut played: Played, text: String) -> Played {
+    let rest = flight.steps.get(played.steps + 1..).unwrap_or_default();
+    let is_last = rest.iter().all(|step| matches!(step, Step::Said(_)));
+    played.ending = match &flight.reason {
+        Reason::Panicked(_) if is_last => Ending::PanickedAgain(text),
+        Reason::Panicked(_) | Reason::Asked | Reason::Alarm(_) | Reason::Halted(_) => {
+            Ending::Broken(played.steps, text)
+        }
+    };
+    played
+}
+
+/// Decides how a replay ended if the recorded node panicked after the last step.
+///
+/// The panic was either in the next output or in the state machine.
+fn at_the_panic(flight: &Flight, mut played: Played, mut player: Player<StandIn>) -> Played {
+    if let Err(text) = caught(|| while player.poll().is_some() {}) {
+        return panicked(flight, played, text);
+    }
+    let missed = player.node().state_machine().missed();
+    // The state machine panicked before it could answer these calls.
+    played.ending = if missed > 0 { Ending::PanickedOutside } else { Ending::PanicsNoMore };
+    played.unsaid = 0;
+    played
+}
+
+/// The trace and the picture of a replay.
+struct Stage<'a> {
+    trace: &'a mut Trace,
+    node: NodeId,
+    begins: Instant,
+    now: Instant,
+}
+
+impl<'a> Stage<'a> {
+    fn new(flight: &Flight, trace: &'a mut Trace) -> Stage<'a> {
+        let (begins, _) = flight.times();
+        Stage { trace, node: flight.node(), begins, now: begins }
+    }
+
+    /// Returns the time since the beginning of the flight, in nanoseconds.
+    fn at(&self) -> u64 {
+        self.now.as_nanos().saturating_sub(self.begins.as_nanos())
+    }
+
+    /// Records the input of a step before it is replayed.
+    fn before(&mut self, step: &Step) {
+        match step {
+            Step::Input(now, input) => self.tells(*now, input),
+            Step::Timeout(now) => self.fires(*now),
+            Step::Output(_) | Step::Settled | Step::Said(_) => {}
+        }
+    }
+
+    fn tells(&mut self, now: Instant, input: &Input) {
+        self.now = now;
+        let (at, node) = (self.at(), self.node.value());
+        if let Input::Message { from, message } = input {
+            let output = Output::Send { to: Peer::Node(self.node), message: message.clone() };
+            let sent = Record::Output { node: from.value(), output: &output };
+            self.trace.draw(|picture| picture.record(at, &sent));
+        }
+        self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input });
+    }
+
+    fn fires(&mut self, now: Instant) {
+        self.now = now;
+        self.trace.record(self.at(), &Record::Timeout { node: self.node.value(), now: now.as_nanos() });
+    }
+
+    fn said(&mut self, output: &Output) {
+        let at = self.at();
+        self.trace.record(at, &Record::Output { node: self.node.value(), output });
+        if let Output::Send { to: Peer::Node(to), message } = output {
+            let input = Input::Message { from: self.node, message: message.clone() };
+            let arrived = Record::Input { node: to.value(), now: self.now.as_nanos(), input: &input };
+            self.trace.draw(|picture| picture.record(at, &arrived));
+        }
+    }
+
+    fn settles(&mut self, node: &Node<StandIn>) {
+        let (at, number) = (self.at(), self.node.value());
+        self.trace.draw(|picture| picture.settled(at, number, NodeView::of(node)));
+    }
+}

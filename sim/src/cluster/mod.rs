@@ -1,0 +1,29 @@
+//! Simulates complete rivven clusters.
+//!
+//! The seed determines the size of the cluster, the client requests, the faults and every random choice. A scenario
+//! runs in one of two worlds. The pure world runs the sans-IO nodes on an event queue, much faster than real time. The
+//! turmoil world also runs the production driver, quinn and rustls, on a simulated socket, disk and clock.
+//!
+//! ```text
+//!   seed ─► Scenario: shape, fault plan ──► JSON file: edit it, shrink it, keep it
+//!              │
+//!              ▼             ┌ pure:    event queue ─ Node ─ store on a simulated disk
+//!           world::run ──────┤
+//!              │             └ turmoil: hosts ─ driver ─ quinn, rustls, store ─ simulated socket, disk, clock
+//!              │
+//!              ├─► faults::NetworkFaults: drops, delays and duplicates messages, in both worlds
+//!              ├─► history: client requests and their outcomes
+//!              ├─► trace: every input and output ─► one hash
+//!              └─► checkers: the first violated invariant ─► shrink
+//! ```
+
+pub mod checkers;
+pub mod faults;
+pub mod flight;
+pub mod observe;
+pub mod releases;
+pub mod scenario;
+pub mod search;
+pub mod storage;
+pub mod workload;
+pub mod world;

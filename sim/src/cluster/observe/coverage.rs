@@ -1,0 +1,426 @@
+//! Coverage marks: rare branches that a good sweep reaches, counted over all seeds.
+//!
+//! A branch that no seed takes is not tested. The simulator sets each mark from outside the machines, when it sees the
+//! branch happen. A sweep in which a mark stays at zero fails.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::node::{
+    Event, Halt, Message, Output, Rejection, Reply, Request, SnapshotMessage, WriteBatch,
+};
+use rivven_cluster::partition::log::What;
+use rivven_cluster::partition::metadata::{FenceReason, Metadata, NodeState, Why};
+use rivven_cluster::partition::replicas::exchange::Question;
+use rivven_cluster::partition::replicas::io::Answer;
+use rivven_cluster::raft::{BIRTH, Body, Membership, Role};
+use rivven_cluster::state_machine::StateGap;
+use rivven_cluster::{formation, swim};
+use serde::{Deserialize, Serialize};
+
+use super::questions::{answers, questions};
+use crate::cluster::scenario::WorldKind;
+
+/// Declares an enum `Mark`, with a description of each variant.
+macro_rules! marks {
+    ($($mark:ident $words:literal,)*) => {
+        /// An event or a rare branch that is counted.
+        #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, serde::Deserialize, serde::Serialize)]
+        pub enum Mark { $(#[doc = $words] $mark,)* }
+
+        impl Mark {
+            /// All marks.
+            pub const ALL: &[Mark] = &[$(Mark::$mark,)*];
+        }
+
+        impl From<Mark> for &str {
+            fn from(mark: Mark) -> Self {
+                match mark { $(Mark::$mark => $words,)* }
+            }
+        }
+    };
+}
+pub(crate) use marks;
+
+// The names are keys in the JSON of saved sweeps, so they never change.
+marks! {
+    ElectionWon "an election was won",
+    LeaderDeposed "a leader stepped down",
+    VoteRefused "a vote was refused",
+    AppendRejected "an append did not fit the follower's log",
+    TailReplaced "a follower's log was truncated and overwritten",
+    EntriesGrouped "several commands became durable together",
+    CommandsWaited "commands waited while others were in flight",
+    FateUnknown "a command had an unknown outcome",
+    NotLeaderHint "a client was redirected to the leader",
+    Busy "a command was refused because too many were under way",
+    NotFormed "a client came before the cluster had formed",
+    WriteFailed "a node halted because a write failed",
+    Outdated "a node of an earlier version halted, or did not start",
+    PolicyChanged "an operator changed the access policy",
+    PermissionDenied "a request of a restricted or revoked client was denied",
+    RemovedNodeDenied "a request of a removed node was denied",
+    ForwardedTogether "a new feature was used after all nodes were upgraded",
+    WipedRefused "a node with an empty disk was refused",
+    StoreSetAside "a damaged store was quarantined",
+    TakenIn "a newcomer, or a node with a damaged disk, was admitted",
+    Suspended "a member with a damaged disk was suspended",
+    Promoted "a learner was promoted",
+    Joint "several voters changed through a joint membership",
+    PutOut "a node noticed its removal",
+    ToldToGo "a removed node was notified",
+    BatchKept "a batch that was never confirmed was there after a crash",
+    BatchLost "a batch that was never confirmed was gone after a crash",
+    Retried "a client found the leader at its second try",
+    ForgeryRefused "a forged message was rejected",
+    ServedByQuorum "a quorum served while the rest was broken",
+    RolledBack "a disk was read as it was some time ago",
+    ReadAnswered "a linearizable read was answered",
+    ReadElsewhere "a follower asked for the index of a read",
+    ReadUnconfirmed "a read was rejected since no majority confirmed it",
+    ReadByLease "a leader confirmed a read by its lease",
+    Forwarded "a follower forwarded a command",
+    SnapshotBuilt "a log was compacted behind a snapshot",
+    SnapshotSent "a part of a snapshot was sent",
+    SnapshotInstalled "a follower took its leader's snapshot",
+    Introduced "a node told another one where it gossips",
+    HeldDead "gossip declared a node dead",
+    BackByGossip "a node that was declared dead was seen alive again",
+    SentAgain "a command was sent again in its session",
+    NodeFenced "a node that seemed gone was fenced",
+    NodeRestarted "a node was fenced since it was started again",
+    NodeBack "a node that was fenced was unfenced",
+    LedByAnother "another replica led since the leader was fenced",
+    LeaderReturned "the preferred replica led again",
+    Leaderless "a partition had no leader",
+    EligibleKept "a replica was eligible, and not in sync",
+    Moving "a partition was being reassigned",
+    PlanBegun "a plan was executed",
+    PlanTakenBack "a plan was cancelled",
+    RecordsWritten "records were acknowledged",
+    RecordsRead "a consumer was given records",
+    LogTrimmed "retention deleted records",
+    ManySeemedGone "so many nodes seemed gone that they were fenced one at a time",
+    LeaseRenewed "a session was renewed without a command",
+    LeaseEnded "a session ended since it was not renewed",
+    LockPassedOn "a lock was passed on since the session of its holder had ended",
+    ConditionUnmet "a transaction was executed whose conditions did not hold",
+    ChangeWatched "a client received a change that it watches",
+    WatchContinued "a new watch continued at the position of an earlier one",
+    WatchCompacted "a watch fell behind the history",
+    LockBroken "a holder noticed that its key was deleted",
+    BarrierPassed "all participants passed a barrier",
+    StateFetched "a database fetched a state that it lacked",
+    CopyResumed "the copy of a database was resumed after a restart",
+    SnapshotAsked "a database was newer than its snapshot, and its node asked for another",
+    QueryPanicked "a query panicked, and was rejected",
+    VersionRaised "the version of the state machine was raised in a rolling upgrade",
+    StateUnreadable "a node found that it cannot decode its own state",
+    WrittenWithoutAll "a record was written without waiting for all replicas",
+    GroupLeft "a member left its consumer group in order",
+    GroupCommitRejected "a member had lost its partition before it committed",
+    BatchPipelined "a producer sent a batch before the previous one was acknowledged",
+    ReadAhead "a consumer read ahead",
+    OpaqueWritten "an opaque batch was written",
+    RecordsDeleted "a client deleted the records before an offset",
+    PartFinished "a member finished or committed a part of its records",
+    PositionSupplied "a member started at a position that its program supplied",
+    RecordsUnreadable "a node continued with damaged records",
+    RecordsRepaired "a node repaired records from another replica",
+    ScrubFoundDamage "a scrub found damaged records",
+    SegmentReplaced "a gap replaced a damaged segment",
+    OnlyDeletions "a node started on a full disk",
+    InputsBatched "a node got several inputs before it was drained",
+    LinkQueued "a message waited for the bandwidth of its link",
+    LeftGracefully "a node was shut down gracefully",
+    Joined "a node joined with a token",
+    AddedByHand "an operator added a member",
+    BlunderRejected "an invalid or forbidden request was rejected",
+    OwnAddressFound "a node found its gossip address through the transport",
+    TokenRefused "a token was refused",
+    RemovedNodeRefused "a removed node was refused",
+    FlightReplayed "a flight recording was replayed",
+    BackedUpOnline "a running cluster was backed up, and the backup was restored elsewhere",
+}
+
+impl fmt::Display for Mark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str((*self).into())
+    }
+}
+
+impl Mark {
+    /// Checks that a world can reach the mark.
+    ///
+    /// The turmoil world has no forged messages, because its TLS is real. It does not inspect what its store keeps of a
+    /// batch, which node answers a client, nor the counters of a node that has stopped.
+    pub fn is_of(self, world: WorldKind) -> bool {
+        world == WorldKind::Pure
+            || !matches!(
+                self,
+                Mark::ForgeryRefused
+                    | Mark::BackedUpOnline
+                    | Mark::RolledBack
+                    | Mark::BatchKept
+                    | Mark::BatchLost
+                    | Mark::Retried
+                    | Mark::SentAgain
+                    | Mark::ReadElsewhere
+                    | Mark::ReadByLease
+                    | Mark::CommandsWaited
+                    | Mark::Forwarded
+                    | Mark::LogTrimmed
+                    | Mark::RecordsUnreadable
+                    | Mark::RecordsRepaired
+                    | Mark::ScrubFoundDamage
+                    | Mark::SegmentReplaced
+                    | Mark::OnlyDeletions
+                    | Mark::InputsBatched
+                    | Mark::LinkQueued
+                    | Mark::VersionRaised
+                    | Mark::FlightReplayed
+            )
+    }
+}
+
+/// Number of times that each mark was reached.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Coverage {
+    counts: BTreeMap<Mark, u64>,
+    /// Nodes that lead. `ends` has the last index that each node has written.
+    #[serde(skip)]
+    leaders: BTreeSet<u64>,
+    #[serde(skip)]
+    ends: BTreeMap<u64, LogIndex>,
+    /// Membership as each node knows it.
+    #[serde(skip)]
+    members: BTreeMap<u64, Membership>,
+}
+
+/// Counts a mark as reached.
+#[macro_export]
+macro_rules! reachable {
+    ($marks:expr, $mark:ident) => {
+        $marks.note($crate::cluster::observe::coverage::Mark::$mark)
+    };
+}
+
+impl Coverage {
+    /// Counts a mark as reached. Usually written as `reachable!(marks, Mark)`.
+    pub fn note(&mut self, mark: Mark) {
+        *self.counts.entry(mark).or_default() += 1;
+    }
+
+    /// Counts a mark as reached several times.
+    pub fn note_all(&mut self, mark: Mark, count: u64) {
+        if count > 0 {
+            *self.counts.entry(mark).or_default() += count;
+        }
+    }
+
+    /// Forgets the state of a node's last process, because a new one has started.
+    pub fn started(&mut self, node: u64) {
+        self.leaders.remove(&node);
+        self.ends.remove(&node);
+        self.members.remove(&node);
+    }
+
+    /// Returns the number of times that the mark was reached.
+    pub fn of(&self, mark: Mark) -> u64 {
+        self.counts.get(&mark).copied().unwrap_or_default()
+    }
+
+    /// Adds the counts of another run.
+    pub fn add(&mut self, other: &Coverage) {
+        for (mark, count) in &other.counts {
+            *self.counts.entry(*mark).or_default() += count;
+        }
+    }
+
+    /// Sets the marks that an output of a node shows.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "few messages mark a place")]
+    pub fn observe(&mut self, node: u64, output: &Output) {
+        match output {
+            Output::Write(batch) => self.observe_batch(node, batch),
+            Output::Send { message: Message::Raft(message), .. } => match &message.body {
+                Body::VoteResponse(verdict) if !verdict.granted => reachable!(self, VoteRefused),
+                Body::AppendRejected { .. } => reachable!(self, AppendRejected),
+                _ => {}
+            },
+            Output::BuildSnapshot
+            | Output::Read { .. }
+            | Output::SaveSnapshot(_)
+            | Output::Dial(_)
+            | Output::HangUp(_)
+            | Output::Gossip(_) => {}
+            Output::Send { message: Message::Meet { .. }, .. } => reachable!(self, Introduced),
+            Output::Event(Event::Gossip(swim::Event::Dead(_))) => reachable!(self, HeldDead),
+            Output::Event(Event::Gossip(swim::Event::Rejoined(_))) => reachable!(self, BackByGossip),
+            Output::Event(Event::StateFetched { .. }) => reachable!(self, StateFetched),
+            Output::Event(Event::FetchingState(StateGap::Incomplete)) => reachable!(self, CopyResumed),
+            // The messages about a state on disk are at index 0, and have their kind as the length.
+            Output::Send { message: Message::Transfer(SnapshotMessage::Part { parcel, .. }), .. } => {
+                match (parcel.at.index.value(), parcel.length) {
+                    (0, 3) => reachable!(self, SnapshotAsked),
+                    (0, _) => {}
+                    (_, _) => reachable!(self, SnapshotSent),
+                }
+            }
+            Output::Send { message: Message::Dismissed { .. }, .. } => reachable!(self, ToldToGo),
+            Output::Send { message: Message::Forward { .. }, .. } => reachable!(self, Forwarded),
+            Output::Send { message: Message::Forwards { .. }, .. } => reachable!(self, ForwardedTogether),
+            // With the highest bit, it is a readiness probe and no read.
+            Output::Send { message: Message::ReadIndex(call), .. } if call.number >> 63 == 0 => {
+                reachable!(self, ReadElsewhere)
+            }
+            Output::Send {
+                message:
+                    Message::Formation(_)
+                    | Message::Records(_)
+                    | Message::Forwarded { .. }
+                    | Message::ReadIndex(_)
+                    | Message::ReadIndexAt { .. }
+                    | Message::Announce { .. }
+                    | Message::Notice { .. }
+                    | Message::Beat(_)
+                    | Message::Alterations(_)
+                    | Message::Transfer(SnapshotMessage::Received { .. }),
+                ..
+            } => {}
+            Output::Reply { reply, .. } => self.observe_reply(reply),
+            Output::Event(event) => self.observe_event(node, event),
+        }
+    }
+
+    fn observe_batch(&mut self, node: u64, batch: &WriteBatch) {
+        if batch.compact.is_some() {
+            reachable!(self, SnapshotBuilt);
+        }
+        if batch.snapshot.as_ref().is_some_and(|snapshot| snapshot.at != BIRTH) {
+            reachable!(self, SnapshotInstalled);
+        }
+        if batch.entries.len() > 1 {
+            reachable!(self, EntriesGrouped);
+        }
+        if batch.logs.iter().any(|change| matches!(change.what, What::Trim(_))) {
+            reachable!(self, LogTrimmed);
+        }
+        let (Some(first), Some(last)) = (batch.entries.first(), batch.entries.last()) else { return };
+        let end = self.ends.insert(node, last.at.index);
+        if end.is_some_and(|end| first.at.index <= end) {
+            reachable!(self, TailReplaced);
+        }
+    }
+
+    /// Notes the rare kinds of questions in a request.
+    pub(crate) fn observe_request(&mut self, request: &Request) {
+        for (_, _, question) in questions(request) {
+            if matches!(question, Question::After(..)) {
+                reachable!(self, BatchPipelined);
+            } else if matches!(question, Question::Range(..)) {
+                reachable!(self, ReadAhead);
+            }
+        }
+    }
+
+    fn observe_reply(&mut self, reply: &Reply) {
+        for answer in answers(reply).into_iter().filter_map(|(_, answer)| answer) {
+            match answer {
+                Answer::Produced { .. } => reachable!(self, RecordsWritten),
+                Answer::Consumed { batches, .. } if !batches.is_empty() => reachable!(self, RecordsRead),
+                Answer::Consumed { .. } | Answer::Offsets { .. } => {}
+            }
+        }
+        match reply {
+            Reply::Unknown => reachable!(self, FateUnknown),
+            Reply::Rejected(Rejection::NotLeader { leader: Some(_), .. }) => reachable!(self, NotLeaderHint),
+            Reply::Rejected(Rejection::Busy) => reachable!(self, Busy),
+            Reply::Rejected(Rejection::NotFormed) => reachable!(self, NotFormed),
+            Reply::Rejected(Rejection::Unconfirmed) => reachable!(self, ReadUnconfirmed),
+            Reply::Answer { .. } if !reply.is_exchanged() => reachable!(self, ReadAnswered),
+            Reply::Rejected(_)
+            | Reply::Answer { .. }
+            | Reply::Done { .. }
+            | Reply::Opened { .. }
+            | Reply::Expired
+            | Reply::Status(_)
+            | Reply::Members(_)
+            | Reply::HandedOver { .. }
+            | Reply::Ordered { .. }
+            | Reply::Metadata { .. }
+            | Reply::Followed { .. }
+            | Reply::Explained(_)
+            | Reply::Told(_)
+            | Reply::Recorded { .. }
+            | Reply::Entries(_) => {}
+        }
+    }
+
+    fn observe_members(&mut self, node: u64, members: &Membership) {
+        let before = self.members.insert(node, members.clone()).unwrap_or_default();
+        if members.is_joint() {
+            reachable!(self, Joint);
+        }
+        if members.suspended().keys().any(|node| !before.suspended().contains_key(node)) {
+            reachable!(self, Suspended);
+        }
+        if before.learners().iter().any(|node| members.voters().contains(node)) {
+            reachable!(self, Promoted);
+        }
+    }
+
+    /// Sets the marks that the metadata of a node shows. Call it after each change of the metadata.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "few reasons mark a place")]
+    pub fn observe_metadata(&mut self, metadata: &Metadata) {
+        for (_, record) in metadata.nodes() {
+            match (record.state, record.reason) {
+                (NodeState::Fenced, FenceReason::Dead | FenceReason::Silent) => reachable!(self, NodeFenced),
+                (NodeState::Fenced, FenceReason::Restarted) => reachable!(self, NodeRestarted),
+                (NodeState::Active, FenceReason::Dead | FenceReason::Silent) => reachable!(self, NodeBack),
+                _ => {}
+            }
+        }
+        for partition in metadata.topics().flat_map(|(_, topic)| &topic.partitions) {
+            match partition.why {
+                _ if partition.leader.is_none() => reachable!(self, Leaderless),
+                Why::Fenced(_) => reachable!(self, LedByAnother),
+                Why::Elected => reachable!(self, LeaderReturned),
+                _ => {}
+            }
+            if !partition.eligible.is_empty() {
+                reachable!(self, EligibleKept);
+            }
+            if partition.reassignment.is_some() {
+                reachable!(self, Moving);
+            }
+        }
+        match metadata.plan() {
+            Some(plan) if plan.is_cancelled => reachable!(self, PlanTakenBack),
+            Some(_) => reachable!(self, PlanBegun),
+            None => {}
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "few events mark a place")]
+    fn observe_event(&mut self, node: u64, event: &Event) {
+        match event {
+            Event::Halted { reason: Halt::WriteFailed { .. } } => reachable!(self, WriteFailed),
+            Event::FormationRefused(formation::Refusal::DiskWiped { .. }) => reachable!(self, WipedRefused),
+            Event::StateUnreadable { .. } => reachable!(self, StateUnreadable),
+            Event::RecordsUnreadable { .. } => reachable!(self, RecordsUnreadable),
+            Event::RecordsRepaired { .. } => reachable!(self, RecordsRepaired),
+            Event::TakenIn => reachable!(self, TakenIn),
+            Event::ManySeemGone => reachable!(self, ManySeemedGone),
+            Event::Halted { reason: Halt::Removed } => reachable!(self, PutOut),
+            Event::Halted { reason: Halt::Outdated(_) } => reachable!(self, Outdated),
+            Event::Membership(members) => self.observe_members(node, members),
+            Event::Standing(standing) if standing.role == Role::Leader => {
+                self.leaders.insert(node);
+                reachable!(self, ElectionWon);
+            }
+            Event::Standing(_) if self.leaders.remove(&node) => reachable!(self, LeaderDeposed),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Runs nodes of earlier releases in a simulated cluster, as during a rolling upgrade.
+//!
+//! Each such node is a child process (`examples/released_node`) that is compiled against the earlier library and runs
+//! its node, state machine and segment log. The simulator exchanges inputs and outputs with the process, and copies
+//! the log files when it starts and ends. This tests that the current release reads the files of the earlier one, and
+//! that both understand each other's messages.
+//!
+//! The disk of such a node has no faults while its process runs, because a published release cannot be fixed.
+
+pub(crate) mod protocol;
+
+use std::collections::BTreeMap;
+use std::io::{BufReader, BufWriter};
+use std::path::PathBuf;
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+
+use rivven_cluster::node::{Config, Input};
+use rivven_cluster::time::Instant;
+
+use self::protocol::{Call, Files, Limits, Refusal, Start, Turn};
+use crate::cluster::scenario::conditions::Program;
+use crate::cluster::scenario::shape::Store;
+use crate::cluster::scenario::{Scenario, WorldKind};
+use crate::kit::faults::FaultKind;
+
+/// Faults that such a node does not have: its disk is sound, and its program is the key-value store.
+const WITHOUT: [FaultKind; 14] = [
+    FaultKind::BitRot,
+    FaultKind::Clone,
+    FaultKind::DiskFills,
+    FaultKind::DiskWiped,
+    FaultKind::FailedSync,
+    FaultKind::Forgery,
+    FaultKind::FounderDamaged,
+    FaultKind::FounderEmptied,
+    FaultKind::FullDisk,
+    FaultKind::Misdirection,
+    FaultKind::OldDisk,
+    FaultKind::ReadErrors,
+    FaultKind::Restore,
+    FaultKind::WrongProgram,
+];
+
+/// Returns the scenario of a seed, if its nodes are upgraded and have a segment log.
+#[must_use]
+pub fn upgrade(seed: u64) -> Option<Scenario> {
+    let mut scenario = Scenario::draw_without(seed, WorldKind::Pure, &WITHOUT.into());
+    let shape = &mut scenario.shape;
+    // A release has no knobs, and the world cannot see it shut down gracefully.
+    (shape.program, shape.knobs) = (Program::Map, BTreeMap::new());
+    let has_maintenance = scenario.faults.iter().any(|window| window.fault.kind() >= FaultKind::Decay);
+    let is_possible = shape.store == Store::Segments && !shape.is_large() && !has_maintenance;
+    (shape.upgrade_at > 0 && is_possible).then_some(scenario)
+}
+
+/// A release whose nodes take part in a run.
+#[derive(Clone, Debug)]
+pub struct Release {
+    /// The program that runs one of its nodes.
+    pub program: PathBuf,
+    /// Highest feature level that it supports.
+    pub feature_level: u16,
+}
+
+/// A running node of a release.
+pub(crate) struct ReleasedNode {
+    child: Child,
+    stdin: BufWriter<ChildStdin>,
+    stdout: BufReader<ChildStdout>,
+}
+
+impl Release {
+    /// Starts a node on these files.
+    ///
+    /// # Errors
+    ///
+    /// The reason why the node does not start.
+    pub(crate) fn start(
+        &self,
+        config: Config,
+        (seed, now): (u64, Instant),
+        files: Files,
+        segment_bytes: u64,
+    ) -> Result<(ReleasedNode, Turn), Refusal> {
+        let wide = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
+        let start = Start {
+            id: config.id,
+            address: config.address,
+            peers: config.peers.into_iter().collect(),
+            timing: config.timing,
+            flow: config.flow,
+            votes: config.votes,
+            gossip: config.gossip,
+            partitioning: config.partitioning,
+            limits: Limits {
+                proposals_max: wide(config.limits.proposals_max),
+                snapshot_entries: config.limits.snapshot_entries,
+                retained_entries: config.limits.retained_entries,
+                snapshot_part_bytes: config.limits.snapshot_part_bytes,
+                replace_after: config.limits.replace_after,
+                answer_bytes_per_turn: wide(config.limits.answer_bytes_per_turn),
+            },
+            seed,
+            now,
+            files,
+            segment_bytes,
+        };
+        let mut node = ReleasedNode::launch(self);
+        let turn = node.ask::<Result<Turn, Refusal>>(&start)?;
+        Ok((node, turn))
+    }
+}
+
+impl Turn {
+    /// Replaces the state by that after the next call. What was not taken yet stays.
+    pub(crate) fn follow(&mut self, mut next: Turn) {
+        self.outputs.append(&mut next.outputs);
+        self.results.append(&mut next.results);
+        self.executed.append(&mut next.executed);
+        self.ended.append(&mut next.ended);
+        let Turn { outputs, results, executed, ended, .. } = core::mem::replace(self, next);
+        (self.outputs, self.results) = (outputs, results);
+        (self.executed, self.ended) = (executed, ended);
+    }
+}
+
+impl ReleasedNode {
+    fn launch(release: &Release) -> ReleasedNode {
+        let spawned = Command::new(&release.program).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = spawned.unwrap_or_else(|error| {
+            panic!("cannot start {}: {error}; build it with `rivven-sim releases`", release.program.display())
+        });
+        let stdin = child.stdin.take().map(BufWriter::new).expect("it was requested");
+        let stdout = child.stdout.take().map(BufReader::new).expect("it was requested");
+        ReleasedNode { child, stdin, stdout }
+    }
+
+    /// Sends a value and waits for the answer.
+    fn ask<T: serde::de::DeserializeOwned>(&mut self, what: &impl serde::Serialize) -> T {
+        let answer = protocol::write(&mut self.stdin, what).and_then(|()| protocol::read(&mut self.stdout));
+        answer.unwrap_or_else(|error| panic!("the node of the release has ended: {error}"))
+    }
+
+    /// Passes an input to the node.
+    pub(crate) fn handle(&mut self, now: Instant, input: Input) -> Turn {
+        self.ask(&Call::Handle(now, input))
+    }
+
+    /// Handles the timers that are due.
+    pub(crate) fn handle_timeout(&mut self, now: Instant) -> Turn {
+        self.ask(&Call::Timeout(now))
+    }
+
+    /// Ends the node and returns its files. The last write never happened if it `is_lost`.
+    pub(crate) fn stop(mut self, is_lost: bool) -> Files {
+        self.ask(&Call::Stop { is_lost })
+    }
+}
+
+impl Drop for ReleasedNode {
+    fn drop(&mut self) {
+        // It ends by itself after the last answer. A run that breaks a rule drops it earlier.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}

@@ -1,0 +1,64 @@
+//! The conditions of a run: its application, the speed of its hosts and links, and the limits that it lowers.
+//!
+//! Production limits are far beyond what a run of some seconds reaches. Each run therefore lowers a random subset of
+//! them, both settings and [knobs](rivven_cluster::knobs), often to a handful.
+
+use serde::{Deserialize, Serialize};
+
+/// The state machine that the built-in application runs.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Program {
+    /// The key-value store alone.
+    #[default]
+    Map,
+    /// The key-value store next to the second release of a typed [ledger](crate::cluster::workload::ledger).
+    Ledger,
+    /// The same, after a rolling upgrade from the first release.
+    LedgerUpgrade,
+    /// The same, after a rolling upgrade from the key-value store alone.
+    MapUpgrade,
+}
+
+/// The settings of a ledger whose state is on disk.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct OnDisk {
+    /// Size of the journal, in bytes.
+    pub journal_bytes: u64,
+    /// Limit on the rate of a transfer, in bytes per second.
+    pub transfer_rate: u64,
+}
+
+/// A period in which a part of the workload pauses while the other part continues.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Rest {
+    /// The part that pauses.
+    pub traffic: Traffic,
+    /// Start of the period, in milliseconds.
+    pub from: u64,
+    /// End of the period.
+    pub until: u64,
+}
+
+/// A part of the workload.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Traffic {
+    /// Everything that goes through the Raft log.
+    Log,
+    /// The records of partitions.
+    Records,
+}
+
+/// Lowered [settings](replicas::Settings) of the replicas.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct RecordLimits {
+    /// Size of the cache of recent records, in bytes.
+    pub tail_bytes: u64,
+    /// Maximum bytes of records in the response for one partition. A message has twice as many.
+    pub answer_bytes: u64,
+    /// Maximum bytes of records that wait for the disk.
+    pub unwritten_bytes: u64,
+    /// Maximum number of pending requests and reads.
+    pub waiting: u64,
+}

@@ -1,0 +1,149 @@
+//! Draws the [conditions](super::conditions) of a run.
+
+use core::num::NonZeroU16;
+
+use rivven_cluster::knobs::{Knob, Knobs};
+use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
+use rivven_cluster::partition::replicas;
+use rivven_cluster::rng::Stream;
+
+use super::conditions::{RecordLimits, Rest, Traffic};
+use super::shape::{Shape, pick, size};
+
+/// The lowest and the highest value that a run gives to each knob.
+const KNOBS: [(Knob, u64, u64); 22] = [
+    (Knob::HistoryChanges, 2, 40),
+    (Knob::ChangeGroups, 2, 8),
+    (Knob::ScanKeys, 1, 4),
+    (Knob::ScanBytes, 1, 300),
+    (Knob::DeletedKeys, 2, 5),
+    (Knob::SessionKeys, 3, 6),
+    (Knob::Sessions, 5, 12),
+    (Knob::SessionsPerEntry, 1, 2),
+    (Knob::SessionAnswers, 1, 3),
+    (Knob::MapChunk, 2, 8),
+    (Knob::WatchesPerStep, 1, 2),
+    (Knob::AppliedPerStep, 1, 20),
+    (Knob::SentPerStep, 1, 40),
+    (Knob::CommandBatchBytes, 1, 300),
+    (Knob::ComparedBytes, 200, 4000),
+    (Knob::MetadataHistory, 1, 6),
+    (Knob::PartitionsPerStep, 1, 4),
+    (Knob::PlanPart, 1, 3),
+    (Knob::BatchesPerRead, 1, 4),
+    (Knob::DiskReads, 1, 2),
+    (Knob::IndexBytes, 1, 2000),
+    (Knob::GroupPositions, 1, 3),
+];
+
+/// The same for the knobs that only runs with partitions draw.
+const RECORD_KNOBS: [(Knob, u64, u64); 2] =
+    [(Knob::WindowBytes, 2000, 20_000), (Knob::ExchangeQuestions, 2, 6)];
+
+impl Shape {
+    /// Draws the application, the speed of hosts and links, and a period of rest.
+    pub fn draw_conditions(&mut self, stream: &mut Stream) {
+        use super::conditions::Program::{Ledger, LedgerUpgrade, Map, MapUpgrade};
+        self.program =
+            *pick(stream, &[Ledger, Ledger, Ledger, Ledger, LedgerUpgrade, LedgerUpgrade, MapUpgrade, Map]);
+        self.stall_micros = *pick(stream, &[0, 1000, 5000, 30_000]);
+        self.tidies = stream.chance(1, 2);
+        if self.upgrade_at > 0 && stream.chance(1, 2) {
+            let level = stream.between(FEATURE_LEVEL_FIRST.into(), FEATURE_LEVEL.into());
+            // Most upgrades start from the last release.
+            self.old_level = if stream.chance(1, 2) {
+                FEATURE_LEVEL - 1
+            } else {
+                u16::try_from(level).unwrap_or_default()
+            };
+        }
+        if self.is_large() {
+            return;
+        }
+        self.link_kbits = *pick(stream, &[0, 0, 2000, 2000, 10_000, 100_000]);
+        self.record_bytes_max = *pick(stream, &[0, 0, 300, 300, 3000]);
+        if self.link_kbits == 2000 && stream.chance(1, 4) {
+            self.record_bytes_max = 12_000;
+        }
+        if stream.chance(1, 10) && self.slow_write_in >= 20 && self.patience >= 2000 {
+            self.slow_write = 900;
+        }
+        if self.beat_interval > 0 && stream.chance(1, 5) {
+            let traffic = *pick(stream, &[Traffic::Log, Traffic::Log, Traffic::Records]);
+            let from = stream.between(self.faults_until / 3, self.faults_until / 2);
+            self.rest = Some(Rest { traffic, from, until: self.faults_until });
+        }
+        self.records_flights = stream.chance(1, 16);
+    }
+
+    /// Returns a knob whose value is lower than any that a seed draws, and that minimum.
+    pub(super) fn knob_below_minimum(&self) -> Option<(Knob, u64)> {
+        let is_low = |(knob, least, _): &(Knob, u64, u64)| {
+            self.knobs.get(knob).is_some_and(|value| u64::from(value.get()) < *least)
+        };
+        KNOBS.into_iter().chain(RECORD_KNOBS).find(is_low).map(|(knob, least, _)| (knob, least))
+    }
+
+    /// Lowers a random subset of the limits, in two of three runs.
+    pub fn lower_limits(&mut self, stream: &mut Stream) {
+        let share = *pick(stream, &[0, 3, 7]);
+        if self.is_large() {
+            return;
+        }
+        for (knob, least, most) in KNOBS {
+            let (is_lowered, value) = (stream.chance(share, 10), stream.between(least, most + 1));
+            // Below feature level 4, a full session table ends sessions that are in use.
+            if is_lowered && (knob != Knob::Sessions || self.upgrade_at == 0) {
+                self.set_knob(knob, value);
+            }
+        }
+        if stream.chance(share, 10) {
+            self.snapshot_bytes = *pick(stream, &[20_000, 100_000]);
+        }
+        if stream.chance(share, 10) {
+            self.record_limits = Some(RecordLimits {
+                tail_bytes: *pick(stream, &[0, 2000, 50_000]),
+                answer_bytes: *pick(stream, &[200, 2000, 1_000_000]).max(&(self.record_bytes_max * 4)),
+                unwritten_bytes: *pick(stream, &[1000, 1_000_000]).max(&(self.record_bytes_max * 4)),
+                waiting: *pick(stream, &[24, 8192]),
+            });
+        }
+        if stream.chance(share, 20) {
+            self.retained_bytes = 2000;
+        }
+        for (knob, least, most) in RECORD_KNOBS {
+            if self.beat_interval > 0 && stream.chance(share, 10) {
+                self.set_knob(knob, stream.between(least, most + 1));
+            }
+        }
+    }
+
+    /// Lowers a knob.
+    pub fn set_knob(&mut self, knob: Knob, value: u64) {
+        self.knobs.extend(u16::try_from(value).ok().and_then(NonZeroU16::new).map(|value| (knob, value)));
+    }
+
+    /// Returns the knobs of the run. They must be in effect while its nodes, clients and checkers run.
+    pub fn knobs(&self) -> Knobs {
+        self.knobs.iter().map(|(knob, value)| (*knob, *value)).collect()
+    }
+
+    /// Returns when this traffic resumes, if it pauses at the time `at`. Both are in milliseconds.
+    pub fn rests_until(&self, traffic: Traffic, at: u64) -> Option<u64> {
+        let rest = self.rest.filter(|rest| rest.traffic == traffic && (rest.from..rest.until).contains(&at));
+        rest.map(|rest| rest.until)
+    }
+
+    /// Applies the lowered limits to the settings of the replicas.
+    pub(super) fn limit_records(&self, settings: replicas::Settings) -> replicas::Settings {
+        let Some(limits) = self.record_limits else { return settings };
+        replicas::Settings {
+            tail_bytes: size(limits.tail_bytes),
+            answer_bytes: size(limits.answer_bytes),
+            message_bytes: size(limits.answer_bytes).saturating_mul(2),
+            unwritten_bytes_max: size(limits.unwritten_bytes),
+            waiting_max: size(limits.waiting),
+            ..settings
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! Scenarios, which define a run as data that can be saved, edited and replayed.
+//!
+//! [`Scenario::draw`] generates a scenario from a seed, and shrinking removes faults from it. The scenario keeps its
+//! seed, which still determines what the clients do and the details of each fault.
+
+pub mod conditions;
+mod draw;
+pub mod kind;
+pub mod shape;
+
+use std::collections::BTreeSet;
+
+use rivven_cluster::rng::Seed;
+use serde::{Deserialize, Serialize};
+
+use self::kind::Kind;
+use self::shape::{LEASE_DRIFT_MAX, NODES_MAX, NODES_MAX_LARGE, Shape};
+use crate::cluster::faults;
+pub use crate::kit::faults::WorldKind;
+use crate::kit::faults::{Fault, FaultKind, Window};
+
+/// The version of the scenario file format. Other versions are rejected.
+pub const SCENARIO_FORMAT: u64 = 1;
+
+/// Longest time in a scenario, in milliseconds. It is also the largest ID of a fault.
+const TIME_MAX: u64 = shape::NEVER;
+
+/// The complete definition of a run: a seed, a world, a shape and a fault plan.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Scenario {
+    /// The version of the file format, [`SCENARIO_FORMAT`].
+    pub format: u64,
+    /// The seed for all random choices during the run.
+    pub seed: u64,
+    /// The world that runs the scenario.
+    pub world: WorldKind,
+    /// The size, timing and load of the cluster.
+    pub shape: Shape,
+    /// The fault plan.
+    pub faults: Vec<Window>,
+}
+
+/// An error from [`Scenario::parse`].
+#[derive(Debug, thiserror::Error)]
+pub enum ScenarioError {
+    /// The file is not a scenario.
+    #[error("not a scenario: {0}")]
+    Syntax(#[from] serde_json::Error),
+    /// The file uses a format version that this build does not support.
+    #[error("the scenario has format {found}, but this build supports only format {SCENARIO_FORMAT}")]
+    Format {
+        /// Format of the file.
+        found: u64,
+    },
+    /// The values of the scenario contradict each other or are out of range.
+    #[error("the scenario is invalid: {0}")]
+    Senseless(String),
+}
+
+impl Scenario {
+    /// Generates the scenario for a seed.
+    pub fn draw(seed: u64, world: WorldKind) -> Scenario {
+        Scenario::draw_without(seed, world, &BTreeSet::new())
+    }
+
+    /// Generates the scenario for a seed, excluding the given kinds of faults.
+    pub fn draw_without(seed: u64, world: WorldKind, without: &BTreeSet<FaultKind>) -> Scenario {
+        let root = Seed::new(seed).child("scenario", 0);
+        let (kind, variant) = Kind::of(seed, world);
+        let mut shape = Shape::draw(&mut root.stream("shape", 0));
+        shape.suit(kind, variant);
+        // The pure world has connections, but no names that must be looked up.
+        if world == WorldKind::Turmoil && root.stream("name servers", 0).chance(1, 4) {
+            shape.slow_down_names();
+        }
+        if world == WorldKind::Turmoil {
+            shape.stale_names = root.stream("stale names", 0).chance(1, 4);
+            shape.renews_certificates = root.stream("new certificates", 0).chance(1, 4);
+        }
+        if kind == Kind::Large {
+            shape.enlarge(variant, &mut root.stream("size", 0));
+        }
+        shape.coordinate(&mut root.stream("coordination", 0));
+        if kind == Kind::Everything {
+            shape.enable_everything(&mut root.stream("everything", 0));
+        }
+        shape.draw_conditions(&mut root.stream("conditions", 0));
+        shape.lower_limits(&mut root.stream("limits", 0));
+        let mut faults = faults::plan(root.stream("fault plan", 0), world, &shape, without);
+        let stream = &mut root.stream("operation", 0);
+        match kind {
+            Kind::Operation => faults::add_operation(variant, stream, world, &mut shape, &mut faults),
+            Kind::Maintenance => faults::add_maintenance(variant, stream, world, &mut shape, &mut faults),
+            Kind::Everything => faults::add_everything(stream, world, &mut shape, &mut faults),
+            Kind::Short | Kind::Long | Kind::Redb | Kind::Large => {}
+        }
+        shape.read_by_lease(&mut root.stream("leases for reads", 0));
+        shape.without_gossip_seeds = root.stream("gossip seeds", 0).chance(1, 4);
+        shape.blunders = kind != Kind::Large && root.stream("blunders", 0).chance(1, 8);
+        shape.restricts = kind != Kind::Large && root.stream("access", 0).chance(1, 5);
+        shape.gossips_at_wildcard = world == WorldKind::Pure && root.stream("wildcard", 0).chance(1, 8);
+        let has_newcomer = matches!(kind, Kind::Short | Kind::Long) && shape.newcomers > 0;
+        shape.adds_by_hand = has_newcomer && root.stream("by hand", 0).chance(1, 6);
+        shape.backs_up = world == WorldKind::Pure && root.stream("backups", 0).chance(1, 6);
+        faults::add_machine(kind, &mut root.stream("state machine", 0), world, &mut shape, &mut faults);
+        faults::add_database(kind, &mut root.stream("database", 0), world, &mut shape, &mut faults);
+        if shape.lease_reads {
+            steady_clocks(&mut faults);
+        }
+        faults.retain(|window| !without.contains(&window.fault.kind()));
+        Scenario { format: SCENARIO_FORMAT, seed, world, shape, faults }
+    }
+
+    /// Creates a scenario for the pure world from the input of a fuzzer.
+    ///
+    /// The first two bytes are the seed, the next sixteen determine the shape, and the rest determine the faults. The run
+    /// takes a few simulated seconds and ends with its faults, so [`Rule::Liveness`](crate::cluster::checkers::Rule::Liveness) must
+    /// be ignored.
+    pub fn of_tape(tape: &[u8]) -> Scenario {
+        let (seed, tape) = tape.split_at(tape.len().min(2));
+        let (shape, faults) = tape.split_at(tape.len().min(16));
+        let seed = seed.iter().fold(0, |seed, byte| seed << 8 | u64::from(*byte));
+        let root = Seed::new(seed).child("scenario", 0);
+        let mut shape = Shape::brief(&mut root.stream("shape", 0).behind(shape));
+        shape.lower_limits(&mut root.stream("limits", 0));
+        let faults = faults::of_tape(root.stream("fault plan", 0).behind(faults), &shape);
+        Scenario { format: SCENARIO_FORMAT, seed, world: WorldKind::Pure, shape, faults }
+    }
+
+    /// Creates a scenario of a given shape without faults.
+    pub fn calm(seed: u64, world: WorldKind, shape: Shape) -> Scenario {
+        Scenario { format: SCENARIO_FORMAT, seed, world, shape, faults: Vec::new() }
+    }
+
+    /// Returns the seed from which the run derives all its random streams.
+    pub fn root(&self) -> Seed {
+        Seed::new(self.seed).child("run", 0)
+    }
+
+    /// Returns `true` if no node's monotonic clock jumps or drifts.
+    pub fn has_even_clocks(&self) -> bool {
+        let is_uneven =
+            |window: &Window| matches!(window.fault, Fault::ClockJump { .. } | Fault::ClockDrift { .. });
+        !self.faults.iter().any(is_uneven)
+    }
+
+    /// Parses a scenario file.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the text is not a scenario, has an unsupported format version, or contains invalid values.
+    pub fn parse(text: &str) -> Result<Scenario, ScenarioError> {
+        #[derive(Deserialize)]
+        struct Header {
+            format: u64,
+        }
+        let Header { format } = serde_json::from_str(text)?;
+        if format != SCENARIO_FORMAT {
+            return Err(ScenarioError::Format { found: format });
+        }
+        let scenario: Scenario = serde_json::from_str(text)?;
+        scenario.check()?;
+        Ok(scenario)
+    }
+
+    /// Serializes the scenario as indented JSON, which [`Scenario::parse`] reads.
+    pub fn to_text(&self) -> String {
+        serde_json::to_string_pretty(self).expect("a scenario has only plain fields")
+    }
+
+    /// Serializes the scenario as one line of JSON.
+    pub fn to_line(&self) -> String {
+        serde_json::to_string(self).expect("a scenario has only plain fields")
+    }
+
+    fn check(&self) -> Result<(), ScenarioError> {
+        self.check_shape()?;
+        self.check_faults()
+    }
+
+    fn check_shape(&self) -> Result<(), ScenarioError> {
+        let shape = &self.shape;
+        let most = if self.world == WorldKind::Pure { NODES_MAX_LARGE } else { NODES_MAX + 1 };
+        if !(1..=most).contains(&shape.nodes) {
+            return senseless(format!("{} nodes; there can be 1 to {most}", shape.nodes));
+        }
+        if shape.newcomers >= shape.nodes {
+            return senseless(format!(
+                "{} newcomers of {} nodes: at least one node must be a founder",
+                shape.newcomers, shape.nodes
+            ));
+        }
+        if shape.successors > shape.newcomers || (shape.successors > 0 && shape.survivor == 0) {
+            return senseless("successors are newcomers, and join a node that is there".to_owned());
+        }
+        if let Err(error) = shape.timing().validate() {
+            return senseless(error.to_string());
+        }
+        if let Some((knob, least)) = shape.knob_below_minimum() {
+            return senseless(format!("the knob {knob:?} must be at least {least}"));
+        }
+        let ranges = [shape.think, shape.message_micros, shape.write_micros];
+        if let Some((low, high)) = ranges.into_iter().find(|(low, high)| low >= high) {
+            return senseless(format!("the range from {low} to {high} is empty"));
+        }
+        let phases = [shape.faults_until, shape.quorum_until, shape.work_until, shape.ends];
+        if !phases.is_sorted() {
+            return senseless("faults_until, quorum_until, work_until and ends must not decrease".to_owned());
+        }
+        let positive =
+            [shape.clients, shape.shared_keys, shape.slow_write_in, shape.slow_write, shape.value_bytes_max];
+        if positive.contains(&0) {
+            return senseless("a count or size in the shape is zero".to_owned());
+        }
+        let times = [
+            shape.replace_after,
+            shape.election_max,
+            shape.patience,
+            shape.think.1,
+            shape.slow_write,
+            shape.ends,
+        ];
+        if times.into_iter().any(|time| time > TIME_MAX) {
+            return senseless(format!("a time in the shape is longer than {TIME_MAX} ms"));
+        }
+        let micros = [shape.message_micros.1, shape.write_micros.1];
+        if micros.into_iter().any(|time| time > TIME_MAX * 1000) || shape.clients > 1000 {
+            return senseless("more than 1000 clients, or a delay longer than an hour".to_owned());
+        }
+        if shape.coordinators > 1000 {
+            return senseless("more than 1000 clients that take locks or watch keys".to_owned());
+        }
+        if shape.group_members > 100 || shape.stall_micros > 1_000_000 || shape.record_bytes_max > 1_000_000 {
+            return senseless(
+                "more than 100 group members, a stall above a second, or records above 1 MB".to_owned(),
+            );
+        }
+        if shape.record_limits.is_some_and(|limits| limits.unwritten_bytes == 0 || limits.waiting == 0) {
+            return senseless("a limit for records is zero".to_owned());
+        }
+        if shape.value_bytes_max > 1_000_000 {
+            return senseless("values may be longer than a command".to_owned());
+        }
+        Ok(())
+    }
+
+    fn check_faults(&self) -> Result<(), ScenarioError> {
+        let shape = &self.shape;
+        let mut ids = BTreeSet::new();
+        for window in &self.faults {
+            let strangers = window.fault.nodes().into_iter().find(|node| !(1..=shape.nodes).contains(node));
+            if let Some(node) = strangers {
+                return senseless(format!("fault {} names node {node}, which is not there", window.id));
+            }
+            let kind = window.fault.kind();
+            if !kind.fits(self.world, shape) {
+                return senseless(format!("fault {}: this world or store has no {kind}", window.id));
+            }
+            if window.ends > TIME_MAX || window.id > TIME_MAX || !window.fault.has_sound_sizes() {
+                return senseless(format!("fault {} has a number that is out of its range", window.id));
+            }
+            if self.shape.lease_reads && !is_safe_for_leases(&window.fault) {
+                return senseless(format!("fault {}: leases for reads need a steadier clock", window.id));
+            }
+            let removed = if let Fault::JointRemoval { nodes } = &window.fault {
+                nodes.len()
+            } else {
+                usize::from(kind == FaultKind::ScaleDown)
+            };
+            if u64::try_from(removed).unwrap_or(u64::MAX) >= shape.founders() {
+                return senseless(format!("fault {} removes all founders", window.id));
+            }
+            if window.begins >= window.ends || !ids.insert(window.id) {
+                return senseless(format!("fault {} ends before it begins, or is there twice", window.id));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Limits clock faults to what read leases tolerate.
+fn steady_clocks(faults: &mut Vec<Window>) {
+    for window in faults.iter_mut() {
+        if let Fault::ClockDrift { ppm, .. } = &mut window.fault {
+            // The plan draws drifts of up to ten times the maximum.
+            *ppm /= 10;
+        }
+    }
+    faults.retain(|window| is_safe_for_leases(&window.fault));
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other faults leave clocks alone")]
+fn is_safe_for_leases(fault: &Fault) -> bool {
+    match fault {
+        Fault::ClockJump { .. } => false,
+        Fault::ClockDrift { ppm, .. } => ppm.abs() <= LEASE_DRIFT_MAX,
+        _ => true,
+    }
+}
+
+fn senseless(what: String) -> Result<(), ScenarioError> {
+    Err(ScenarioError::Senseless(what))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scenario_round_trips_through_serialization() {
+        for seed in 0..20 {
+            let scenario = Scenario::draw(seed, WorldKind::Pure);
+            assert_eq!(Scenario::parse(&scenario.to_text()).unwrap(), scenario);
+        }
+    }
+
+    #[test]
+    fn some_seeds_use_the_coordination_workload() {
+        let texts = (0..100).map(|seed| Scenario::draw(seed, WorldKind::Pure).to_line());
+        let count = texts.filter(|text| text.contains("coordinators")).count();
+        assert!((25..60).contains(&count), "{count} of 100");
+    }
+
+    #[test]
+    fn some_seeds_use_lease_reads_and_steady_clocks() {
+        let scenarios: Vec<Scenario> = (0..100).map(|seed| Scenario::draw(seed, WorldKind::Pure)).collect();
+        let (with, without): (Vec<Scenario>, Vec<Scenario>) =
+            scenarios.into_iter().partition(|scenario| scenario.shape.lease_reads);
+        assert!((15..50).contains(&with.len()), "{} of 100", with.len());
+        let is_safe =
+            |scenario: &Scenario| scenario.faults.iter().all(|window| is_safe_for_leases(&window.fault));
+        assert!(with.iter().all(is_safe));
+        let unsafe_one = without.into_iter().find(|scenario| !is_safe(scenario));
+        let mut scenario = unsafe_one.expect("other clocks jump and drift");
+        scenario.shape.lease_reads = true;
+        assert!(Scenario::parse(&scenario.to_text()).unwrap_err().to_string().contains("steadier clock"));
+    }
+
+    #[test]
+    fn invalid_scenario_is_rejected_with_a_reason() {
+        let text = Scenario::draw(1, WorldKind::Pure).to_text();
+        let refused = |from: &str, to: &str| {
+            assert!(text.contains(from), "{from}");
+            Scenario::parse(&text.replacen(from, to, 1)).unwrap_err().to_string()
+        };
+        assert!(refused("\"format\": 1", "\"format\": 9").contains("format 9"));
+        assert!(refused("\"seed\": 1", "\"seed\": \"x\"").contains("line"));
+        assert!(refused("\"nodes\": ", "\"nodes\": 9999").contains("nodes"));
+        let with = |fault: &str| {
+            let window = format!("{{\"id\": 1, \"begins\": 1, \"ends\": 2, \"fault\": {fault}}}");
+            let mut scenario = Scenario::draw(1, WorldKind::Pure);
+            scenario.faults.clear();
+            let text = scenario.to_text().replacen("\"faults\": []", &format!("\"faults\": [{window}]"), 1);
+            Scenario::parse(&text).unwrap_err().to_string()
+        };
+        assert!(with(r#"{"clock-drift": {"node": 1, "ppm": -1000000}}"#).contains("range"));
+        assert!(with(r#"{"slow-sync": {"node": 1, "most": 0}}"#).contains("range"));
+        assert!(with(r#"{"restart": {"node": 77}}"#).contains("node 77"));
+    }
+}

@@ -1,0 +1,733 @@
+//! The shape of a run: the size, timing and load of the cluster.
+//!
+//! The shape is generated from the seed and saved with the fault plan. Its values are often deliberately extreme
+//! (swarm testing), such as a single node, a limit of two commands in progress, or a write that takes longer than an
+//! election. This makes conditions that are rare in production common in a sweep.
+
+use core::net::SocketAddr;
+use core::num::NonZeroU16;
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use rivven_cluster::knobs::Knob;
+use rivven_cluster::node::{Gossip, Limits, Partitioning};
+use rivven_cluster::partition::controller::Settings;
+use rivven_cluster::partition::metadata::{FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
+use rivven_cluster::partition::planner::steps;
+use rivven_cluster::partition::replicas;
+use rivven_cluster::raft::{Flow, Timing};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::swim;
+use serde::{Deserialize, Serialize};
+
+use super::conditions::{OnDisk, Program, RecordLimits, Rest};
+use super::kind::{Kind, VARIANTS};
+pub use crate::kit::faults::NODES_MAX_LARGE;
+
+/// Time in which a producer may repeat a batch. Simulated producers stop earlier, by any clock.
+pub(crate) const RETRIES_WITHIN: Duration = Duration::from_secs(4);
+
+/// The kind of store. The in-memory model exists only in the pure world.
+#[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Store {
+    /// An in-memory model of the storage contract, which keeps whole batches.
+    Batches,
+    /// redb, on a simulated block device.
+    Redb,
+    /// The segment log, in a simulated directory.
+    Segments,
+}
+
+/// The shape of a run. Times are in milliseconds unless their name says otherwise.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Shape {
+    /// Number of nodes. Node IDs start at 1.
+    pub nodes: u64,
+    /// Number of joining nodes. They have the highest IDs, start later, and know only one address.
+    #[serde(default)]
+    pub newcomers: u64,
+    /// Time without contact after which a standby learner replaces a voter; 0 disables replacement.
+    #[serde(default)]
+    pub replace_after: u64,
+    /// Interval between two probes of a node; 0 if the nodes do not gossip.
+    #[serde(default)]
+    pub gossip_period: u64,
+    /// Whether the nodes have no gossip seeds, and discover each other only through their connections.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub without_gossip_seeds: bool,
+    /// Whether one of two DNS servers is down, so that each lookup takes seconds.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub slow_names: bool,
+    /// Whether DNS also returns a stale, unreachable address for each node. During the faults, it returns only that
+    /// address for a node that has lost its disk.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub stale_names: bool,
+    /// Whether the certificate authority (CA) is rotated during the faults.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub renews_certificates: bool,
+    /// Interval of the heartbeats that nodes send for their partitions; 0 if there are no partitions.
+    #[serde(default)]
+    pub beat_interval: u64,
+    /// Downtime after which a node's replicas move to other nodes; 0 disables this.
+    #[serde(default)]
+    pub relieve_after: u64,
+    /// Start of the rolling upgrade; 0 if all nodes start with the current version, and [`NEVER`] if an operator
+    /// upgrades them.
+    #[serde(default)]
+    pub upgrade_at: u64,
+    /// Time at which one node is temporarily rolled back to the earlier version; 0 if there is no rollback.
+    #[serde(default)]
+    pub downgrade_at: u64,
+    /// Number of joining nodes, counted from the last, that join the survivor of a recovery or restore.
+    #[serde(default)]
+    pub successors: u64,
+    /// The node that remains after a recovery or restore; 0 if there is none.
+    #[serde(default)]
+    pub survivor: u64,
+    /// Time at which the survivor restarts.
+    #[serde(default)]
+    pub goes_on_at: u64,
+    /// Number of partitions of one large topic; 0 if there is none.
+    #[serde(default)]
+    pub partitions: u64,
+    /// Number of additional commands, besides those of the clients.
+    #[serde(default)]
+    pub backlog: u64,
+    /// Number of clients that take locks, execute transactions and watch keys; 0 if there are none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub coordinators: u64,
+    /// Whether leaders use read leases. If so, no clock jumps, and none drifts by more than [`LEASE_DRIFT_MAX`].
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub lease_reads: bool,
+    /// The state machine of the built-in application.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub program: Program,
+    /// Whether the state machine runs off the node's task, so that the node goes on while a call is in progress.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub offloads: bool,
+    /// Whether clients set timers in the built-in application.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sets_alarms: bool,
+    /// Whether the fault `divergence` changes the state instead of results.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub diverges_silently: bool,
+    /// Whether the ledger of the built-in application keeps its state on disk, and how.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub on_disk: Option<OnDisk>,
+    /// Feature level of the nodes before their upgrade; 0 for the first level.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub old_level: u16,
+    /// Number of members of a consumer group; 0 if there is none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub group_members: u64,
+    /// Longest time for which a node is descheduled after a step, in microseconds. Its inputs then arrive as a batch.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stall_micros: u64,
+    /// Bandwidth of each link between two nodes, in kbit/s; 0 if it is unlimited.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub link_kbits: u64,
+    /// Maximum padding of a record, in bytes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub record_bytes_max: u64,
+    /// Whether an idle store does its maintenance.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tidies: bool,
+    /// Whether the flight recorders are on, in the pure world. Their recordings are replayed during the run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub records_flights: bool,
+    /// Whether a program sends requests that are invalid or not permitted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub blunders: bool,
+    /// Whether an operator keeps changing the permissions of some clients.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub restricts: bool,
+    /// Whether an operator adds the last newcomer, at about the time when it asks to join.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub adds_by_hand: bool,
+    /// Whether an operator backs up the running cluster, in the pure world and unless a fault can lose acknowledged data.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub backs_up: bool,
+    /// Whether nodes gossip at `0.0.0.0` and must find their own addresses, in the pure world.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub gossips_at_wildcard: bool,
+    /// Bytes of compacted entries that stay in memory; 0 for the default.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retained_bytes: u64,
+    /// A period in which a part of the workload pauses.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rest: Option<Rest>,
+    /// Internal limits of the library that are lowered.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub knobs: BTreeMap<Knob, NonZeroU16>,
+    /// Limits of the replicas, if they are lowered.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub record_limits: Option<RecordLimits>,
+    /// Number of written bytes after which a log is compacted; 0 for the default.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub snapshot_bytes: u64,
+    /// Number of clients.
+    pub clients: u64,
+    /// Shortest election timeout.
+    pub election_min: u64,
+    /// Longest election timeout.
+    pub election_max: u64,
+    /// Heartbeat interval of Raft.
+    pub heartbeat: u64,
+    /// Maximum number of commands in progress in one node.
+    pub proposals_max: u64,
+    /// Maximum size of the entries in one append, in bytes.
+    pub append_bytes_max: u64,
+    /// Maximum number of appends in flight to one follower.
+    pub appends_in_flight_max: u64,
+    /// Number of applied entries after which a log is compacted.
+    #[serde(default = "limits::snapshot_entries")]
+    pub snapshot_entries: u64,
+    /// Number of compacted entries that stay in memory.
+    #[serde(default = "limits::retained_entries")]
+    pub retained_entries: u64,
+    /// Size of one part of a snapshot, in bytes.
+    #[serde(default = "limits::snapshot_part_bytes")]
+    pub snapshot_part_bytes: u64,
+    /// A client's pause before its next command, as a half-open range.
+    pub think: (u64, u64),
+    /// A client's timeout for one command.
+    pub patience: u64,
+    /// Number of keys that all clients share.
+    pub shared_keys: u64,
+    /// Maximum length of a value, in bytes.
+    pub value_bytes_max: u64,
+    /// Message latency in microseconds, as a half-open range.
+    pub message_micros: (u64, u64),
+    /// Write latency in microseconds, as a half-open range.
+    pub write_micros: (u64, u64),
+    /// One in this many writes is slow.
+    pub slow_write_in: u64,
+    /// Maximum latency of a slow write.
+    pub slow_write: u64,
+    /// The store that the nodes use.
+    pub store: Store,
+    /// Time by which all faults have ended, except those of a minority of nodes.
+    pub faults_until: u64,
+    /// Time by which the faults of that minority have ended, too.
+    pub quorum_until: u64,
+    /// Time after which clients start no more commands.
+    pub work_until: u64,
+    /// End of the run. All nodes must have caught up by then.
+    pub ends: u64,
+    /// Whether the phases after the faults end as soon as the cluster serves its clients again. If so, `quorum_until`,
+    /// `work_until` and `ends` are upper bounds.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub ends_early: bool,
+}
+
+/// Duration of a DNS lookup while one of two servers is down, in milliseconds. It exceeds a node's connect timeout.
+pub const SLOW_LOOKUP: u64 = 2500;
+
+/// A time that no run reaches, in milliseconds: one hour. It is the longest time in a scenario.
+pub const NEVER: u64 = 3_600_000;
+
+/// Port for gossip, in both worlds.
+pub const GOSSIP_PORT: u16 = 7946;
+
+/// Time by which the faults of a short run have ended, in milliseconds.
+const SHORT_UNTIL: u64 = 20_000;
+/// Time after which the nodes are upgraded, in milliseconds. In short runs it is half as long.
+const UPGRADE_AT: u64 = 5000;
+/// Time between the upgrades of two nodes, in milliseconds. In short runs it is half as long, too.
+const UPGRADE_INTERVAL: u64 = 1300;
+/// Time for which a node returns to the earlier version, in milliseconds.
+const DOWNGRADED: u64 = 3000;
+/// The node that returns to the earlier version.
+const WHO_GOES_BACK: u64 = 1;
+
+/// Delay in milliseconds before the first successor starts, and between the starts of two successors.
+const SUCCESSORS_DELAY: u64 = 1500;
+
+/// Largest drift of a clock while leaders have leases, in parts per million. Two clocks then differ in speed by less than
+/// the 10 percent that a lease allows.
+pub const LEASE_DRIFT_MAX: i64 = 40_000;
+
+/// Maximum number of nodes in a generated shape, except in large runs.
+pub const NODES_MAX: u64 = 8;
+
+impl Shape {
+    /// Generates a random shape.
+    pub fn draw(stream: &mut Stream) -> Shape {
+        let election_min = stream.between(100, 300);
+        let founders = *pick(stream, &[1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 5, 6, 7, 7]);
+        let newcomers = *pick(stream, &[0, 0, 0, 1, 1, 2]);
+        let nodes = (founders + newcomers).min(NODES_MAX);
+        let think_min = *pick(stream, &[0, 2, 10, 50]);
+        let write_min = *pick(stream, &[50, 500, 1000]);
+        let faults_until = stream.between(38_000, 44_000);
+        let mut shape = Shape {
+            nodes,
+            newcomers: nodes - founders,
+            replace_after: *pick(stream, &[0, 0, 4000]),
+            clients: stream.between(2, 6),
+            election_min,
+            election_max: election_min + stream.between(50, 300),
+            heartbeat: stream.between(20, 51),
+            proposals_max: *pick(stream, &[2, 8, 1000]),
+            append_bytes_max: *pick(stream, &[1, 200, 512 * 1024]),
+            appends_in_flight_max: *pick(stream, &[1, 4, 128]),
+            snapshot_entries: *pick(stream, &[3, 30, 300, 100_000]),
+            retained_entries: *pick(stream, &[0, 2, 100]),
+            snapshot_part_bytes: *pick(stream, &[100, 1000, 256 * 1024]),
+            think: (think_min, think_min + *pick(stream, &[20, 100, 300])),
+            patience: stream.between(1200, 3000),
+            shared_keys: stream.between(1, 6),
+            value_bytes_max: *pick(stream, &[16, 64, 1000]),
+            message_micros: (*pick(stream, &[50, 300, 1000]), *pick(stream, &[1500, 4000, 8000])),
+            write_micros: (write_min, write_min + *pick(stream, &[100, 4000, 20_000])),
+            slow_write_in: stream.between(2, 60),
+            slow_write: *pick(stream, &[10, 100, 400]),
+            // Mostly the segment log, as in production.
+            store: match stream.below(10) {
+                0 => Store::Redb,
+                1 | 2 => Store::Batches,
+                _ => Store::Segments,
+            },
+            faults_until,
+            ends: 0,
+            ..Shape::light(0)
+        };
+        if (shape.append_bytes_max, shape.appends_in_flight_max) == (1, 1) {
+            // There is one entry per round trip. Clients without pauses would outrun a follower forever, and so would any
+            // load if most writes took long.
+            shape.think = (400, 800);
+            shape.slow_write_in = shape.slow_write_in.max(10);
+        }
+        shape.plan_phases(stream);
+        shape.gossip_period = *pick(stream, &[0, 200, 1000]);
+        shape.beat_interval = *pick(stream, &[0, 100, 300]);
+        shape.relieve_after = *pick(stream, &[0, 3000]);
+        shape.upgrade_at = *pick(stream, &[0, 0, UPGRADE_AT]);
+        if shape.beat_interval > 0 && shape.upgrade_at > 0 {
+            shape.downgrade_at = *pick(stream, &[0, 25_000]);
+        }
+        shape
+    }
+
+    /// Generates the shape of a run for a fuzzer: few nodes, few seconds, and no phases after the faults.
+    pub(super) fn brief(stream: &mut Stream) -> Shape {
+        let until = *pick(stream, &[1000, 1000, 1500, 1500, 2000, 3000]);
+        let nodes = *pick(stream, &[3, 3, 3, 3, 2, 1, 4]);
+        Shape {
+            nodes,
+            newcomers: u64::from(nodes == 4),
+            store: *pick(stream, &[Store::Batches, Store::Batches, Store::Segments]),
+            gossip_period: *pick(stream, &[0, 0, 200]),
+            beat_interval: *pick(stream, &[0, 0, 100]),
+            coordinators: *pick(stream, &[0, 0, 0, 4]),
+            program: *pick(stream, &[Program::Map, Program::Ledger, Program::LedgerUpgrade]),
+            snapshot_entries: *pick(stream, &[100_000, 3, 10]),
+            retained_entries: *pick(stream, &[0, 2]),
+            snapshot_part_bytes: *pick(stream, &[1000, 100]),
+            append_bytes_max: *pick(stream, &[512 * 1024, 1]),
+            appends_in_flight_max: *pick(stream, &[128, 1]),
+            stall_micros: *pick(stream, &[0, 30_000]),
+            offloads: *pick(stream, &[false, true]),
+            clients: stream.between(2, 4),
+            think: (20, 200),
+            election_min: 100,
+            election_max: 200,
+            faults_until: until,
+            quorum_until: until,
+            work_until: until,
+            ends: until,
+            ..Shape::light(0)
+        }
+    }
+
+    /// Makes each phase long enough to be checked.
+    fn plan_phases(&mut self, stream: &mut Stream) {
+        let judged = stream.between(2000, 5000);
+        self.quorum_until = self.faults_until + self.service_bound() + self.patience + judged;
+        self.work_until = self.quorum_until + self.service_bound() + judged;
+        self.ends = self.work_until + 15_000;
+    }
+
+    /// Adapts the shape to a run of this kind and variant (see [`Kind::of`]).
+    pub fn suit(&mut self, kind: Kind, variant: u64) {
+        if kind == Kind::Redb {
+            self.store = Store::Redb;
+        } else if self.store == Store::Redb {
+            self.store = Store::Segments;
+        }
+        self.ends_early = kind != Kind::Long;
+        if kind.is_short() {
+            let less = self.faults_until - self.faults_until / 5;
+            for time in [&mut self.faults_until, &mut self.quorum_until, &mut self.work_until, &mut self.ends]
+            {
+                *time -= less;
+            }
+            // The nodes are upgraded while there are faults. One goes back when the cluster is about to use what is new.
+            self.upgrade_at /= 2;
+            if self.downgrade_at > 0 {
+                self.downgrade_at = self.upgraded(self.nodes) + variant;
+            }
+        }
+    }
+
+    /// Makes DNS lookups slow, and extends the phases by the additional time that the cluster needs to recover.
+    pub fn slow_down_names(&mut self) {
+        let before = self.service_bound();
+        self.slow_names = true;
+        let longer = self.service_bound() - before;
+        self.quorum_until += longer;
+        self.work_until += 2 * longer;
+        self.ends += 2 * longer;
+    }
+
+    /// Makes the shape large in one respect: dozens of members, thousands of partitions, or hundreds of thousands of
+    /// entries. `variant` decides which, as [`Kind::of`] returns it.
+    pub fn enlarge(&mut self, variant: u64, stream: &mut Stream) {
+        let is_formed_by = |shape: &mut Shape, founders: u64| {
+            (shape.nodes, shape.newcomers) = (founders, 0);
+            (shape.upgrade_at, shape.downgrade_at, shape.replace_after) = (0, 0, 0);
+            shape.store = Store::Batches;
+            shape.proposals_max = 1000;
+            (shape.append_bytes_max, shape.appends_in_flight_max) = (512 * 1024, 128);
+        };
+        match variant * 3 / VARIANTS {
+            0 => {
+                is_formed_by(self, stream.between(20, 31));
+                // The defaults of production: within a short range, dozens of voters split their votes again and again.
+                (self.election_min, self.election_max) = (500, 1000);
+            }
+            1 => {
+                is_formed_by(self, *pick(stream, &[3, 5]));
+                self.beat_interval = 300;
+                self.partitions = stream.between(1500, 3000);
+                // A plan moves one or two hundred partitions per second.
+                self.ends += self.partitions * 10;
+            }
+            _ => {
+                is_formed_by(self, *pick(stream, &[3, 5]));
+                self.snapshot_entries = u64::from(u32::MAX);
+                self.backlog = stream.between(100_000, 300_000);
+            }
+        }
+    }
+
+    /// Switches all features on, and lifts the limits that would starve them.
+    pub fn enable_everything(&mut self, stream: &mut Stream) {
+        self.nodes = self.nodes.clamp(4, 6);
+        self.newcomers = self.newcomers.min(1);
+        (self.append_bytes_max, self.appends_in_flight_max) = (512 * 1024, 128);
+        self.snapshot_part_bytes = self.snapshot_part_bytes.max(1000);
+        self.snapshot_entries = *pick(stream, &[30, 300]);
+        self.gossip_period = self.gossip_period.max(200);
+        self.beat_interval = self.beat_interval.max(100);
+        (self.coordinators, self.group_members) = (6, 2);
+    }
+
+    /// Adds the clients of the [coordination workload](crate::cluster::workload::coordination) and a
+    /// [consumer group](crate::cluster::workload::group) to some shapes.
+    pub fn coordinate(&mut self, stream: &mut Stream) {
+        let (count, members) = (*pick(stream, &[0, 4, 4, 6]), *pick(stream, &[0, 2, 3]));
+        // With less than a transaction per round trip, the additional clients would outrun a follower forever.
+        let is_narrow = self.appends_in_flight_max == 1 && self.append_bytes_max <= 200;
+        // The same holds for one entry in each append, if most followers have a slow write in progress.
+        let is_narrow = is_narrow || (self.append_bytes_max == 1 && self.slow_write_in < 10);
+        // Snapshots have the history of the map. In such small parts, a new member would never receive one in time.
+        let is_narrow = is_narrow || self.snapshot_part_bytes < 1000;
+        if !is_narrow && !self.is_large() {
+            self.coordinators = count;
+            self.group_members = if self.beat_interval > 0 { members } else { 0 };
+        }
+        if self.uses_transactions() {
+            // Most of the time would go into the snapshots of a map that grows.
+            self.snapshot_entries = self.snapshot_entries.max(30);
+        }
+    }
+
+    /// Returns `true` if any clients use transactions, leases or watches.
+    pub fn uses_transactions(&self) -> bool {
+        self.coordinators + self.group_members > 0
+    }
+
+    /// Enables read leases in about a third of all shapes.
+    pub fn read_by_lease(&mut self, stream: &mut Stream) {
+        // Such a leader raises the feature level as soon as all members are upgraded. A newcomer that still has the earlier
+        // version could then not join.
+        let locks_out = self.upgrade_at > 0 && self.newcomers > 0;
+        self.lease_reads = stream.chance(2, 5) && !locks_out;
+    }
+
+    /// Checks that the faults take only some seconds.
+    fn is_short(&self) -> bool {
+        self.ends_early && self.faults_until < SHORT_UNTIL
+    }
+
+    /// Returns `true` if this is the shape of a large run.
+    pub fn is_large(&self) -> bool {
+        self.nodes > NODES_MAX + 1 || self.partitions > 0 || self.backlog > 0
+    }
+
+    /// Returns `true` if the shape has thousands of partitions.
+    pub fn is_crowded(&self) -> bool {
+        self.partitions > 0
+    }
+
+    /// Returns the shape for benchmarks: five nodes, heartbeats every 50 ms, and two writes per second.
+    pub fn light(seconds: u64) -> Shape {
+        let until = seconds * 1000;
+        Shape {
+            nodes: 5,
+            newcomers: 0,
+            replace_after: 0,
+            gossip_period: 0,
+            without_gossip_seeds: false,
+            slow_names: false,
+            stale_names: false,
+            renews_certificates: false,
+            beat_interval: 0,
+            relieve_after: 0,
+            upgrade_at: 0,
+            downgrade_at: 0,
+            successors: 0,
+            survivor: 0,
+            goes_on_at: 0,
+            partitions: 0,
+            backlog: 0,
+            coordinators: 0,
+            lease_reads: false,
+            program: Program::Map,
+            offloads: false,
+            sets_alarms: false,
+            diverges_silently: false,
+            on_disk: None,
+            old_level: 0,
+            group_members: 0,
+            stall_micros: 0,
+            link_kbits: 0,
+            record_bytes_max: 0,
+            tidies: false,
+            blunders: false,
+            restricts: false,
+            adds_by_hand: false,
+            backs_up: false,
+            gossips_at_wildcard: false,
+            records_flights: false,
+            retained_bytes: 0,
+            rest: None,
+            knobs: BTreeMap::new(),
+            record_limits: None,
+            snapshot_bytes: 0,
+            clients: 1,
+            election_min: 150,
+            election_max: 300,
+            heartbeat: 50,
+            proposals_max: 1000,
+            append_bytes_max: 512 * 1024,
+            appends_in_flight_max: 128,
+            snapshot_entries: limits::snapshot_entries(),
+            retained_entries: limits::retained_entries(),
+            snapshot_part_bytes: limits::snapshot_part_bytes(),
+            think: (490, 500),
+            patience: 2000,
+            shared_keys: 3,
+            value_bytes_max: 64,
+            message_micros: (1000, 4000),
+            write_micros: (1000, 4000),
+            slow_write_in: u64::MAX,
+            slow_write: 10,
+            store: Store::Batches,
+            faults_until: until,
+            quorum_until: until,
+            work_until: until,
+            ends: until + 20_000,
+            ends_early: false,
+        }
+    }
+
+    /// Returns the shape for benchmarks under a load: as [`Shape::light`], with about 30 commands per second.
+    pub fn loaded(seconds: u64) -> Shape {
+        Shape { clients: 5, think: (120, 200), ..Shape::light(seconds) }
+    }
+
+    /// Returns the Raft timing of the nodes.
+    pub fn timing(&self) -> Timing {
+        let millis = Duration::from_millis;
+        Timing {
+            election_timeout: millis(self.election_min)..millis(self.election_max),
+            heartbeat_interval: millis(self.heartbeat),
+        }
+    }
+
+    /// Returns the limits of the nodes.
+    pub fn limits(&self) -> Limits {
+        let snapshot_bytes = Some(self.snapshot_bytes).filter(|bytes| *bytes > 0);
+        let retained_bytes = Some(self.retained_bytes).filter(|bytes| *bytes > 0);
+        Limits {
+            snapshot_bytes: snapshot_bytes.unwrap_or(Limits::default().snapshot_bytes),
+            retained_bytes: retained_bytes.unwrap_or(Limits::default().retained_bytes),
+            proposals_max: size(self.proposals_max),
+            snapshot_entries: self.snapshot_entries,
+            retained_entries: self.retained_entries,
+            snapshot_part_bytes: self.snapshot_part_bytes,
+            replace_after: Duration::from_millis(self.replace_after),
+            lease_reads: self.lease_reads,
+            // Longer than the half second after which nodes reconnect to a peer at the latest.
+            founding_delay: Duration::from_millis(600),
+            // The limit is small, so that some answers have to wait for the next turn.
+            answer_bytes_per_turn: 200,
+            ..Limits::default()
+        }
+    }
+
+    /// Returns the number of founding nodes.
+    pub fn founders(&self) -> u64 {
+        self.nodes - self.newcomers
+    }
+
+    /// Returns `true` if `node` joins the survivor of a recovery or restore.
+    pub fn succeeds(&self, node: u64) -> bool {
+        node > self.nodes - self.successors && node <= self.nodes
+    }
+
+    /// Returns the time of a node's first start, in milliseconds.
+    pub fn arrives(&self, node: u64) -> u64 {
+        if self.succeeds(node) {
+            return self.goes_on_at + SUCCESSORS_DELAY * (node + self.successors - self.nodes);
+        }
+        let latest = if self.is_short() { 4000 } else { 9000 };
+        if node <= self.founders() { 0 } else { 2000 + node * 3701 % latest }
+    }
+
+    /// Returns the peers in the configuration of a node.
+    pub fn peers(&self, node: u64) -> Vec<u64> {
+        let founders = self.founders();
+        if self.succeeds(node) {
+            return vec![self.survivor];
+        }
+        if node > founders {
+            return vec![node % founders + 1];
+        }
+        (1..=founders).filter(|peer| *peer != node).collect()
+    }
+
+    /// Returns `true` if `node` joins as a voter rather than as a standby learner.
+    pub fn votes(&self, node: u64) -> bool {
+        node <= self.founders() || self.replace_after == 0 || node.is_multiple_of(2)
+    }
+
+    /// Returns the gossip configuration of a node, if it gossips. Other nodes reach it at `address`.
+    pub fn gossip(&self, node: u64, address: SocketAddr) -> Option<Gossip> {
+        if self.gossip_period == 0 {
+            return None;
+        }
+        let seed = |peer: u64| format!("node{peer}:{GOSSIP_PORT}").parse().expect("a sound name");
+        let seeds = if self.without_gossip_seeds { Vec::new() } else { self.peers(node) };
+        let period = Duration::from_millis(self.gossip_period);
+        let timing = swim::Timing {
+            period,
+            probe_timeout: period / 2,
+            gossip_interval: period / 5,
+            ..swim::Timing::LAN
+        };
+        Some(Gossip {
+            cluster: "simulated".parse().expect("a sound name"),
+            address,
+            seeds: seeds.into_iter().map(seed).collect(),
+            zone: u16::try_from(node % 3).unwrap_or_default(),
+            timing,
+            datagram_max: 1100,
+        })
+    }
+
+    /// Returns the times when nodes restart with the other version, each with its node.
+    pub fn changes_version(&self) -> Vec<(u64, u64)> {
+        let upgrades = (1..=self.nodes).map(|node| (self.upgraded(node), node));
+        let upgrades = upgrades.filter(|_| (1..NEVER).contains(&self.upgrade_at));
+        let back = [self.downgrade_at, self.downgrade_at + DOWNGRADED].map(|at| (at, WHO_GOES_BACK));
+        upgrades.chain(back.into_iter().filter(|_| self.downgrade_at > 0)).collect()
+    }
+
+    fn upgraded(&self, node: u64) -> u64 {
+        let interval = if self.upgrade_at < UPGRADE_AT { UPGRADE_INTERVAL / 2 } else { UPGRADE_INTERVAL };
+        self.upgrade_at + interval * node
+    }
+
+    /// Returns the feature level of a node that starts at time `at`, in milliseconds.
+    pub fn features(&self, node: u64, at: u64) -> u16 {
+        let goes_back = (self.downgrade_at..self.downgrade_at + DOWNGRADED).contains(&at);
+        let is_old = self.upgrade_at > 0 && at < self.upgraded(node);
+        let is_back = self.downgrade_at > 0 && node == WHO_GOES_BACK && goes_back;
+        if is_old || is_back { self.old_level.max(FEATURE_LEVEL_FIRST) } else { FEATURE_LEVEL }
+    }
+
+    /// Returns the partition settings of a node with this feature level, if nodes have partitions.
+    pub fn partitioning(&self, node: u64, features: u16) -> Option<Partitioning> {
+        let beat_interval = Duration::from_millis(self.beat_interval);
+        let settings = Settings {
+            beat_interval,
+            fence_delay: beat_interval * 3,
+            silence_max: beat_interval * 8,
+            unfence_hold: beat_interval * 2,
+            unfence_hold_max: beat_interval * 10,
+            calm: beat_interval * 30,
+            replace_after: Duration::from_millis(self.relieve_after),
+            plan_patience: beat_interval * 15,
+            limits: if self.is_crowded() {
+                steps::Limits { per_node: 500, total: 2000 }
+            } else {
+                steps::Limits { per_node: 1, total: 3 }
+            },
+        };
+        let replicas = replicas::Settings { retries_within: RETRIES_WITHIN, ..replicas::Settings::default() };
+        let rack = Some(format!("rack{}", node % 3));
+        (self.beat_interval > 0).then_some(Partitioning {
+            weight: 1,
+            rack,
+            settings,
+            replicas: self.limit_records(replicas),
+            features,
+        })
+    }
+
+    /// Returns the limits on what a leader has in flight.
+    pub fn flow(&self) -> Flow {
+        let appends_in_flight_max = size(self.appends_in_flight_max);
+        Flow { append_bytes_max: self.append_bytes_max, appends_in_flight_max, ..Flow::default() }
+    }
+
+    /// Returns the time within which the cluster must serve requests again after the faults end, in milliseconds.
+    pub fn service_bound(&self) -> u64 {
+        // A process that pauses or restarts takes up to a second, and a split vote a few timeouts. A client may wait
+        // its full patience for an answer that never comes, and then once more to find the leader.
+        let names = if self.slow_names { 2 * SLOW_LOOKUP } else { 0 };
+        2000 + 6 * self.election_max + 2 * self.patience + names
+    }
+}
+
+/// Defaults for old scenario files, from before there were snapshots.
+mod limits {
+    pub(super) fn snapshot_entries() -> u64 {
+        100_000
+    }
+
+    pub(super) fn retained_entries() -> u64 {
+        10_000
+    }
+
+    pub(super) fn snapshot_part_bytes() -> u64 {
+        256 * 1024
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+pub(super) fn size(value: u64) -> usize {
+    usize::try_from(value).unwrap_or(usize::MAX)
+}
+
+pub(crate) fn pick<'a, T>(stream: &mut Stream, values: &'a [T]) -> &'a T {
+    let length = u64::try_from(values.len()).unwrap_or(u64::MAX);
+    &values[usize::try_from(stream.below(length)).unwrap_or_default()]
+}

@@ -1,0 +1,45 @@
+//! Finds the time from which a violation in the pure world was [inevitable](crate::kit::search::inevitable).
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+
+use crate::cluster::scenario::Scenario;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::pure::World;
+use crate::cluster::world::{Options, contain};
+use crate::kit::rule::Rule;
+pub use crate::kit::search::inevitable::*;
+
+/// Replays a failing scenario with other random draws from a series of times on.
+///
+/// The scenario breaks `rule` at the time `end`. Each run gets a new `app`.
+#[must_use]
+pub fn ask<A: Application>(
+    scenario: &Scenario,
+    app: &(impl Fn() -> A + Sync),
+    rule: Rule,
+    end: Duration,
+    question: &Question,
+) -> Answer {
+    search(end, question, &|at, draw| breaks(scenario, app, rule, at, draw, &question.ignored))
+}
+
+/// Checks that the run breaks the rule when its random draws change at the time `at`. `draw` numbers the attempt.
+fn breaks<A: Application>(
+    scenario: &Scenario,
+    app: &(impl Fn() -> A + Sync),
+    rule: Rule,
+    at: Duration,
+    draw: u64,
+    ignored: &BTreeSet<Rule>,
+) -> bool {
+    let report = contain(|report| {
+        let options = Options { ignored: ignored.clone(), ..Options::default() };
+        let mut world = World::new(scenario.clone(), app(), options);
+        if world.play_until(at) {
+            world.redraw(scenario.root().child("other luck", draw));
+        }
+        *report = world.run();
+    });
+    report.violation.is_some_and(|violation| violation.rule == rule)
+}

@@ -1,0 +1,112 @@
+//! [Shrinks](crate::kit::search::shrink) the scenario of a cluster.
+
+use crate::cluster::checkers::Violation;
+use crate::cluster::faults::{budget, damaged_nodes, voters_taken};
+use crate::cluster::scenario::Scenario;
+use crate::cluster::scenario::shape::Shape;
+use crate::cluster::world::Report;
+use crate::kit::faults::{Fault, Window};
+pub use crate::kit::search::shrink::{Shrink, shrink_any};
+
+/// The smallest scenario that was found.
+pub type Shrunk<S = Scenario, V = Violation> = crate::kit::search::shrink::Shrunk<S, V>;
+
+/// Finds a small scenario that violates the same invariant, in at most `runs_max` runs.
+///
+/// `run` runs one scenario. For the built-in application, call [`world::run`](crate::cluster::world::run) in it.
+///
+/// Returns `None` if `scenario` violates no invariant.
+pub fn shrink(scenario: &Scenario, runs_max: u64, run: &dyn Fn(&Scenario) -> Report) -> Option<Shrunk> {
+    let violation = run(scenario).violation?;
+    let rule = violation.rule;
+    let fails = |scenario: &Scenario| {
+        let report = run(scenario);
+        let violation = report.violation.filter(|found| found.rule == rule)?;
+        Some((violation, report.simulated))
+    };
+    Some(shrink_any(scenario, violation, runs_max, &fails))
+}
+
+/// Reruns a failing scenario once per fault, without that fault. Returns each fault with the remaining violation.
+pub fn blame(scenario: &Scenario, run: &dyn Fn(&Scenario) -> Report) -> Vec<(Window, Option<Violation>)> {
+    let each = scenario.faults.iter().map(|window| {
+        let mut without = scenario.clone();
+        without.faults.retain(|other| other.id != window.id);
+        (window.clone(), run(&without).violation)
+    });
+    each.collect()
+}
+
+impl Shrink for Scenario {
+    const REDUCTIONS: &'static [fn(&Scenario) -> Option<Scenario>] = &[
+        |scenario| changed(scenario, |shape| shape.coordinators = 0),
+        |scenario| changed(scenario, |shape| shape.coordinators = shape.coordinators.saturating_sub(1)),
+        |scenario| changed(scenario, |shape| shape.group_members = 0),
+        |scenario| changed(scenario, |shape| shape.clients = shape.clients.max(2) - 1),
+        without_a_node,
+        |scenario| changed(scenario, |shape| (shape.link_kbits, shape.stall_micros) = (0, 0)),
+        |scenario| {
+            changed(scenario, |shape| {
+                (shape.rest, shape.tidies, shape.records_flights) = (None, false, false)
+            })
+        },
+        |scenario| {
+            changed(scenario, |shape| {
+                (shape.blunders, shape.adds_by_hand, shape.gossips_at_wildcard) = Default::default();
+            })
+        },
+        |scenario| changed(scenario, |shape| shape.backs_up = false),
+        |scenario| changed(scenario, |shape| shape.restricts = false),
+        |scenario| changed(scenario, |shape| (shape.knobs, shape.record_limits) = Default::default()),
+    ];
+
+    fn faults(&self) -> &[Window] {
+        &self.faults
+    }
+
+    fn faults_mut(&mut self) -> &mut Vec<Window> {
+        &mut self.faults
+    }
+
+    /// Checks that a smaller cluster can still survive the faults.
+    fn is_within_budget(&self) -> bool {
+        let leaves_voters = |window: &Window| {
+            let removed = if let Fault::JointRemoval { nodes } = &window.fault { nodes.len() } else { 0 };
+            u64::try_from(removed).unwrap_or(u64::MAX) < self.shape.founders()
+        };
+        if !self.faults.iter().all(leaves_voters) {
+            return false;
+        }
+        let lasting = self.faults.iter().filter(|window| window.ends > self.shape.faults_until);
+        let mut broken = damaged_nodes(&self.faults);
+        broken.extend(lasting.flat_map(|window| window.fault.nodes()));
+        broken.len() <= budget(&self.shape, voters_taken(&self.faults))
+    }
+}
+
+/// Returns the scenario with a simpler shape, unless it has that already.
+fn changed(scenario: &Scenario, change: impl FnOnce(&mut Shape)) -> Option<Scenario> {
+    let mut smaller = scenario.clone();
+    change(&mut smaller.shape);
+    (smaller != *scenario).then_some(smaller)
+}
+
+fn without_a_node(scenario: &Scenario) -> Option<Scenario> {
+    let mut smaller = scenario.clone();
+    smaller.shape.nodes = scenario.shape.nodes.checked_sub(1).filter(|nodes| *nodes > 0)?;
+    smaller.shape.newcomers = smaller.shape.newcomers.saturating_sub(1);
+    smaller.shape.successors = smaller.shape.successors.saturating_sub(1);
+    smaller.faults.retain(|window| !window.fault.nodes().contains(&scenario.shape.nodes));
+    Some(smaller)
+}
+
+/// Formats a failing scenario as a test for `sim/tests/simulator/seeds.rs`.
+pub fn as_test(shrunk: &Shrunk) -> String {
+    let Scenario { seed, world, .. } = shrunk.scenario;
+    let rule = shrunk.violation.rule.to_string().replace('-', "_");
+    format!(
+        "/// {}\n#[test]\nfn {world}_seed_{seed}_keeps_{rule}() {{\n    passes(r#\"{}\"#);\n}}\n",
+        shrunk.violation.what.replace('\n', " "),
+        shrunk.scenario.to_line(),
+    )
+}

@@ -1,0 +1,178 @@
+//! Runs many seeds in parallel, and reports the violations and the coverage of faults and rare branches.
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::checkers::{Rule, Violation};
+use crate::cluster::observe::coverage::{Coverage, Mark};
+use crate::cluster::observe::features::{Feature, Meetings};
+use crate::cluster::scenario::{Scenario, WorldKind};
+use crate::cluster::workload::history::Counts;
+use crate::cluster::world::{Options, Report, run};
+use crate::kit::faults::{Effects, FaultKind, Window};
+use crate::kit::runtime::lock::lock;
+pub use crate::kit::search::{COVERING_SEEDS, each_seed};
+
+/// The configuration of a sweep.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Order {
+    /// The world that runs the seeds.
+    pub world: WorldKind,
+    /// First seed.
+    pub from: u64,
+    /// Number of seeds in the range. Each shard runs its part of them.
+    pub seeds: u64,
+    /// The number of this shard, starting at 1, and the total number of shards.
+    pub shard: (u64, u64),
+    /// Number of runs in parallel.
+    pub jobs: usize,
+    /// Kinds of faults to exclude.
+    pub without: BTreeSet<FaultKind>,
+    /// If not empty, a seed is skipped unless its plan has at least one of these kinds of faults.
+    #[serde(default)]
+    pub only: BTreeSet<FaultKind>,
+    /// Invariants that are not checked.
+    pub ignored: BTreeSet<Rule>,
+    /// Whether the sweep stops after the first violation.
+    pub stops_at_violation: bool,
+    /// Whether the runs are traced, so that their reports have a hash.
+    #[serde(default)]
+    pub has_hashes: bool,
+}
+
+/// The aggregated results of many runs.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+pub struct Summary {
+    /// Number of seeds that were run.
+    pub seeds: u64,
+    /// Simulated time of all runs.
+    pub simulated: Duration,
+    /// Number of commands by outcome.
+    pub counts: Counts,
+    /// Number of faults that had an effect.
+    pub effective_faults: u64,
+    /// Number of elections that were won.
+    pub elections: u64,
+    /// Number of process starts, excluding the first start of each node.
+    pub restarts: u64,
+    /// Number of events in the pure world.
+    pub events: u64,
+    /// Number of runs with an event that Raft cannot survive, such as a disk that lost durable data.
+    pub forgiven: u64,
+    /// Number of runs in which the linearizability search reached its step limit.
+    pub undecided: u64,
+    /// Effects of all faults.
+    pub effects: Effects,
+    /// Coverage marks.
+    pub marks: Coverage,
+    /// Pairs of features that have met in a run.
+    #[serde(default)]
+    pub meetings: Meetings,
+    /// Kinds of faults in any of the plans.
+    pub planned: BTreeSet<FaultKind>,
+    /// Whether [`Order::only`] filtered the seeds. If so, the sweep does not check its coverage.
+    #[serde(default)]
+    pub is_selection: bool,
+    /// Seeds that violated an invariant, in ascending order.
+    pub violations: Vec<(u64, Violation)>,
+}
+
+impl Summary {
+    fn add(&mut self, scenario: &Scenario, report: &Report) {
+        let counts = report.history.counts();
+        self.seeds += 1;
+        self.simulated += report.simulated;
+        self.counts.done += counts.done;
+        self.counts.failed += counts.failed;
+        self.counts.unknown += counts.unknown;
+        self.effective_faults += report.effects.effective();
+        self.elections += report.elections;
+        self.restarts += report.restarts;
+        self.events += report.events;
+        self.forgiven += u64::from(report.forgiven);
+        self.undecided += u64::from(report.undecided);
+        self.effects.add(&report.effects);
+        self.marks.add(&report.marks);
+        self.meetings.add(report);
+        self.planned.extend(scenario.faults.iter().map(|window| window.fault.kind()));
+        if let Some(violation) = &report.violation {
+            self.violations.push((scenario.seed, violation.clone()));
+            self.violations.sort_by_key(|(seed, _)| *seed);
+        }
+    }
+
+    /// Merges another summary into this one. Effects are kept per kind of fault, not per individual fault.
+    pub fn merge(&mut self, other: Summary) {
+        self.seeds += other.seeds;
+        self.simulated += other.simulated;
+        self.counts.done += other.counts.done;
+        self.counts.failed += other.counts.failed;
+        self.counts.unknown += other.counts.unknown;
+        self.effective_faults += other.effective_faults;
+        self.elections += other.elections;
+        self.restarts += other.restarts;
+        self.events += other.events;
+        self.forgiven += other.forgiven;
+        self.undecided += other.undecided;
+        self.effects.add(&other.effects);
+        self.marks.add(&other.marks);
+        self.meetings.merge(other.meetings);
+        self.planned.extend(other.planned);
+        self.is_selection |= other.is_selection;
+        self.violations.extend(other.violations);
+        self.violations.sort_by_key(|(seed, _)| *seed);
+    }
+
+    /// Returns the planned kinds of faults that never had an effect, so that the sweep did not test them.
+    pub fn idle_faults(&self) -> Vec<FaultKind> {
+        self.planned.iter().copied().filter(|kind| self.effects.of(*kind) == 0).collect()
+    }
+
+    /// Returns the coverage marks of this world that were never reached.
+    pub fn idle_marks(&self, world: WorldKind) -> Vec<Mark> {
+        let marks = Mark::ALL.iter().copied().filter(|mark| mark.is_of(world));
+        marks.filter(|mark| self.marks.of(*mark) == 0).collect()
+    }
+
+    /// Returns the pairs of features that never met. Only the pure world runs enough seeds for all of them.
+    pub fn strangers(&self, world: WorldKind) -> Vec<(Feature, Feature)> {
+        if world == WorldKind::Pure { self.meetings.missing() } else { Vec::new() }
+    }
+
+    /// Returns `true` if the sweep is required to reach full coverage.
+    pub fn is_covering(&self) -> bool {
+        self.seeds >= COVERING_SEEDS && !self.is_selection
+    }
+
+    /// Returns `true` if no invariant was violated and the sweep reached full coverage where that is required.
+    pub fn is_clean(&self, world: WorldKind) -> bool {
+        let covers = self.idle_faults().is_empty()
+            && self.idle_marks(world).is_empty()
+            && self.strangers(world).is_empty();
+        self.violations.is_empty() && (covers || !self.is_covering())
+    }
+}
+
+/// Runs a sweep. Calls `each` after every run, and stops if it returns `false`.
+pub fn sweep(order: &Order, each: impl Fn(&Scenario, &Report) -> bool + Sync) -> Summary {
+    let is_selection = !order.only.is_empty();
+    let summary = Mutex::new(Summary { is_selection, ..Summary::default() });
+    let seeds = order.from..order.from.saturating_add(order.seeds);
+    each_seed(seeds, order.shard, order.jobs, |seed| {
+        let scenario = Scenario::draw_without(seed, order.world, &order.without);
+        let is_wanted = |window: &Window| order.only.contains(&window.fault.kind());
+        if !order.only.is_empty() && !scenario.faults.iter().any(is_wanted) {
+            return true;
+        }
+        let is_untraced = !order.has_hashes;
+        let options = Options { ignored: order.ignored.clone(), is_untraced, ..Options::default() };
+        let report = run(&scenario, options);
+        lock(&summary).add(&scenario, &report);
+        let is_last = order.stops_at_violation && report.violation.is_some();
+        each(&scenario, &report) && !is_last
+    });
+    summary.into_inner().unwrap_or_default()
+}

@@ -1,0 +1,308 @@
+//! A simulated block device with fault injection.
+//!
+//! redb runs on it unchanged, as on a Linux file. Writes are visible immediately, stay in the
+//! [page cache](crate::cluster::storage::page_cache) until they are synced, and take [time](crate::cluster::storage::busy_disk).
+//!
+//! The device can also simulate failed syncs, a full disk, read errors, misdirected writes and bit rot.
+
+use core::fmt;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use redb::StorageBackend;
+use rivven_cluster::driver::{Owner, RedbStorage, StorageError};
+use rivven_cluster::rng::Stream;
+
+pub use super::busy_disk::{DiskFaults, Loss};
+use crate::cluster::storage::busy_disk::{BusyDisk, Contents, below};
+use crate::cluster::storage::content::Content;
+use crate::cluster::storage::page_cache::{CachedFile, PAGE_BYTES, SECTOR_BYTES};
+pub use crate::kit::faults::Cut;
+use crate::kit::runtime::lock::lock;
+
+/// A command to the device.
+#[derive(Clone, Debug)]
+pub enum Command {
+    /// Writes these bytes at this offset.
+    Write(usize, Bytes),
+    /// Sets the length in bytes.
+    SetLength(usize),
+    /// Makes all earlier writes durable.
+    Sync,
+    /// Fails to make them durable. If `true`, the page cache drops them as well.
+    FailedSync(bool),
+}
+
+/// The device of one node. It outlives the processes of the node; each new process attaches to it.
+#[derive(Clone, Default)]
+pub struct Device {
+    disk: Arc<Mutex<BusyDisk<CachedFile>>>,
+    /// Number of processes that had ended when this process attached.
+    attachment: u64,
+}
+
+impl Contents for CachedFile {
+    type Command = Command;
+
+    fn apply(&mut self, command: &Command) {
+        match command {
+            Command::Write(offset, data) => self.write(*offset, data),
+            Command::SetLength(length) => self.set_length(*length),
+            Command::Sync => self.sync(),
+            Command::FailedSync(drops_pages) => self.fail_sync(*drops_pages),
+        }
+    }
+
+    fn apply_some(&mut self, command: &Command, random: &mut Stream) {
+        if let Command::Write(offset, data) = command {
+            self.write_some(*offset, data, random);
+        }
+    }
+
+    fn sectors(command: &Command) -> u64 {
+        match command {
+            Command::Write(_, data) => u64::try_from(data.len().div_ceil(SECTOR_BYTES)).unwrap_or(u64::MAX),
+            Command::SetLength(_) | Command::Sync | Command::FailedSync(_) => 0,
+        }
+    }
+
+    fn evict(&mut self) {
+        CachedFile::evict(self);
+    }
+
+    fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
+        CachedFile::lose_power(self, cut, random)
+    }
+}
+
+impl Device {
+    /// Attaches a new process to the device.
+    pub fn attach(&self) -> Device {
+        let attachment = lock(&self.disk).ended;
+        Device { disk: Arc::clone(&self.disk), attachment }
+    }
+
+    /// Reports all commands as done. Unsynced writes can still be lost.
+    pub fn settle(&self) {
+        lock(&self.disk).settle();
+    }
+
+    /// Returns the current faults of the device. A fault that hits once clears itself.
+    pub fn disk_faults(&self) -> DiskFaults {
+        lock(&self.disk).disk_faults
+    }
+
+    /// Sets the faults of the device.
+    pub fn set_disk_faults(&self, disk_faults: DiskFaults) {
+        lock(&self.disk).disk_faults = disk_faults;
+    }
+
+    /// Ends the process at a random point of its recent commands. Returns what was lost.
+    ///
+    /// Call it before the process is dropped, so that writes from its destructors do not reach the device.
+    pub fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
+        let mut disk = lock(&self.disk);
+        let after = below(random, disk.pending() + 1);
+        disk.cut_after(after, cut, random)
+    }
+
+    /// Creates the store of `owner` if the device is empty.
+    ///
+    /// It is created on another device and then put in place in one step, as the production store does with its file.
+    ///
+    /// # Errors
+    ///
+    /// The error of the store.
+    pub fn make(&self, place: &str, owner: &Owner) -> Result<(), StorageError> {
+        if !lock(&self.disk).now().seen().is_empty() {
+            return Ok(());
+        }
+        let beside = Device::default();
+        drop(RedbStorage::open_backend(beside.attach(), place, owner)?);
+        beside.settle();
+        self.replace(beside.image());
+        Ok(())
+    }
+
+    /// Returns the durable contents.
+    pub fn image(&self) -> Content {
+        lock(&self.disk).settled().disk().clone()
+    }
+
+    /// Replaces the contents. An empty image empties the device.
+    pub fn replace(&self, image: Content) {
+        lock(&self.disk).replace(CachedFile::of(image));
+    }
+
+    /// Flips a few stored bits permanently. Returns how many.
+    pub fn rot(&self, random: &mut Stream) -> u64 {
+        let image = self.image();
+        if image.is_empty() {
+            return 0;
+        }
+        // Most of the file is empty. Bytes in use are hit more often than empty ones.
+        let used: Vec<usize> = (0..image.len()).filter(|place| image[*place] != 0).collect();
+        let flips = random.between(1, 9);
+        for _ in 0..flips {
+            let anywhere = below(random, image.len());
+            let in_use = below(random, used.len().max(1));
+            let place = used.get(in_use).copied().filter(|_| random.chance(3, 4)).unwrap_or(anywhere);
+            let bit = 1 << random.below(8);
+            lock(&self.disk).change(|file| file.flip(place, bit));
+        }
+        flips
+    }
+
+    fn reachable(&self) -> Result<MutexGuard<'_, BusyDisk<CachedFile>>, io::Error> {
+        let disk = lock(&self.disk);
+        if disk.ended == self.attachment {
+            return Ok(disk);
+        }
+        Err(io::Error::other("the process has ended"))
+    }
+
+    fn push(&self, command: Command) -> Result<(), io::Error> {
+        let mut disk = self.reachable()?;
+        if disk.disk_faults.is_full {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        disk.push(command);
+        Ok(())
+    }
+
+    /// Returns the offset at which a write ends up. A misdirected write stays inside the file, as on a real disk.
+    fn directed(&self, offset: usize, length: usize) -> usize {
+        let mut disk = lock(&self.disk);
+        let room = disk.now().seen().len().saturating_sub(length) / PAGE_BYTES;
+        let Some(by) = disk.disk_faults.misdirects_by.filter(|_| room > 0) else { return offset };
+        disk.disk_faults.misdirects_by = None;
+        let by = usize::try_from(by).unwrap_or_default();
+        (offset / PAGE_BYTES + by) % room * PAGE_BYTES
+    }
+}
+
+impl StorageBackend for Device {
+    fn len(&self) -> Result<u64, io::Error> {
+        Ok(u64::try_from(self.reachable()?.now().seen().len()).unwrap_or(u64::MAX))
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
+        let disk = self.reachable()?;
+        if disk.disk_faults.is_unreadable {
+            return Err(io::Error::other("the medium cannot be read"));
+        }
+        let start = usize::try_from(offset).map_err(io::Error::other)?;
+        if disk.now().seen().read(start, out) { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
+
+    fn set_len(&self, length: u64) -> Result<(), io::Error> {
+        self.push(Command::SetLength(usize::try_from(length).map_err(io::Error::other)?))
+    }
+
+    fn sync_data(&self) -> Result<(), io::Error> {
+        let mut disk = self.reachable()?;
+        if core::mem::take(&mut disk.disk_faults.fails_next_sync) {
+            let drops_pages = disk.disk_faults.drops_pages;
+            disk.push(Command::FailedSync(drops_pages));
+            return Err(io::Error::other("the sync failed"));
+        }
+        disk.push(Command::Sync);
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
+        let offset = self.directed(usize::try_from(offset).map_err(io::Error::other)?, data.len());
+        self.push(Command::Write(offset, Bytes::copy_from_slice(data)))
+    }
+}
+
+impl fmt::Debug for Device {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Device")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rivven_cluster::rng::Seed;
+
+    fn write(device: &Device, block: u64, fill: u8) {
+        StorageBackend::write(device, block * 4096, &[fill; PAGE_BYTES]).unwrap();
+    }
+
+    fn read(device: &Device, block: u64) -> u8 {
+        let mut out = [0; PAGE_BYTES];
+        device.read(block * 4096, &mut out).map_or(0, |()| out[0])
+    }
+
+    #[test]
+    fn power_loss_preserves_durable_writes_and_may_drop_others() {
+        let (mut lost, mut kept) = (0, 0);
+        for seed in 0..100 {
+            let device = Device::default();
+            write(&device, 0, 1);
+            device.sync_data().unwrap();
+            device.settle();
+            write(&device, 1, 2);
+            assert_eq!(read(&device, 1), 2, "a process sees what it wrote");
+            device.cut(Cut::Torn, &mut Seed::new(seed).stream("power", 0));
+            assert!(StorageBackend::write(&device, 0, &[9]).is_err(), "a dead process writes nothing");
+            let device = device.attach();
+            assert_eq!(read(&device, 0), 1);
+            if read(&device, 1) == 2 { kept += 1 } else { lost += 1 }
+        }
+        assert!(lost > 10 && kept > 10, "lost {lost}, kept {kept}");
+    }
+
+    #[test]
+    fn sync_that_reached_the_device_protects_earlier_writes() {
+        for seed in 0..100 {
+            let device = Device::default();
+            write(&device, 0, 1);
+            device.sync_data().unwrap();
+            write(&device, 1, 2);
+            device.sync_data().unwrap();
+            device.cut(Cut::Torn, &mut Seed::new(seed).stream("power", 0));
+            assert!(StorageBackend::write(&device, 0, &[9]).is_err(), "a dead process writes nothing");
+            let device = device.attach();
+            let (first, second) = (read(&device, 0) == 1, read(&device, 1) == 2);
+            assert!(first || !second, "the second block was written after a sync of the first");
+        }
+    }
+
+    #[test]
+    fn failed_sync_drops_pending_writes_and_is_reported_once() {
+        let device = Device::default();
+        write(&device, 0, 1);
+        device.sync_data().unwrap();
+        device.set_disk_faults(DiskFaults { fails_next_sync: true, ..DiskFaults::default() });
+        write(&device, 1, 2);
+        assert!(device.sync_data().is_err());
+        assert!(device.sync_data().is_ok(), "the next one lies");
+        device.settle();
+        device.cut(Cut::Lost, &mut Seed::new(1).stream("power", 0));
+        let device = device.attach();
+        assert_eq!((read(&device, 0), read(&device, 1)), (1, 0));
+    }
+
+    #[test]
+    fn disk_faults_appear_as_errors_or_corrupt_data() {
+        let device = Device::default();
+        for block in 0..4 {
+            write(&device, block, 1);
+        }
+        device.sync_data().unwrap();
+        device.settle();
+        device.set_disk_faults(DiskFaults { misdirects_by: Some(1), ..DiskFaults::default() });
+        write(&device, 0, 9);
+        assert_eq!((read(&device, 0), read(&device, 1)), (1, 9));
+        device.set_disk_faults(DiskFaults { is_full: true, is_unreadable: true, ..DiskFaults::default() });
+        assert!(StorageBackend::write(&device, 0, &[9]).is_err());
+        assert!(device.read(0, &mut [0]).is_err());
+        let before = device.image();
+        assert!(device.rot(&mut Seed::new(1).stream("rot", 0)) > 0);
+        assert_ne!(before, device.image());
+    }
+}

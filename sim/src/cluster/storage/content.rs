@@ -1,0 +1,166 @@
+//! The content of a simulated file. Copies share their pages until one of them is written.
+
+use std::ops::{Index, Range};
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
+
+/// Bytes of a file.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Content {
+    /// Whole pages. Bytes after the end of the file are zero.
+    pages: Arc<Vec<Bytes>>,
+    length: usize,
+}
+
+impl Content {
+    /// Returns the length in bytes.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.length
+    }
+
+    /// Checks that there are no bytes.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.length == 0
+    }
+
+    /// Fills `buffer` from `offset` on. Returns `false` if the file ends earlier.
+    #[must_use]
+    pub fn read(&self, offset: usize, buffer: &mut [u8]) -> bool {
+        let Some(end) = offset.checked_add(buffer.len()).filter(|end| *end <= self.length) else {
+            return false;
+        };
+        for page in pages_of(&(offset..end)) {
+            let (in_page, in_buffer) = overlap(page, &(offset..end));
+            buffer[in_buffer].copy_from_slice(&self.pages[page][in_page]);
+        }
+        true
+    }
+
+    /// Returns a copy of these bytes. The file must have them.
+    #[must_use]
+    pub fn copy(&self, range: Range<usize>) -> Bytes {
+        let mut bytes = BytesMut::zeroed(range.len());
+        assert!(self.read(range.start, &mut bytes), "the file ends at {}, not after {range:?}", self.length);
+        bytes.freeze()
+    }
+
+    /// Writes bytes, and makes the file longer if it ends earlier.
+    pub fn write(&mut self, offset: usize, bytes: &Bytes) {
+        let range = offset..offset + bytes.len();
+        if range.end > self.length {
+            self.set_length(range.end);
+        }
+        let pages = Arc::make_mut(&mut self.pages);
+        for page in pages_of(&range) {
+            let (in_page, in_bytes) = overlap(page, &range);
+            pages[page] = if in_page.len() == PAGE_BYTES {
+                bytes.slice(in_bytes)
+            } else {
+                let mut new = BytesMut::from(&pages[page][..]);
+                new[in_page].copy_from_slice(&bytes[in_bytes]);
+                new.freeze()
+            };
+        }
+    }
+
+    /// Sets the length. New bytes are zero.
+    pub fn set_length(&mut self, length: usize) {
+        let pages = Arc::make_mut(&mut self.pages);
+        pages.resize(length.div_ceil(PAGE_BYTES), Bytes::from_static(&ZEROS));
+        let used = length % PAGE_BYTES;
+        if let Some(last) = pages.last_mut().filter(|_| length < self.length && used > 0) {
+            let mut new = BytesMut::from(&last[..]);
+            new[used..].fill(0);
+            *last = new.freeze();
+        }
+        self.length = length;
+    }
+
+    /// Flips bits of a byte, if the file has it.
+    pub fn flip(&mut self, place: usize, bits: u8) {
+        if place < self.length {
+            self.write(place, &Bytes::copy_from_slice(&[self[place] ^ bits]));
+        }
+    }
+}
+
+impl From<Vec<u8>> for Content {
+    fn from(bytes: Vec<u8>) -> Content {
+        let mut content = Content::default();
+        content.write(0, &bytes.into());
+        content
+    }
+}
+
+impl Index<usize> for Content {
+    type Output = u8;
+
+    fn index(&self, place: usize) -> &u8 {
+        assert!(place < self.length, "the file ends at {}", self.length);
+        &self.pages[place / PAGE_BYTES][place % PAGE_BYTES]
+    }
+}
+
+/// Returns the numbers of the pages that have these bytes.
+fn pages_of(range: &Range<usize>) -> Range<usize> {
+    if range.is_empty() { 0..0 } else { range.start / PAGE_BYTES..range.end.div_ceil(PAGE_BYTES) }
+}
+
+/// Returns the part of a page that belongs to a range of the file: its place in the page, and in the range.
+fn overlap(page: usize, range: &Range<usize>) -> (Range<usize>, Range<usize>) {
+    let first = page * PAGE_BYTES;
+    let (begin, end) = (range.start.max(first), range.end.min(first + PAGE_BYTES));
+    (begin - first..end - first, begin - range.start..end - range.start)
+}
+
+/// Unit in which a disk writes.
+pub const SECTOR_BYTES: usize = 512;
+
+/// Unit in which Linux caches and writes.
+pub const PAGE_BYTES: usize = 4096;
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::rng::Seed;
+
+    use super::*;
+    use crate::cluster::storage::busy_disk::below;
+
+    #[test]
+    fn content_behaves_like_plain_bytes_and_clones_are_isolated() {
+        let mut choices = Seed::new(1).stream("content", 0);
+        let (mut content, mut plain) = (Content::default(), Vec::<u8>::new());
+        let mut copies = Vec::new();
+        for step in 0..2000_u32 {
+            let place = below(&mut choices, plain.len() + 5000);
+            if choices.chance(1, 10) {
+                content.set_length(place);
+                plain.resize(place, 0);
+            } else {
+                let fill = u8::try_from(step % 251).unwrap();
+                let length = if choices.chance(1, 2) { 1 << choices.below(15) } else { choices.below(300) };
+                let bytes = vec![fill; usize::try_from(length).unwrap()];
+                let end = (place + bytes.len()).max(plain.len());
+                plain.resize(if bytes.is_empty() { plain.len().max(place) } else { end }, 0);
+                plain[place..place + bytes.len()].copy_from_slice(&bytes);
+                content.write(place, &bytes.into());
+            }
+            assert_eq!(content.copy(0..content.len()), plain);
+            if step % 100 == 0 {
+                copies.push((content.clone(), plain.clone()));
+            }
+            if plain.len() > 100_000 {
+                content.set_length(0);
+                plain.clear();
+            }
+        }
+        for (content, plain) in copies {
+            assert_eq!(content, Content::from(plain));
+        }
+    }
+}

@@ -1,0 +1,546 @@
+//! A directory on a simulated disk, for stores that use plain files.
+//!
+//! Unsynced writes stay in the [page cache](crate::cluster::storage::page_cache) when a process ends. A power loss may lose,
+//! keep or tear them. Until the directory is synced, a power loss may also undo the creation, renaming or removal of a
+//! file, together with all later such operations, as on a journaling file system. The directory itself may be lost,
+//! with everything in it, until its parent is synced.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use rivven_cluster::driver::{FileBytes, Folder};
+use rivven_cluster::rng::Stream;
+
+use crate::cluster::storage::block_device::{Cut, DiskFaults, Loss};
+use crate::cluster::storage::busy_disk::{BusyDisk, Contents, below};
+use crate::cluster::storage::content::Content;
+use crate::cluster::storage::page_cache::{CachedFile, SECTOR_BYTES};
+use crate::kit::runtime::lock::lock;
+
+/// Error number of the system for data that a disk cannot read.
+const EIO: i32 = 5;
+
+/// The folder of one node. It outlives the processes of the node; each new process attaches to it.
+#[derive(Clone, Default)]
+pub struct SimFolder {
+    disk: Arc<Mutex<BusyDisk<Files>>>,
+    attachment: u64,
+    space: Arc<Mutex<Space>>,
+}
+
+/// The space on the disk of a folder.
+#[derive(Default)]
+struct Space {
+    /// Bytes that all files may have together, if there is a limit.
+    capacity: Option<usize>,
+    /// Whether a write has failed because of it.
+    has_refused: bool,
+}
+
+/// File names, with the ID of each file.
+type Names = BTreeMap<String, u64>;
+
+/// The files of a folder, on the disk and in memory.
+#[derive(Clone, Debug, Default)]
+pub struct Files {
+    /// Whether the name of the folder itself is durable.
+    is_named: bool,
+    /// Names as processes see them.
+    seen: Arc<Names>,
+    /// Names that survive a power loss.
+    disk: Arc<Names>,
+    /// Changes of names since the last sync of the folder.
+    unsynced: Vec<NameChange>,
+    files: BTreeMap<u64, CachedFile>,
+    last_file: u64,
+    /// The last write: its file, offset and length.
+    last_write: (u64, usize, usize),
+}
+
+#[derive(Clone, Debug)]
+enum NameChange {
+    Add(String, u64),
+    Rename(String, String),
+    Remove(String),
+}
+
+/// A change that a process makes to a folder.
+#[derive(Clone, Debug)]
+pub struct Change(What);
+
+#[derive(Clone, Debug)]
+enum What {
+    Name(NameChange),
+    SyncNames,
+    SyncOwnName,
+    Write(u64, usize, Bytes),
+    SyncFile(u64),
+    FailSync(u64, bool),
+}
+
+/// The durable contents of a folder.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct Image {
+    names: Names,
+    files: BTreeMap<u64, Content>,
+}
+
+/// An open file.
+pub struct SimFile {
+    folder: SimFolder,
+    file: u64,
+}
+
+impl SimFolder {
+    /// Attaches a new process to the folder.
+    pub fn attach(&self) -> SimFolder {
+        let attachment = lock(&self.disk).ended;
+        SimFolder { attachment, ..self.clone() }
+    }
+
+    /// Checks that the process of this handle has not ended.
+    pub fn is_attached(&self) -> bool {
+        lock(&self.disk).ended == self.attachment
+    }
+
+    /// Reports all commands as done. Unsynced changes can still be lost.
+    pub fn settle(&self) {
+        lock(&self.disk).settle();
+    }
+
+    /// Returns the number of changes since the disk last reported that it was done.
+    pub fn pending(&self) -> usize {
+        lock(&self.disk).pending()
+    }
+
+    /// Checks that one of these changes creates, renames or removes a file.
+    pub fn is_renaming(&self) -> bool {
+        lock(&self.disk).recent().iter().any(|Change(what)| matches!(what, What::Name(_)))
+    }
+
+    /// Ends the process at a random point of its recent changes. Returns what was lost.
+    ///
+    /// Call it before the process is dropped, so that writes from its destructors do not reach the disk.
+    pub fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
+        let after = below(random, self.pending() + 1);
+        self.cut_after(after, cut, random)
+    }
+
+    /// Ends the process after the first `after` of its recent changes. Returns what was lost.
+    pub fn cut_after(&self, after: usize, cut: Cut, random: &mut Stream) -> Loss {
+        lock(&self.disk).cut_after(after, cut, random)
+    }
+
+    /// Returns the durable contents.
+    pub fn image(&self) -> Image {
+        lock(&self.disk).settled().image()
+    }
+
+    /// Creates a disk with these contents.
+    pub fn of(image: Image) -> SimFolder {
+        SimFolder { disk: Arc::new(Mutex::new(BusyDisk::of(Files::of(image)))), ..SimFolder::default() }
+    }
+
+    /// Creates a disk with the files that a process would find now, synced or not.
+    pub(crate) fn duplicate(&self) -> SimFolder {
+        let files = lock(&self.disk).now().clone();
+        SimFolder { disk: Arc::new(Mutex::new(BusyDisk::of(files))), ..SimFolder::default() }
+    }
+
+    /// Replaces the contents.
+    pub fn replace(&self, image: Image) {
+        lock(&self.disk).replace(Files::of(image));
+    }
+
+    /// Returns the current faults of the disk. A fault that hits once clears itself.
+    pub fn disk_faults(&self) -> DiskFaults {
+        lock(&self.disk).disk_faults
+    }
+
+    /// Sets the faults of the disk.
+    pub fn set_disk_faults(&self, disk_faults: DiskFaults) {
+        lock(&self.disk).disk_faults = disk_faults;
+    }
+
+    /// Damages a few stored bytes permanently, and returns how many. The disk reports some of them when they are read. Others
+    /// have a flipped bit.
+    pub fn rot(&self, random: &mut Stream) -> u64 {
+        let image = self.image();
+        let files: Vec<u64> = image.names.values().copied().collect();
+        let (latest, offset, length) = lock(&self.disk).settled().last_write;
+        // Damage to the last write looks like a write that was never finished.
+        let hits_latest = files.contains(&latest) && random.chance(1, 3);
+        let flips = random.between(1, 5);
+        for _ in 0..flips {
+            let file = if hits_latest { Some(&latest) } else { files.get(below(random, files.len().max(1))) };
+            let Some(file) = file else { return 0 };
+            let Some(bytes) = image.files.get(file).filter(|bytes| !bytes.is_empty()) else { continue };
+            // The used part of a file is hit more often than the empty rest.
+            let used = (0..bytes.len()).rfind(|place| bytes[*place] != 0).unwrap_or(0) + 1;
+            let end = if random.chance(3, 4) { used } else { bytes.len() };
+            let place = if hits_latest { offset + below(random, length.max(1)) } else { below(random, end) };
+            // Disks usually notice what they have lost.
+            let bit = random.below(16);
+            lock(&self.disk).change(|files| match bit {
+                0..8 => files.file(*file).flip(place, 1 << bit),
+                _ => files.file(*file).lose_sector(place),
+            });
+        }
+        flips
+    }
+
+    /// Finds the newest copy of these bytes, unless it is in one of the last `spared` segments. Returns the name of its segment,
+    /// and its offset. Older copies belong to other writes, which were truncated or moved.
+    pub(crate) fn locate(&self, payload: &[u8], spared: usize) -> Option<(String, usize)> {
+        let image = self.image();
+        let segments = image.names.iter().filter(|(name, _)| name.starts_with("log-"));
+        let newest = segments.rev().enumerate().find_map(|(age, (name, file))| {
+            let bytes = image.files.get(file).map(|content| content.copy(0..content.len()))?;
+            Some((age, name, bytes.windows(payload.len().max(1)).rposition(|window| window == payload)?))
+        });
+        newest.filter(|(age, ..)| *age >= spared).map(|(_, name, start)| (name.clone(), start))
+    }
+
+    /// Inverts three bytes of a file, if it exists, which is more than a checksum corrects.
+    pub(crate) fn garble(&self, name: &str, at: usize) {
+        lock(&self.disk).change(|files| {
+            if let Some(file) = files.seen.get(name).copied() {
+                (at..at + 3).for_each(|place| files.file(file).flip(place, 0xff));
+            }
+        });
+    }
+
+    /// Checks whether a file exists.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        lock(&self.disk).now().seen.contains_key(name)
+    }
+
+    /// Lets the files grow by only so many bytes from now on, or lifts that limit. Deleting a file makes room.
+    pub(crate) fn limit(&self, room: Option<u64>) {
+        let room = room.and_then(|room| usize::try_from(room).ok());
+        lock(&self.space).capacity = room.map(|room| lock(&self.disk).now().used() + room);
+    }
+
+    /// Checks whether that limit has refused a write.
+    pub(crate) fn has_lacked_room(&self) -> bool {
+        lock(&self.space).has_refused
+    }
+
+    pub(crate) fn forget_lack_of_room(&self) {
+        lock(&self.space).has_refused = false;
+    }
+
+    fn reachable(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
+        let disk = lock(&self.disk);
+        if disk.ended == self.attachment { Ok(disk) } else { Err(io::Error::other("the process has ended")) }
+    }
+
+    fn readable(&self) -> io::Result<MutexGuard<'_, BusyDisk<Files>>> {
+        let disk = self.reachable()?;
+        if disk.disk_faults.is_unreadable {
+            Err(io::Error::other("the disk cannot be read"))
+        } else {
+            Ok(disk)
+        }
+    }
+
+    fn change(&self, mut what: What) -> io::Result<()> {
+        let mut disk = self.reachable()?;
+        if disk.disk_faults.is_full {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let mut space = lock(&self.space);
+        if let (What::Write(file, offset, bytes), Some(capacity)) = (&what, space.capacity) {
+            let growth = (offset + bytes.len()).saturating_sub(disk.now().length(*file));
+            if growth > 0 && disk.now().used() + growth > capacity {
+                space.has_refused = true;
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+        }
+        if let (What::Write(file, offset, _), Some(by)) = (&mut what, disk.disk_faults.misdirects_by) {
+            let length = disk.now().length(*file);
+            let by = usize::try_from(by).unwrap_or_default() * SECTOR_BYTES;
+            *offset = (*offset + by).checked_rem(length).unwrap_or_default();
+            disk.disk_faults.misdirects_by = None;
+        }
+        disk.push(Change(what));
+        Ok(())
+    }
+
+    /// Carries out the sync `synced`. If a sync is to fail, carries out what `failed` returns instead, and fails.
+    fn sync_some(&self, synced: What, failed: impl FnOnce(DiskFaults) -> Option<What>) -> io::Result<()> {
+        let mut disk = self.reachable()?;
+        if core::mem::take(&mut disk.disk_faults.fails_next_sync) {
+            if let Some(what) = failed(disk.disk_faults) {
+                disk.push(Change(what));
+            }
+            return Err(io::Error::other("the sync failed"));
+        }
+        disk.push(Change(synced));
+        Ok(())
+    }
+}
+
+impl Image {
+    /// Returns all files with their names.
+    pub(crate) fn to_files(&self) -> Vec<(String, Vec<u8>)> {
+        let files = self.names.iter().filter_map(|(name, file)| Some((name.clone(), self.files.get(file)?)));
+        files.map(|(name, file)| (name, file.copy(0..file.len()).into())).collect()
+    }
+
+    /// Creates an image of these files.
+    pub(crate) fn of_files(files: Vec<(String, Vec<u8>)>) -> Image {
+        let mut image = Image::default();
+        for (number, (name, bytes)) in (1..).zip(files) {
+            image.names.insert(name, number);
+            image.files.insert(number, bytes.into());
+        }
+        image
+    }
+
+    /// Checks that there are no files.
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+}
+
+impl Files {
+    fn of(image: Image) -> Files {
+        let Image { names, files } = image;
+        Files {
+            is_named: !names.is_empty(),
+            seen: Arc::new(names.clone()),
+            disk: Arc::new(names),
+            unsynced: Vec::new(),
+            last_file: files.keys().max().copied().unwrap_or(0),
+            files: files.into_iter().map(|(file, bytes)| (file, CachedFile::of(bytes))).collect(),
+            last_write: (0, 0, 0),
+        }
+    }
+
+    fn image(&self) -> Image {
+        let named = self.disk.values().filter_map(|file| Some((*file, self.files.get(file)?.disk().clone())));
+        Image { names: Names::clone(&self.disk), files: named.collect() }
+    }
+
+    fn length(&self, file: u64) -> usize {
+        self.files.get(&file).map_or(0, |file| file.seen().len())
+    }
+
+    /// Returns the length of all files that have a name.
+    fn used(&self) -> usize {
+        self.seen.values().map(|file| self.length(*file)).sum()
+    }
+
+    fn file(&mut self, file: u64) -> &mut CachedFile {
+        self.files.entry(file).or_default()
+    }
+}
+
+fn rename(names: &mut Arc<Names>, change: &NameChange) {
+    let names = Arc::make_mut(names);
+    match change {
+        NameChange::Add(name, file) => _ = names.insert(name.clone(), *file),
+        NameChange::Rename(from, to) => {
+            if let Some(file) = names.remove(from) {
+                names.insert(to.clone(), file);
+            }
+        }
+        NameChange::Remove(name) => _ = names.remove(name),
+    }
+}
+
+impl Contents for Files {
+    type Command = Change;
+
+    fn apply(&mut self, Change(what): &Change) {
+        match what {
+            What::Name(change) => {
+                if let NameChange::Add(_, file) = change {
+                    self.last_file = *file;
+                    self.files.insert(*file, CachedFile::default());
+                }
+                rename(&mut self.seen, change);
+                self.unsynced.push(change.clone());
+            }
+            What::SyncNames => {
+                self.unsynced.drain(..).for_each(|change| rename(&mut self.disk, &change));
+                let seen = &self.seen;
+                self.files.retain(|file, _| seen.values().any(|named| named == file));
+            }
+            What::SyncOwnName => self.is_named = true,
+            What::Write(file, offset, bytes) => {
+                self.last_write = (*file, *offset, bytes.len());
+                self.file(*file).write(*offset, bytes);
+            }
+            What::SyncFile(file) => self.file(*file).sync(),
+            What::FailSync(file, drops_pages) => self.file(*file).fail_sync(*drops_pages),
+        }
+    }
+
+    fn apply_some(&mut self, Change(what): &Change, random: &mut Stream) {
+        if let What::Write(file, offset, bytes) = what {
+            self.file(*file).write_some(*offset, bytes, random);
+        }
+    }
+
+    fn sectors(Change(what): &Change) -> u64 {
+        match what {
+            What::Write(_, _, bytes) => u64::try_from(bytes.len().div_ceil(SECTOR_BYTES)).unwrap_or(u64::MAX),
+            What::Name(_) | What::SyncNames | What::SyncOwnName | What::SyncFile(_) | What::FailSync(..) => 0,
+        }
+    }
+
+    fn evict(&mut self) {
+        self.files.values_mut().for_each(CachedFile::evict);
+    }
+
+    fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
+        let keeps_all_names = random.chance(1, 2);
+        if !self.is_named && (cut == Cut::Lost || !keeps_all_names) {
+            *self = Files { last_file: self.last_file, ..Files::default() };
+            return Loss::default();
+        }
+        let kept = if cut == Cut::Lost { 0 } else { below(random, self.unsynced.len() + 1) };
+        self.unsynced[..kept].iter().for_each(|change| rename(&mut self.disk, change));
+        self.unsynced.clear();
+        let mut loss = Loss::default();
+        for file in self.files.values_mut() {
+            loss += file.lose_power(cut, random);
+        }
+        let named: Vec<u64> = self.disk.values().copied().collect();
+        self.files.retain(|file, _| named.contains(file));
+        self.seen = Arc::clone(&self.disk);
+        loss
+    }
+}
+
+impl Folder for SimFolder {
+    type File = SimFile;
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        Ok(self.readable()?.now().seen.keys().cloned().collect())
+    }
+
+    fn open(&self, name: &str) -> io::Result<SimFile> {
+        let file = self.readable()?.now().seen.get(name).copied();
+        let file = file.ok_or(io::ErrorKind::NotFound)?;
+        Ok(SimFile { folder: self.clone(), file })
+    }
+
+    fn create(&self, name: &str) -> io::Result<SimFile> {
+        let file = self.reachable()?.now().last_file + 1;
+        self.change(What::Name(NameChange::Add(name.to_owned(), file)))?;
+        Ok(SimFile { folder: self.clone(), file })
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.change(What::Name(NameChange::Rename(from.to_owned(), to.to_owned())))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.change(What::Name(NameChange::Remove(name.to_owned())))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        // The unsynced names are still in the journal, so a later sync can succeed.
+        self.sync_some(What::SyncNames, |_| None)
+    }
+
+    fn sync_name(&self) -> io::Result<()> {
+        self.sync_some(What::SyncOwnName, |_| None)
+    }
+
+    fn place(&self) -> String {
+        "the simulated folder".to_owned()
+    }
+
+    fn share(&self) -> SimFolder {
+        self.clone()
+    }
+}
+
+impl FileBytes for SimFile {
+    fn length(&self) -> io::Result<u64> {
+        let disk = self.folder.reachable()?;
+        let length = disk.now().length(self.file);
+        Ok(u64::try_from(length).unwrap_or(u64::MAX))
+    }
+
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let disk = self.folder.readable()?;
+        let from = usize::try_from(offset).unwrap_or(usize::MAX);
+        let Some(file) = disk.now().files.get(&self.file) else {
+            return if buffer.is_empty() { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
+        };
+        if !file.is_readable(from, buffer.len()) {
+            return Err(io::Error::from_raw_os_error(EIO));
+        }
+        if file.seen().read(from, buffer) { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
+
+    fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let offset = usize::try_from(offset).unwrap_or(usize::MAX);
+        self.folder.change(What::Write(self.file, offset, Bytes::copy_from_slice(bytes)))
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let file = self.file;
+        self.folder.sync_some(What::SyncFile(file), |disk_faults| {
+            Some(What::FailSync(file, disk_faults.drops_pages))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rivven_cluster::rng::Seed;
+
+    #[test]
+    fn synced_data_survives_and_unsynced_data_may_be_lost() {
+        let mut outcomes = std::collections::BTreeSet::new();
+        for number in 0..40 {
+            let folder = SimFolder::default().attach();
+            let mut file = folder.create("kept").unwrap();
+            file.write(0, b"synced").unwrap();
+            file.sync().unwrap();
+            folder.sync().unwrap();
+            folder.sync_name().unwrap();
+            file.write(0, b"newer!").unwrap();
+            folder.create("new").unwrap();
+            let mut random = Seed::new(number).stream("fate", 0);
+            folder.cut_after(folder.pending(), Cut::Torn, &mut random);
+            assert!(file.write(0, b"late").is_err(), "the process has ended");
+            let after = folder.attach();
+            let mut content = [0; 6];
+            after.open("kept").unwrap().read(0, &mut content).unwrap();
+            outcomes.insert((content, after.open("new").is_ok()));
+        }
+        let contents: Vec<_> = outcomes.iter().map(|(content, _)| content).collect();
+        assert!(contents.iter().all(|content| [b"synced", b"newer!"].contains(content)));
+        assert_eq!(outcomes.len(), 4, "everything that may happen does");
+    }
+
+    /// The cluster has everything that a bad sector held. If the node refused to start, nothing could bring it back.
+    #[test]
+    fn log_with_an_unreadable_sector_is_quarantined() {
+        use rivven_cluster::driver::{Owner, SegmentStorage, Storage as _, open_or_quarantine};
+        use rivven_cluster::formation::FormationState;
+        use rivven_cluster::id::NodeId;
+
+        let owner = Owner { cluster: "demo".parse().unwrap(), node: NodeId::new(1).unwrap() };
+        let disk = SimFolder::default();
+        let open = |folder| SegmentStorage::open_sized(folder, &owner, 1, 32 * 1024);
+        let mut store = open(disk.attach()).unwrap();
+        store.write(&rivven_cluster::node::WriteBatch::default()).unwrap();
+        drop(store);
+        disk.settle();
+        let file = *disk.image().names.iter().find(|(name, _)| name.starts_with("log-")).unwrap().1;
+        lock(&disk.disk).change(|files| files.file(file).lose_sector(4096));
+        let (_, durable) = open_or_quarantine(&disk.attach(), open).unwrap();
+        assert_eq!(durable.standing, FormationState::Damaged);
+    }
+}

@@ -1,0 +1,116 @@
+//! Recovers, backs up and restores the disks of stopped nodes, as an operator does.
+//!
+//! It runs the production code on a store that no process has open.
+
+use rivven_cluster::driver::backup::{Backup, BackupError, Contents, back_up_with_database};
+use rivven_cluster::driver::{FileBytes as _, Folder as _, Owner, SegmentStorage, Storage};
+use rivven_cluster::node::{Durable, Holdings};
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::state_machine::{StateMachine, Stored};
+use rivven_cluster::time::WallSeconds;
+
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::folder::SimFolder;
+
+/// What the last remaining node held before a recovery or restore.
+#[derive(Clone, Debug)]
+pub struct Held {
+    /// Its durable state at that time.
+    pub durable: Durable,
+    /// What it holds of the partitions, as reported to the operator.
+    pub holdings: Holdings,
+}
+
+/// A backup, with the durable state that it was made from.
+#[derive(Clone, Debug)]
+pub struct Copy {
+    /// The durable state at that time.
+    pub durable: Durable,
+    /// Bytes of the backup file.
+    pub file: Vec<u8>,
+}
+
+/// Makes a node the only member of its cluster, as `recover --unsafe` does.
+///
+/// # Errors
+///
+/// The error that the operator gets.
+pub fn recover(storage: &mut impl Storage, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
+    let durable = storage.recover()?;
+    let survivor = durable.survive_at(owner.node, wall)?;
+    storage.write(&survivor.batch)?;
+    let holdings = survivor.holdings(owner.node).map_err(rivven_cluster::node::StartError::from)?;
+    Ok(Held { durable, holdings })
+}
+
+/// Number of damaged copies that are tried before a restore, and the size of the segments into which they go.
+const DAMAGED_COPIES: usize = 4;
+const SEGMENT_BYTES: u64 = 32 * 1024;
+
+/// Name of the backup file.
+const NAME: &str = "backup";
+
+/// Returns a power loss that drops everything unsynced.
+///
+/// It hits as soon as a command of the operator has ended, because all results of the command must be durable by
+/// then.
+pub fn power_loss() -> (Cut, Stream) {
+    (Cut::Lost, Seed::new(0).stream("power", 0))
+}
+
+/// Backs up a node.
+///
+/// # Errors
+///
+/// The error that the operator gets.
+pub fn copy(
+    (storage, machine): (&mut impl Storage, &mut dyn StateMachine),
+    owner: &Owner,
+    durable: Durable,
+) -> Result<Copy, BackupError> {
+    let folder = SimFolder::default();
+    back_up_with_database(storage, machine, owner, &folder.attach(), NAME)?;
+    folder.settle();
+    let (cut, mut random) = power_loss();
+    folder.cut(cut, &mut random);
+    let written = folder.attach().open(NAME)?;
+    let mut file = vec![0; usize::try_from(written.length()?).unwrap_or(usize::MAX)];
+    written.read(0, &mut file)?;
+    Ok(Copy { durable, file })
+}
+
+/// Restores a backup to a disk. `write` writes it.
+///
+/// # Errors
+///
+/// The error that the operator gets.
+pub fn restore(
+    owner: &Owner,
+    (copy, database): (&Copy, Option<&Stored>),
+    wall: WallSeconds,
+    write: impl FnOnce(Backup<&[u8]>) -> Result<Contents, BackupError>,
+) -> Result<Held, BackupError> {
+    reject_damaged_copies(owner, copy, wall);
+    let backup =
+        database.into_iter().fold(Backup::open(&copy.file[..], owner)?.at(wall), Backup::with_database);
+    let holdings = backup.survivor()?.holdings(owner.node);
+    let holdings = holdings.map_err(rivven_cluster::node::StartError::from)?;
+    write(backup)?;
+    Ok(Held { durable: copy.durable.clone(), holdings })
+}
+
+/// Checks that copies of a backup with one flipped bit cannot be restored.
+fn reject_damaged_copies(owner: &Owner, copy: &Copy, wall: WallSeconds) {
+    let mut choices = Seed::new(wall.0.into()).stream("damaged backups", 0);
+    for _ in 0..DAMAGED_COPIES {
+        let mut file = copy.file.clone();
+        let place = choices.below(u64::try_from(file.len()).unwrap_or(u64::MAX));
+        file[usize::try_from(place).unwrap_or_default()] ^= 1 << choices.below(8);
+        let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
+        let restored = Backup::open(&file[..], owner).and_then(|backup| match backup.check_database() {
+            Ok(()) => backup.at(wall).restore_to(&SimFolder::default().attach(), open).map(drop),
+            Err(_) => backup.verify(),
+        });
+        assert!(restored.is_err(), "a backup with a flipped bit in byte {place} is restored");
+    }
+}

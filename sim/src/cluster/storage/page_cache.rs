@@ -1,0 +1,240 @@
+//! A file with a page cache, as on Linux: what processes see, what is on the disk, and what is between the two.
+//!
+//! When a process ends, its writes stay in memory, and the next process sees them. Only a power loss drops unsynced
+//! writes.
+//!
+//! After a failed sync, the system takes the pages for clean: the next sync succeeds without writing them. What
+//! processes see then depends on the file system. Some drop the pages at once, others keep them until they need the
+//! memory (Rebello et al., "Can applications recover from fsync failures?", USENIX ATC 2020). A new write to such a
+//! page makes the whole page dirty again.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use rivven_cluster::rng::Stream;
+
+pub use super::content::{PAGE_BYTES, SECTOR_BYTES};
+use crate::cluster::storage::block_device::{Cut, Loss};
+use crate::cluster::storage::busy_disk::below;
+use crate::cluster::storage::content::Content;
+
+/// A file on a disk, with its cached pages.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct CachedFile {
+    /// Contents as processes see them.
+    seen: Content,
+    /// Contents that survive a power loss.
+    disk: Content,
+    /// Changes since the last sync, in order.
+    dirty: Vec<Change>,
+    /// Pages that the system takes for clean although their sync has failed.
+    stale: BTreeSet<usize>,
+    /// Sectors that the disk cannot read any more.
+    bad: BTreeSet<usize>,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+enum Change {
+    Write(usize, Bytes),
+    Length(usize),
+}
+
+impl CachedFile {
+    /// Creates a file that is fully on the disk.
+    pub fn of(content: Content) -> CachedFile {
+        CachedFile { disk: content.clone(), seen: content, ..CachedFile::default() }
+    }
+
+    /// Returns the contents as processes see them.
+    pub fn seen(&self) -> &Content {
+        &self.seen
+    }
+
+    /// Returns the contents that survive a power loss.
+    pub fn disk(&self) -> &Content {
+        &self.disk
+    }
+
+    /// Makes the disk unable to read the sector at this place, until it is written again.
+    pub fn lose_sector(&mut self, place: usize) {
+        self.bad.insert(place / SECTOR_BYTES);
+    }
+
+    /// Checks whether the disk can read these bytes.
+    pub fn is_readable(&self, offset: usize, length: usize) -> bool {
+        self.bad.range(offset / SECTOR_BYTES..(offset + length).div_ceil(SECTOR_BYTES)).next().is_none()
+    }
+
+    /// Writes bytes to the cached file.
+    pub fn write(&mut self, offset: usize, bytes: &Bytes) {
+        // A disk replaces a bad sector when it is written.
+        let sectors = offset / SECTOR_BYTES..(offset + bytes.len()).div_ceil(SECTOR_BYTES);
+        self.bad.retain(|sector| !sectors.contains(sector));
+        self.seen.write(offset, bytes);
+        let (mut begin, mut end) = (offset, offset + bytes.len());
+        let pages = begin / PAGE_BYTES..end.div_ceil(PAGE_BYTES);
+        for page in pages {
+            if self.stale.remove(&page) {
+                begin = begin.min(page * PAGE_BYTES);
+                end = end.max((page + 1) * PAGE_BYTES).min(self.seen.len());
+            }
+        }
+        let is_longer = (begin, end) != (offset, offset + bytes.len());
+        let written = if is_longer { self.seen.copy(begin..end) } else { bytes.clone() };
+        self.dirty.push(Change::Write(begin, written));
+    }
+
+    /// Writes only some of the pages, because the process is killed during the write.
+    pub fn write_some(&mut self, offset: usize, bytes: &Bytes, random: &mut Stream) {
+        let pages = below(random, bytes.len().div_ceil(PAGE_BYTES) + 1);
+        let end = (offset / PAGE_BYTES + pages) * PAGE_BYTES;
+        let copied = end.saturating_sub(offset).min(bytes.len());
+        if copied > 0 {
+            self.write(offset, &bytes.slice(..copied));
+        }
+    }
+
+    /// Sets the length of the file. New bytes are zero.
+    pub fn set_length(&mut self, length: usize) {
+        self.seen.set_length(length);
+        self.dirty.push(Change::Length(length));
+    }
+
+    /// Writes all changes to the disk.
+    pub fn sync(&mut self) {
+        let dirty = core::mem::take(&mut self.dirty);
+        if self.stale.is_empty() {
+            self.disk = self.seen.clone();
+        } else {
+            dirty.iter().for_each(|change| apply(&mut self.disk, change));
+        }
+    }
+
+    /// Fails to write the changes to the disk. The next sync will not report it.
+    ///
+    /// If `drops_pages`, processes no longer see the changes either. That depends on the file system.
+    pub fn fail_sync(&mut self, drops_pages: bool) {
+        let lost = core::mem::take(&mut self.dirty);
+        if drops_pages {
+            (self.seen, self.stale) = (self.disk.clone(), BTreeSet::new());
+            return;
+        }
+        for change in lost {
+            let (begin, end) = match change {
+                Change::Write(offset, bytes) => (offset, offset + bytes.len()),
+                Change::Length(length) => (self.disk.len().min(length), self.disk.len().max(length)),
+            };
+            self.stale.extend(begin / PAGE_BYTES..end.div_ceil(PAGE_BYTES));
+        }
+    }
+
+    /// Frees memory: pages that are taken for clean are read from the disk again.
+    pub fn evict(&mut self) {
+        if self.stale.is_empty() {
+            return;
+        }
+        self.seen = self.disk.clone();
+        self.dirty.iter().for_each(|change| apply(&mut self.seen, change));
+        self.stale.clear();
+    }
+
+    /// Drops unsynced changes in a power loss, as far as `cut` demands.
+    pub fn lose_power(&mut self, cut: Cut, random: &mut Stream) -> Loss {
+        let mut loss = Loss::default();
+        for change in core::mem::take(&mut self.dirty) {
+            let stays_whole = random.chance(1, 2);
+            let Change::Write(offset, bytes) = &change else {
+                if cut != Cut::Lost && stays_whole {
+                    apply(&mut self.disk, &change);
+                }
+                continue;
+            };
+            for begin in (0..bytes.len()).step_by(SECTOR_BYTES) {
+                let sector = bytes.slice(begin..bytes.len().min(begin + SECTOR_BYTES));
+                loss.written += 1;
+                let stays = match cut {
+                    Cut::Killed => true,
+                    Cut::Lost => false,
+                    Cut::Reordered => stays_whole,
+                    Cut::Torn => random.chance(1, 2),
+                };
+                if stays {
+                    self.disk.write(offset + begin, &sector);
+                } else {
+                    loss.lost += 1;
+                }
+            }
+        }
+        (self.seen, self.stale) = (self.disk.clone(), BTreeSet::new());
+        loss
+    }
+
+    /// Flips a bit on the disk and in memory.
+    pub fn flip(&mut self, place: usize, bit: u8) {
+        self.disk.flip(place, bit);
+        self.seen.flip(place, bit);
+    }
+}
+
+fn apply(content: &mut Content, change: &Change) {
+    match change {
+        Change::Write(offset, written) => content.write(*offset, written),
+        Change::Length(length) => content.set_length(*length),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rivven_cluster::rng::Seed;
+
+    fn lose_power(file: &mut CachedFile) {
+        file.lose_power(Cut::Lost, &mut Seed::new(1).stream("power", 0));
+    }
+
+    /// On every file system the next sync succeeds without writing, and a power loss drops the write.
+    #[test]
+    fn data_of_a_failed_sync_never_reaches_the_disk() {
+        for drops_pages in [false, true] {
+            let mut file = CachedFile::of(vec![1; PAGE_BYTES].into());
+            file.write(0, &Bytes::from_static(&[2]));
+            file.fail_sync(drops_pages);
+            file.sync();
+            let expected = if drops_pages { 1 } else { 2 };
+            assert_eq!((file.seen()[0], file.disk()[0]), (expected, 1));
+            lose_power(&mut file);
+            assert_eq!(file.seen()[0], 1);
+        }
+    }
+
+    #[test]
+    fn rewritten_page_is_synced_completely() {
+        let mut file = CachedFile::of(vec![1; 2 * PAGE_BYTES].into());
+        file.write(0, &vec![2; 2 * PAGE_BYTES].into());
+        file.fail_sync(false);
+        file.write(100, &Bytes::from_static(&[3]));
+        file.sync();
+        lose_power(&mut file);
+        assert_eq!((file.seen()[0], file.seen()[100], file.seen()[PAGE_BYTES]), (2, 3, 1));
+    }
+
+    #[test]
+    fn a_bad_sector_is_unreadable_until_it_is_written() {
+        let mut file = CachedFile::of(vec![1; 3 * SECTOR_BYTES].into());
+        file.lose_sector(SECTOR_BYTES + 7);
+        assert!(file.is_readable(0, SECTOR_BYTES) && file.is_readable(2 * SECTOR_BYTES, 1));
+        assert!(!file.is_readable(SECTOR_BYTES - 1, 2));
+        file.write(SECTOR_BYTES, &Bytes::from_static(&[2; SECTOR_BYTES]));
+        assert!(file.is_readable(0, 3 * SECTOR_BYTES));
+    }
+
+    #[test]
+    fn pages_marked_clean_by_a_failed_sync_are_lost_on_eviction() {
+        let mut file = CachedFile::of(vec![1; 2 * PAGE_BYTES].into());
+        file.write(0, &Bytes::from_static(&[2]));
+        file.fail_sync(false);
+        file.write(PAGE_BYTES, &Bytes::from_static(&[3]));
+        file.evict();
+        assert_eq!((file.seen()[0], file.seen()[PAGE_BYTES]), (1, 3));
+    }
+}

@@ -1,0 +1,595 @@
+//! A conformance test suite for implementations of [`Storage`].
+//!
+//! Implement [`Rig`] for your store and its simulated disk. `storage_suite!` then generates one test for each part of
+//! the contract. The tests compare the store with the reference model, [`Durable::apply`].
+//!
+//! The write batches are generated from a seed and cover everything that a node writes: the initial snapshot, votes,
+//! entries, overwritten log suffixes, and snapshots that the node took or received from a leader. They also append
+//! to, truncate, trim, restart and remove partition logs.
+//!
+//! ```text
+//! rivven_sim::storage_suite!(my_store, MyRig);
+//! ```
+
+mod rigs;
+
+use bytes::Bytes;
+use rivven_cluster::driver::{Owner, Storage, StorageError};
+use rivven_cluster::formation::{FormationState, VoterSet};
+use rivven_cluster::id::{
+    LeaderEpoch, LogIndex, NodeId, Offset, PartitionId, ProducerId, Term, TopicId, WriteId,
+};
+use rivven_cluster::node::{Durable, WriteBatch};
+use rivven_cluster::partition::log::{Change, Logs, Read, What};
+use rivven_cluster::partition::records::{self, Record};
+use rivven_cluster::partition::replica::io::{Batch, Stamp};
+use rivven_cluster::raft::{BIRTH, Entry, HardState, Membership, Position, Snapshot};
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::time::WallSeconds;
+
+pub(crate) use self::rigs::SEGMENT_BYTES;
+pub use self::rigs::{RedbRig, SegmentRig};
+
+use crate::cluster::storage::busy_disk::below;
+
+/// A test fixture that opens a store on a simulated disk and injects faults into that disk.
+pub trait Rig: Sized {
+    /// Type of the store.
+    type Store: Storage;
+
+    /// Creates an empty disk.
+    fn empty() -> Self;
+
+    /// Opens the store in a new process.
+    ///
+    /// # Errors
+    ///
+    /// Returns the store's error if it cannot be opened.
+    fn open(&self) -> Result<Self::Store, StorageError>;
+
+    /// Returns a new disk with the durable contents of this one.
+    fn copy(&self) -> Self;
+
+    /// Completes all pending disk operations. Synced data becomes durable; unsynced data can still be lost.
+    fn settle(&self);
+
+    /// Returns the number of crash points at which the power can fail. One point may have several outcomes.
+    fn cuts(&self) -> usize;
+
+    /// Cuts the power at crash point `place`, one of those that [`cuts`](Rig::cuts) counts.
+    fn cut(&self, place: usize, random: &mut Stream);
+
+    /// Kills the process at crash point `place`. Its writes stay visible, but unsynced ones can still be lost.
+    ///
+    /// A disk without a page cache does not need this method.
+    fn kill(&self, place: usize, random: &mut Stream) {
+        self.cut(place, random);
+    }
+
+    /// Makes the next sync fail. Its data does not reach the disk, but may still be in memory.
+    fn fail_next_sync(&self);
+
+    /// Makes a failed sync also evict its data from the page cache, as some file systems do.
+    fn drop_pages(&self) {}
+
+    /// Flips some stored bits.
+    fn rot(&self, random: &mut Stream);
+}
+
+/// Returns the owner of the store in all tests.
+pub fn owner() -> Owner {
+    Owner { cluster: "suite".parse().expect("a sound name"), node: node(1) }
+}
+
+fn node(id: u64) -> NodeId {
+    NodeId::new(id).expect("not 0")
+}
+
+/// An operation that a node performs on its store.
+#[derive(Clone, Debug)]
+pub enum Step {
+    /// Writes a batch.
+    Write(WriteBatch),
+    /// Saves a snapshot.
+    Save(Snapshot),
+}
+
+/// A generator of random store operations that the contract allows, with a model of the expected state.
+#[derive(Clone)]
+pub struct Life {
+    choices: Stream,
+    /// Durable state according to the contract.
+    pub durable: Durable,
+    /// Logs of the partitions, with their records, according to the contract.
+    pub records: Logs<Bytes>,
+    saved: Option<Snapshot>,
+    batches: u64,
+}
+
+/// Number of partitions.
+const PARTITIONS: u64 = 3;
+
+impl Life {
+    /// Creates a generator from a seed.
+    pub fn new(seed: u64) -> Life {
+        Life::of(Seed::new(seed).stream("storage suite", 0))
+    }
+
+    /// Creates a generator that takes its randomness from `choices`.
+    pub fn of(choices: Stream) -> Life {
+        let (durable, records) = Default::default();
+        Life { choices, durable, records, saved: None, batches: 0 }
+    }
+
+    /// Generates the next operation.
+    pub fn step(&mut self) -> Step {
+        self.batches += 1;
+        let mut batch = WriteBatch { id: WriteId::new(self.batches), ..WriteBatch::default() };
+        if self.batches == 1 {
+            batch.boot = Some(self.durable.boot.next());
+            return Step::Write(batch);
+        }
+        if self.durable.snapshot.is_none() {
+            let voters = VoterSet::new([node(1), node(2)].into()).expect("two");
+            let state = self.bytes(900);
+            batch.snapshot = Some(Snapshot {
+                at: BIRTH,
+                membership: Membership::of_voters(voters.voters().iter().copied()),
+                state,
+            });
+            batch.standing = Some(FormationState::Formed(voters));
+            batch.hard_state = Some(HardState { term: BIRTH.term, vote: None, commit: BIRTH.index });
+            return Step::Write(batch);
+        }
+        if let Some(snapshot) = self.saved.take() {
+            let is_own = snapshot.at.index <= self.last().index;
+            *(if is_own { &mut batch.compact } else { &mut batch.snapshot }) = Some(snapshot);
+            return Step::Write(batch);
+        }
+        match self.choices.below(8) {
+            0 => return self.save(),
+            1 => batch.boot = Some(self.durable.boot.next()),
+            2 => self.vote(&mut batch),
+            _ => self.entries(&mut batch),
+        }
+        if self.choices.chance(1, 2) {
+            batch.logs = self.changes();
+        }
+        Step::Write(batch)
+    }
+
+    /// Draws a few changes to the logs of partitions.
+    fn changes(&mut self) -> Vec<Change> {
+        let mut logs = self.records.clone();
+        let mut changes = Vec::new();
+        for _ in 0..self.choices.between(1, 6) {
+            let number = u32::try_from(self.choices.below(PARTITIONS)).expect("a small number");
+            let partition = PartitionId { topic: TopicId::new(7), number };
+            let (start, end) =
+                logs.get(partition).map_or((0, 0), |log| (log.start().value(), log.end().value()));
+            let anywhere = Offset::new(self.choices.between(start, end + 1));
+            let what = match self.choices.below(24) {
+                0 => What::Remove,
+                1 => What::Restart(Offset::new(self.choices.between(start, end + 10))),
+                2 | 3 => What::Truncate(anywhere),
+                4 | 5 => What::Trim(anywhere),
+                6 | 7 => What::Committed(anywhere),
+                _ => What::Append(self.batch(Offset::new(end))),
+            };
+            let change = Change { partition, what };
+            logs.apply(&change);
+            changes.push(change);
+        }
+        changes
+    }
+
+    fn batch(&mut self, first: Offset) -> Batch {
+        let value = self.bytes(900);
+        let count = u32::try_from(self.choices.between(1, 4)).expect("a small number");
+        let all = vec![Record { key: None, value }; usize::try_from(count).expect("a small number")];
+        let producer = ProducerId::new(self.choices.below(3));
+        let stamp = self.choices.chance(1, 2).then_some(Stamp { producer, sequence: first.value() });
+        let epoch = LeaderEpoch::new(self.batches / 20);
+        let time = WallSeconds(u32::try_from(self.choices.below(1 << 32)).expect("32 bits"));
+        Batch { first, epoch, count, stamp, time, records: records::encode(&all) }
+    }
+
+    /// Checks that a store returns the records that were written to it.
+    pub fn check_records(&mut self, store: &mut impl Storage) {
+        self.try_records(store).expect("a sound disk");
+    }
+
+    /// Like [`check_records`](Life::check_records), but for a disk that may fail.
+    ///
+    /// # Errors
+    ///
+    /// Returns the store's error if a read fails.
+    pub fn try_records(&mut self, store: &mut impl Storage) -> Result<(), StorageError> {
+        for (partition, log) in self.records.iter() {
+            let from = Offset::new(self.choices.between(log.start().value(), log.end().value() + 1));
+            let until = Offset::new(self.choices.between(from.value(), log.end().value() + 1));
+            let read = Read { partition, from, until, bytes: 1500 };
+            let (found, all) = (store.read(&read)?, self.records.read(&read));
+            assert!(all.starts_with(&found), "{read:?} of {log:?} gives {found:?}");
+            assert_eq!(found.is_empty(), all.is_empty(), "{read:?} of {log:?}");
+        }
+        Ok(())
+    }
+
+    /// Takes the snapshot of the last [`Step::Save`], so that the next batch does not refer to it yet.
+    pub fn take_saved(&mut self) -> Option<Snapshot> {
+        self.saved.take()
+    }
+
+    /// Registers a saved snapshot. The next batch refers to it, unless the log has moved past it.
+    pub fn give_saved(&mut self, snapshot: Snapshot) {
+        if snapshot.at.index > self.start().index {
+            self.saved = Some(snapshot);
+        }
+    }
+
+    fn bytes(&mut self, most: u64) -> Bytes {
+        let mut bytes = vec![0; usize::try_from(self.choices.below(most)).unwrap_or_default()];
+        self.choices.fill(&mut bytes);
+        Bytes::from(bytes)
+    }
+
+    fn start(&self) -> Position {
+        self.durable.snapshot.as_ref().map(|snapshot| snapshot.at).unwrap_or_default()
+    }
+
+    fn last(&self) -> Position {
+        self.durable.entries.last().map_or(self.start(), |entry| entry.at)
+    }
+
+    fn vote(&mut self, batch: &mut WriteBatch) {
+        let HardState { term, commit, .. } = self.durable.hard_state;
+        batch.hard_state = Some(HardState { term: term.next(), vote: Some(node(2)), commit });
+    }
+
+    /// Adds entries at the end of the log, or in place of its last entries.
+    fn entries(&mut self, batch: &mut WriteBatch) {
+        let (start, last) = (self.start().index.value(), self.last().index.value());
+        let first =
+            if self.choices.chance(1, 4) { self.choices.between(start + 1, last + 2) } else { last + 1 };
+        let term = self.durable.hard_state.term;
+        for index in first..first + self.choices.between(1, 6) {
+            let command = self.bytes(600);
+            batch.entries.push(Entry::of_command(Position { index: LogIndex::new(index), term }, command));
+        }
+    }
+
+    /// Saves a snapshot: one of the node's own log, or one from a leader that is ahead of it.
+    fn save(&mut self) -> Step {
+        let (start, last) = (self.start().index.value(), self.last().index.value());
+        let index = LogIndex::new(self.choices.between(start + 1, last + 4));
+        let term = self.durable.hard_state.term.max(Term::new(1));
+        let membership = Membership::of_voters([node(1), node(2)]);
+        let snapshot = Snapshot { at: Position { index, term }, membership, state: self.bytes(5000) };
+        self.saved = Some(snapshot.clone());
+        Step::Save(snapshot)
+    }
+
+    /// Records an operation as durable.
+    pub fn done(&mut self, step: &Step) {
+        if let Step::Write(batch) = step {
+            self.durable.apply(batch);
+            batch.logs.iter().for_each(|change| self.records.apply(change));
+        }
+    }
+}
+
+/// Performs an operation on a store, followed by one step of the store's housekeeping.
+///
+/// # Errors
+///
+/// Returns any error from the store.
+pub fn carry_out(store: &mut impl Storage, step: &Step) -> Result<(), StorageError> {
+    match step {
+        Step::Write(batch) => store.write(batch)?,
+        Step::Save(snapshot) => store.save(snapshot)?,
+    }
+    store.tidy().map(|_| ())
+}
+
+/// Checks that a store returns what was written to it, including after it is reopened.
+pub fn reads_back<R: Rig>(seed: u64, steps: u64) {
+    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let mut store = rig.open().expect("an empty disk");
+    assert_eq!(store.recover(), Ok(Durable::default()));
+    for number in 0..steps {
+        let step = life.step();
+        carry_out(&mut store, &step).expect("a sound disk");
+        rig.settle();
+        life.done(&step);
+        if number % 7 == 0 {
+            drop(store);
+            rig.settle();
+            store = rig.open().expect("a sound disk");
+            assert_eq!(store.recover().expect("a sound disk"), life.durable, "after {step:?}");
+        }
+        life.check_records(&mut store);
+    }
+}
+
+/// Checks that each operation is atomic under a power loss at any write, and that the store works afterward.
+pub fn survives_every_cut<R: Rig>(seed: u64, steps: u64) {
+    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let mut random = Seed::new(seed).stream("fate", 0);
+    for _ in 0..steps {
+        let step = life.step();
+        let before = life.durable.clone();
+        let mut after = before.clone();
+        if let Step::Write(batch) = &step {
+            after.apply(batch);
+        }
+        let mut place = 0;
+        loop {
+            let copy = rig.copy();
+            let mut store = copy.open().expect("a sound disk");
+            copy.settle();
+            carry_out(&mut store, &step).expect("a sound disk");
+            if place >= copy.cuts() {
+                break;
+            }
+            copy.cut(place, &mut random);
+            drop(store);
+            let mut store = copy.open().unwrap_or_else(|error| panic!("cut {place} of {step:?}: {error}"));
+            let found = store.recover().expect("it was opened");
+            assert!(found == before || found == after, "cut {place} of {step:?}: {found:?}");
+            copy.settle();
+            goes_on(&copy, store, &step, found == after, life.clone());
+            place += 1;
+        }
+        let mut store = rig.open().expect("a sound disk");
+        carry_out(&mut store, &step).expect("a sound disk");
+        drop(store);
+        rig.settle();
+        life.done(&step);
+    }
+}
+
+/// Repeats the operation that was interrupted, then continues with others.
+///
+/// The records of partitions are not repeated if the operation `is_done`: they would be appended a second time.
+fn goes_on<R: Rig>(rig: &R, mut store: R::Store, step: &Step, is_done: bool, mut life: Life) {
+    let again = match step {
+        Step::Write(batch) if is_done => Step::Write(WriteBatch { logs: Vec::new(), ..batch.clone() }),
+        Step::Write(_) | Step::Save(_) => step.clone(),
+    };
+    carry_out(&mut store, &again).expect("a sound disk");
+    rig.settle();
+    life.done(step);
+    for number in 0..25 {
+        if number % 8 == 0 {
+            let copy = rig.copy();
+            let mut again =
+                copy.open().unwrap_or_else(|error| panic!("{number} steps after {step:?}: {error}"));
+            assert_eq!(
+                again.recover().expect("it was opened"),
+                life.durable,
+                "{number} steps after {step:?}"
+            );
+            life.check_records(&mut again);
+        }
+        let next = life.step();
+        carry_out(&mut store, &next).expect("a sound disk");
+        rig.settle();
+        life.done(&next);
+    }
+}
+
+/// Checks that the state recovered after a killed process survives an immediate power loss.
+pub fn keeps_what_a_process_finds<R: Rig>(seed: u64, steps: u64) {
+    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let mut random = Seed::new(seed).stream("fate", 0);
+    for _ in 0..steps {
+        let step = life.step();
+        let mut place = 0;
+        loop {
+            let copy = rig.copy();
+            let mut store = copy.open().expect("a sound disk");
+            copy.settle();
+            carry_out(&mut store, &step).expect("a sound disk");
+            if place >= copy.cuts() {
+                break;
+            }
+            copy.kill(place, &mut random);
+            drop(store);
+            stays(&copy, &mut random, &format!("killed at {place} of {step:?}"));
+            place += 1;
+        }
+        let mut store = rig.open().expect("a sound disk");
+        carry_out(&mut store, &step).expect("a sound disk");
+        drop(store);
+        rig.settle();
+        life.done(&step);
+    }
+}
+
+/// Checks that acknowledged writes survive a series of processes, each of which ends at a random point.
+pub fn survives_its_ends<R: Rig>(seed: u64) {
+    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let mut random = Seed::new(seed).stream("fate", 0);
+    let mut in_flight = None;
+    for process in 0..6 {
+        if random.chance(1, 2) {
+            // The power fails right after a start.
+            stays(&rig, &mut random, &format!("process {process}"));
+        }
+        let mut store = rig.open().unwrap_or_else(|error| panic!("process {process}: {error}"));
+        rig.settle();
+        let found = store.recover().expect("it was opened");
+        if let Some(step) = in_flight.take().filter(|_| found != life.durable) {
+            life.done(&step);
+        }
+        assert!(found == life.durable, "process {process} finds another state");
+        // No batch of this process refers to a snapshot that the last one has saved.
+        life.take_saved();
+        life.check_records(&mut store);
+        for _ in 0..random.between(1, 12) {
+            let step = life.step();
+            carry_out(&mut store, &step).expect("a sound disk");
+            rig.settle();
+            life.done(&step);
+        }
+        let step = life.step();
+        if random.chance(1, 3) {
+            rig.fail_next_sync();
+            let _ = carry_out(&mut store, &step);
+            rig.settle();
+        } else {
+            carry_out(&mut store, &step).expect("a sound disk");
+        }
+        let place = below(&mut random, rig.cuts());
+        if random.chance(1, 2) {
+            rig.kill(place, &mut random)
+        } else {
+            rig.cut(place, &mut random)
+        }
+        in_flight = Some(step);
+    }
+}
+
+/// Reads the contents, cuts the power, and checks that the next process reads the same. Returns the contents.
+fn stays<R: Rig>(rig: &R, random: &mut Stream, what: &str) -> Durable {
+    let read = || rig.open().and_then(|mut store| store.recover().map(|found| (store, found)));
+    let (store, found) = read().unwrap_or_else(|error| panic!("{what}: {error}"));
+    rig.settle();
+    rig.cut(0, random);
+    drop(store);
+    let (_, again) = read().unwrap_or_else(|error| panic!("{what}, then a power loss: {error}"));
+    assert_eq!(again, found, "{what}, then a power loss");
+    found
+}
+
+/// Checks that a store reports a failed sync, and that the next process recovers all of the batch or none of it.
+///
+/// The recovered state must also survive a power loss, even though every later sync succeeds.
+pub fn reports_a_failed_sync<R: Rig>(seed: u64, drops_pages: bool) {
+    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let mut random = Seed::new(seed).stream("fate", 0);
+    let mut store = rig.open().expect("an empty disk");
+    for _ in 0..6 {
+        let step = life.step();
+        carry_out(&mut store, &step).expect("a sound disk");
+        rig.settle();
+        life.done(&step);
+    }
+    let step = loop {
+        let step = life.step();
+        if matches!(step, Step::Write(_)) {
+            break step;
+        }
+        carry_out(&mut store, &step).expect("a sound disk");
+        rig.settle();
+    };
+    if drops_pages {
+        rig.drop_pages();
+    }
+    rig.fail_next_sync();
+    assert!(carry_out(&mut store, &step).is_err(), "the sync failed");
+    rig.settle();
+    rig.kill(0, &mut random);
+    drop(store);
+    let found = stays(&rig, &mut random, "a failed sync");
+    let before = life.durable.clone();
+    life.done(&step);
+    assert!(found == before || found == life.durable, "{found:?}");
+}
+
+/// Checks that a store either rejects a corrupt disk or recovers a state that the disk once had.
+pub fn makes_nothing_up<R: Rig>(seed: u64, steps: u64, tries: u64) {
+    let (rig, mut life) = (R::empty(), Life::new(seed));
+    let mut store = rig.open().expect("an empty disk");
+    let mut once = vec![Durable::default()];
+    for _ in 0..steps {
+        let step = life.step();
+        carry_out(&mut store, &step).expect("a sound disk");
+        rig.settle();
+        life.done(&step);
+        once.push(life.durable.clone());
+    }
+    drop(store);
+    rig.settle();
+    let mut refused = 0;
+    for number in 0..tries {
+        let copy = rig.copy();
+        copy.rot(&mut Seed::new(seed).stream("rot", number));
+        match copy.open().and_then(|mut store| store.recover()) {
+            Ok(found) => assert!(once.contains(&found), "try {number} was read as {found:?}"),
+            Err(_) => refused += 1,
+        }
+    }
+    assert!(refused > 0, "{tries} damaged disks, and none was refused");
+}
+
+/// Checks that a store cannot be opened by a node other than its owner.
+pub fn knows_its_owner(open_as: impl Fn(&Owner) -> Result<(), StorageError>) {
+    open_as(&owner()).expect("an empty disk");
+    open_as(&owner()).expect("its own disk");
+    let other = Owner { node: node(2), ..owner() };
+    assert!(open_as(&other).is_err(), "another node's disk");
+}
+
+/// Checks that two stores have the same contents after each operation of the same sequence.
+pub fn agree<A: Rig, B: Rig>(seed: u64, steps: u64) {
+    let (a, b, mut life) = (A::empty(), B::empty(), Life::new(seed));
+    let (mut store_a, mut store_b) = (a.open().expect("empty"), b.open().expect("empty"));
+    for _ in 0..steps {
+        let step = life.step();
+        for result in [carry_out(&mut store_a, &step), carry_out(&mut store_b, &step)] {
+            result.expect("a sound disk");
+        }
+        a.settle();
+        b.settle();
+        life.done(&step);
+        let (copy_a, copy_b) = (a.copy(), b.copy());
+        let found_a = copy_a.open().and_then(|mut store| store.recover()).expect("a sound disk");
+        let found_b = copy_b.open().and_then(|mut store| store.recover()).expect("a sound disk");
+        assert_eq!(found_a, found_b, "after {step:?}");
+    }
+}
+
+/// Generates a module that runs the [storage suite](crate::cluster::storage::suite) on a [`Rig`].
+#[macro_export]
+macro_rules! storage_suite {
+    ($name:ident, $rig:ty) => {
+        mod $name {
+            use super::*;
+            use $crate::storage::suite;
+
+            #[test]
+            fn written_data_is_read_back() {
+                (1..=4).for_each(|seed| suite::reads_back::<$rig>(seed, 120));
+            }
+
+            #[test]
+            fn batch_is_atomic_at_every_power_loss_point() {
+                (1..=3).for_each(|seed| suite::survives_every_cut::<$rig>(seed, 40));
+            }
+
+            #[test]
+            fn data_recovered_after_a_kill_survives_a_power_loss() {
+                (1..=3).for_each(|seed| suite::keeps_what_a_process_finds::<$rig>(seed, 40));
+            }
+
+            #[test]
+            fn acknowledged_writes_survive_every_restart() {
+                (1..=10).for_each(suite::survives_its_ends::<$rig>);
+            }
+
+            #[test]
+            fn failed_sync_is_reported_and_data_recovered_afterwards_is_durable() {
+                for drops_pages in [false, true] {
+                    (1..=5).for_each(|seed| suite::reports_a_failed_sync::<$rig>(seed, drops_pages));
+                }
+            }
+
+            #[test]
+            fn corrupt_disk_is_rejected_or_yields_an_earlier_valid_state() {
+                (1..=3).for_each(|seed| suite::makes_nothing_up::<$rig>(seed, 40, 60));
+            }
+        }
+    };
+}

@@ -1,0 +1,129 @@
+//! The state machine of a simulated cluster and the workload of its clients.
+//!
+//! Implement [`Application`] to simulate your own state machine, or use the built-in [`DefaultApp`]. The world
+//! prefixes each command with a unique [`Ticket`], so that the checkers can tell commands apart. It removes the ticket
+//! before the state machine sees the command.
+
+use bytes::Bytes;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{DatabaseResult, StateMachine};
+
+#[doc(hidden)]
+pub use super::default_app::DefaultApp as KeyValueApp;
+pub use super::recorded::{Executed, Recorded, SessionEnd};
+pub use super::ticket::Ticket;
+use crate::cluster::storage::block_device::Device;
+pub use crate::kit::linearizability::{RegisterAction, RegisterCall};
+
+/// A state machine and its workload. The [guide](crate::guide) has a complete example.
+pub trait Application: Clone {
+    /// The state machine that every node runs.
+    type Machine: StateMachine;
+    /// The state that a client keeps between its calls.
+    type Memory: Clone + Default;
+
+    /// Creates the initial state machine of a node. Every call must return the same state.
+    fn machine(&self) -> Self::Machine;
+
+    /// Returns the number of releases of the application. The default is 1.
+    ///
+    /// If there are several, all nodes start with the first release, and are upgraded in random order, one release at
+    /// a time.
+    fn releases(&self) -> u16 {
+        1
+    }
+
+    /// Creates the initial state machine of a release. Releases are numbered from 1.
+    ///
+    /// Each release should return different [`rules`](StateMachine::rules).
+    fn machine_of(&self, _release: u16) -> Self::Machine {
+        self.machine()
+    }
+
+    /// Opens the state machine of a node whose state is [on disk](rivven_cluster::state_machine::Stored).
+    ///
+    /// `disk` belongs to the node. It survives the process, and loses power and fails together with the node's log. It is
+    /// a redb `StorageBackend`. The default ignores it, and calls [`machine_of`](Application::machine_of).
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of the database. That is a violation unless the disk has a fault.
+    fn machine_on(&self, release: u16, _disk: Device) -> DatabaseResult<Self::Machine> {
+        Ok(self.machine_of(release))
+    }
+
+    /// Generates a client's next call.
+    ///
+    /// To keep the run deterministic, take all randomness from `choices`.
+    fn call(&self, memory: &mut Self::Memory, ticket: Ticket, choices: &mut Stream) -> Call;
+
+    /// Updates a client's memory with the result of its last call.
+    fn told(&self, _memory: &mut Self::Memory, _call: &Call, _answer: &[u8]) {}
+
+    /// Describes a command for violations and for the [report](crate::kit::report).
+    fn describe_command(&self, _command: &[u8]) -> Option<String> {
+        None
+    }
+
+    /// Describes the result of a command.
+    fn describe_answer(&self, _command: &[u8], _answer: &[u8]) -> Option<String> {
+        None
+    }
+
+    /// Checks the application's invariants. The simulator calls this on every node after each command.
+    ///
+    /// # Errors
+    ///
+    /// Returns a description of the violated invariant.
+    fn check(&self, _machine: &Self::Machine) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Describes a call as an operation on a register, or returns `None` if it is not one.
+    ///
+    /// The simulator can check the history of each register for linearizability, without trusting the order of the
+    /// log. These operations are also readable in a history file.
+    fn register(&self, _call: &Call, _answer: Option<&[u8]>) -> Option<RegisterCall> {
+        None
+    }
+
+    /// Returns whether the [coordination workload](super::coordination) may run alongside this application's clients.
+    ///
+    /// Return `true` only if the state machine is a [`KeyValue`](rivven_cluster::KeyValue) or a
+    /// [`WithMap`](rivven_cluster::kv::WithMap).
+    fn coordinates(&self) -> bool {
+        false
+    }
+
+    /// Creates the state machine of another application, with another name in its [`rules`](StateMachine::rules).
+    ///
+    /// The fault `wrong-program` starts a node with it. By default there is none, and that fault has no effect.
+    fn impostor(&self) -> Option<Self::Machine> {
+        None
+    }
+
+    /// Returns a command that stores `value` in the state and affects no result. The initial value is 0.
+    ///
+    /// The fault `divergence` applies it on one node in some runs. By default there is none.
+    fn silent_command(&self, _value: u64) -> Option<Bytes> {
+        None
+    }
+}
+
+/// A client's request to the state machine.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Call {
+    /// A command, which goes through the log.
+    Command(Bytes),
+    /// A linearizable query, which does not go through the log.
+    Query(Bytes),
+}
+
+impl Call {
+    /// Returns the bytes of the command or query.
+    pub fn bytes(&self) -> &Bytes {
+        match self {
+            Call::Command(bytes) | Call::Query(bytes) => bytes,
+        }
+    }
+}

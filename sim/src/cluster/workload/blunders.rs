@@ -1,0 +1,146 @@
+//! A program that sends requests which must fail: those beyond its permissions, invalid ones, and oversized ones.
+
+use bytes::Bytes;
+use rivven_cluster::Client;
+use rivven_cluster::id::{LogIndex, NodeId, PeerName};
+use rivven_cluster::node::{Caller, Limits, Reply, Request};
+use rivven_cluster::partition::metadata::{Command, FenceReason, Metadata, Recovery, TopicSpec};
+use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::raft::Step;
+
+use super::stage::{Act, Actor, Phase, draw_lifetime};
+use crate::cluster::checkers::Rule;
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::world::identities::node_id;
+
+/// An ID that no node of a run has.
+const STRANGER: u64 = 9999;
+
+/// What was sent, and whether it succeeded. It is `None` if the outcome is unknown.
+type Attempt = Option<(String, bool)>;
+
+/// Sends such requests while faults occur.
+pub(super) async fn commit(actor: Actor) {
+    let (client, operator) = (actor.open(Caller::Client), actor.open(Caller::Operator));
+    while actor.phase() == Phase::Faults {
+        let attempt = match actor.below(12) {
+            0..3 => trespass(&actor, &client).await,
+            3..5 => change_members(&actor, &operator).await,
+            5..7 => change_metadata(&actor, &client, unpermitted).await,
+            7..10 => change_metadata(&actor, &operator, invalid).await,
+            10 => oversize(&actor, &client).await,
+            _ => use_ended_session(&actor, &client).await,
+        };
+        match attempt {
+            Some((what, true)) => actor.report(Act::Violated(Rule::Clients, format!("{what} succeeded"))),
+            Some((_, false)) => actor.reach(Mark::BlunderRejected),
+            None => {}
+        }
+        actor.pause(50, 500).await;
+        actor.rest(Traffic::Log).await;
+    }
+}
+
+/// Returns one of the members, and the address of the leader.
+async fn survey(actor: &Actor, client: &Client) -> Option<(NodeId, PeerName)> {
+    let members = client.members().await.ok()?;
+    let leader = members.members.iter().find(|member| Some(member.node) == members.leader)?;
+    Some((actor.pick(&members.members)?.node, leader.address.clone()?))
+}
+
+async fn send(client: &Client, address: &PeerName, request: Request) -> Attempt {
+    let what = format!("{request:?}");
+    let reply = client.request(address, request).await.ok().filter(|reply| *reply != Reply::Unknown)?;
+    Some((what, !matches!(reply, Reply::Rejected(_))))
+}
+
+/// Sends one of the requests of an operator without being one.
+async fn trespass(actor: &Actor, client: &Client) -> Attempt {
+    let (node, address) = survey(actor, client).await?;
+    let request = match actor.below(6) {
+        0 => Request::AddMember { node: node_id(STRANGER), address: address.clone(), votes: false },
+        1 => Request::ChangeMembers(vec![Step::Demote(node)]),
+        2 => Request::HandOver { to: Some(node) },
+        3 => Request::Entries { from: LogIndex::new(1), limit: 5 },
+        4 => Request::snapshot(),
+        _ => {
+            let token = client.create_token(1, draw_lifetime(actor)).await;
+            return Some(("a client's request for a token".to_owned(), token.is_ok()));
+        }
+    };
+    send(client, &address, request).await
+}
+
+/// Requests a membership change that is invalid whatever the members are by now.
+async fn change_members(actor: &Actor, operator: &Client) -> Attempt {
+    let (node, address) = survey(actor, operator).await?;
+    let stranger = node_id(STRANGER);
+    let steps = match actor.below(6) {
+        0 => Vec::new(),
+        1 => vec![Step::Demote(node), Step::Remove(node)],
+        2 => vec![Step::Demote(node), Step::Promote(stranger)],
+        3 => vec![Step::Remove(stranger)],
+        4 => vec![Step::Suspend(node)],
+        _ => vec![Step::AddLearner(stranger)],
+    };
+    send(operator, &address, Request::ChangeMembers(steps)).await
+}
+
+async fn change_metadata(
+    actor: &Actor,
+    client: &Client,
+    draw: fn(&Actor, &Metadata) -> Option<Command>,
+) -> Attempt {
+    let (_, metadata) = client.metadata().await.ok()?;
+    let command = draw(actor, &metadata)?;
+    let what = format!("{command:?}");
+    Some((what, client.propose_metadata(command).await.is_ok_and(|ordered| ordered.answer.is_ok())))
+}
+
+/// Draws a valid command that only an operator may send.
+fn unpermitted(actor: &Actor, metadata: &Metadata) -> Option<Command> {
+    let (node, record) = actor.pick(metadata.nodes())?;
+    let (epoch, seen) = (record.epoch, record.changed);
+    Some(match actor.below(2) {
+        0 => Command::FenceNode { node, epoch, seen, reason: FenceReason::Operator },
+        _ => Command::SetShare { node, seen, weight: 2, rack: None },
+    })
+}
+
+/// Draws a command that not even an operator may send, or that the metadata rejects.
+fn invalid(actor: &Actor, metadata: &Metadata) -> Option<Command> {
+    let (node, record) = actor.pick(metadata.nodes())?;
+    let topic = |name: &str, assignments: Vec<Vec<NodeId>>| {
+        let (recovery, retention) = (Recovery::Manual, Retention::default());
+        let spec = TopicSpec { name: name.to_owned(), replicas: 1, min_in_sync: 1, recovery, retention };
+        Command::CreateTopic { spec, assignments }
+    };
+    Some(match actor.below(7) {
+        0 => topic("..", vec![vec![node]]),
+        1 => topic("blunder", Vec::new()),
+        2 => topic("blunder", vec![vec![node, node]]),
+        3 => topic("blunder", vec![vec![node_id(STRANGER)]]),
+        4 => Command::SetShare { node, seen: record.changed, weight: 0, rack: None },
+        5 => Command::FinishPlan { plan: metadata.plan()?.id },
+        _ => {
+            let (partition, record) = actor.pick(metadata.all_partitions())?;
+            Command::StartReassignment { partition, epoch: record.epoch, target: vec![node_id(STRANGER)] }
+        }
+    })
+}
+
+/// Proposes a command that the node rejects for its size, or one that the client does not even send.
+async fn oversize(actor: &Actor, client: &Client) -> Attempt {
+    // A megabyte would block a slow link for seconds.
+    let is_sent = actor.one_in(2) && actor.shape().link_kbits == 0;
+    let length = Limits::default().command_bytes_max * if is_sent { 1 } else { 8 } + 1;
+    let result = client.propose(Bytes::from(vec![0; length])).await;
+    Some((format!("a command of {length} bytes"), result.is_ok()))
+}
+
+async fn use_ended_session(actor: &Actor, client: &Client) -> Attempt {
+    let session = client.open_session(draw_lifetime(actor)).await.ok()?;
+    session.end().await.ok()?;
+    Some(("the renewal of a session that has ended".to_owned(), session.renew().await.is_ok()))
+}

@@ -1,0 +1,245 @@
+//! The accountant: uses every read and write of the key-value store on a few accounts.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rivven_cluster::Client;
+use rivven_cluster::client::{ClientError, ClientSession};
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::{
+    Answer, Entry, Operation, Outcome, Page, Range, SYSTEM_KEYS, SYSTEM_PREFIX, Scan, Test, Transaction,
+};
+use rivven_cluster::node::{Reply, Request};
+use tokio::time::timeout;
+
+use super::keys::Keys;
+use crate::cluster::checkers::{Found, Observation, Rule};
+use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::workload::formats::UNMODELLED;
+use crate::cluster::workload::stage::{Act, Actor, draw_lifetime};
+use crate::cluster::world::names::Names;
+
+/// Keys before and after those of the recipes. A program that deletes what is in between does not mean the recipes.
+const AROUND_RECIPES: (&str, &str) = ("p", "s");
+
+struct Accountant<'a> {
+    actor: &'a Actor,
+    keys: Keys,
+    /// The accounts as the program last saw them, and the index of that state.
+    known: BTreeMap<Bytes, Entry>,
+    known_at: LogIndex,
+    /// Whether the cluster leaves the recipes alone when a range around them is deleted.
+    spares_recipes: bool,
+    /// Whether a transaction has succeeded, so that the history of the store has begun.
+    has_transacted: bool,
+}
+
+/// Works until its session expires. Sends no transaction before `transacts_at`, in milliseconds.
+pub(super) async fn keep(actor: &Actor, client: &Client, name: u64, transacts_at: u64) {
+    let keys = Keys::draw(actor, client);
+    let mut accountant = Accountant {
+        actor,
+        keys,
+        known: BTreeMap::new(),
+        known_at: LogIndex::default(),
+        spares_recipes: false,
+        has_transacted: false,
+    };
+    let mut values = (0..).map(|count| Bytes::from(format!("{name:x}.{count}")));
+    let mut value = || values.next().unwrap_or_default();
+    while actor.millis_elapsed() < transacts_at && !actor.is_over() {
+        accountant.write_plainly(value()).await;
+        accountant.read().await;
+        actor.pause(5, 150).await;
+    }
+    let Ok((_, metadata)) = client.metadata().await else { return };
+    accountant.spares_recipes = metadata.feature_level() >= SYSTEM_KEYS && !accountant.keys.has_prefix();
+    let Ok(session) = accountant.keys.client.open_session(draw_lifetime(actor)).await else { return };
+    while actor.works_on(Traffic::Log) {
+        match actor.below(13) {
+            12 => accountant.write_and_read_the_past(value()).await,
+            0 | 1 => accountant.scan().await,
+            2 | 3 => accountant.read().await,
+            4 => accountant.write_plainly(value()).await,
+            5 if actor.one_in(8) => return drop(session.end().await),
+            5 => drop(session.renew().await),
+            _ => {
+                // Several commands of the session are in flight at once.
+                let transact = |value| accountant.transact(&session, value);
+                let done = tokio::join!(biased; transact(value()), transact(value()), transact(value()));
+                for result in [done.0, done.1, done.2] {
+                    match result {
+                        Ok(Some(page)) => {
+                            accountant.has_transacted = true;
+                            accountant.learn(page);
+                        }
+                        Err(ClientError::SessionExpired) => return,
+                        Ok(None) | Err(_) => {}
+                    }
+                }
+            }
+        }
+        actor.pause(5, 250).await;
+    }
+}
+
+impl Accountant<'_> {
+    fn learn(&mut self, page: Page) {
+        (self.known, self.known_at) = (page.entries.into_iter().collect(), page.at);
+    }
+
+    /// Draws a transaction, whose condition mostly holds if no other one was faster.
+    fn draw(&self, value: Bytes, is_held: bool) -> Transaction {
+        let (actor, keys) = (self.actor, &self.keys);
+        let (from, to) = (keys.account(actor), keys.account(actor));
+        let test = match (self.known.get(&from), actor.below(9)) {
+            (_, 8) => Test::Version(actor.below(3)),
+            (None, 0) | (Some(_), 1) => Test::Present,
+            (None, _) | (Some(_), 0) => Test::Absent,
+            (Some(entry), 2) => Test::Value(entry.value.clone()),
+            (Some(entry), 3) => Test::CreatedAt(entry.created),
+            (Some(entry), 4) => Test::UnchangedAfter(entry.modified),
+            (Some(entry), _) => Test::ModifiedAt(entry.modified),
+        };
+        let put = |key: Bytes| Operation::Put { key, value: value.clone(), is_held };
+        let change = match actor.below(12) {
+            0 if self.spares_recipes => Operation::Delete(Range::between(AROUND_RECIPES.0, AROUND_RECIPES.1)),
+            1 => Operation::Delete(keys.accounts()),
+            2 | 3 => Operation::delete(to),
+            _ => put(to),
+        };
+        let scan = || Operation::Scan(Scan::of(keys.accounts()));
+        let mut transaction =
+            Transaction::new().when(from.clone(), test).then(put(from.clone())).then(change);
+        match actor.below(8) {
+            0 => transaction = transaction.when(keys.account(actor), Test::UnchangedAfter(self.known_at)),
+            1 => transaction = transaction.otherwise(put(from)),
+            2 | 3 if !keys.has_prefix() => {
+                let note = format!("{SYSTEM_PREFIX}note");
+                transaction = transaction
+                    .then(put(note.clone().into()))
+                    .then(Operation::put(note.clone(), ""))
+                    .then(Operation::put(note, ""));
+            }
+            _ => {}
+        }
+        transaction.then(scan()).otherwise(scan())
+    }
+
+    /// Sends a transaction, or none in a third of the cases. Returns the accounts after it.
+    async fn transact(&self, session: &ClientSession, value: Bytes) -> Result<Option<Page>, ClientError> {
+        let actor = self.actor;
+        if actor.one_in(3) {
+            return Ok(None);
+        }
+        let is_in_session = !actor.one_in(3);
+        let transaction = self.draw(value, actor.one_in(if is_in_session { 3 } else { 30 }));
+        let called = actor.moment().now;
+        let sent = async {
+            if is_in_session {
+                session.transact(&transaction).await
+            } else {
+                self.keys.client.transact(&transaction).await
+            }
+        };
+        let done = if actor.fails_one_in(20) {
+            let Ok(done) = timeout(actor.millis(1, 50), sent).await else { return Ok(None) };
+            done?
+        } else {
+            sent.await?
+        };
+        let page =
+            if let Some(Outcome::Scanned(page)) = done.outcomes.last() { Some(page.clone()) } else { None };
+        if is_in_session {
+            actor.observe(Observation::Executed { session: session.id(), at: done.at });
+        }
+        let (done, returned) = (self.keys.transacted_in_store(done), actor.moment().now);
+        actor.observe(Observation::Transacted { done, called, returned });
+        Ok(page)
+    }
+
+    /// Sends a transaction that fails after its write if the history is compacted. Then it must have no effect.
+    async fn write_and_read_the_past(&self, value: Bytes) {
+        if !self.has_transacted || self.keys.has_prefix() {
+            return;
+        }
+        let (client, past) =
+            (&self.keys.client, Scan { range: self.keys.accounts(), limit: 1, at: Some(LogIndex::new(1)) });
+        let transaction =
+            Transaction::new().then(Operation::put(UNMODELLED, value.clone())).then(Operation::Scan(past));
+        if let Err(refusal @ ClientError::Refused(_)) = client.transact(&transaction).await
+            && client.get(UNMODELLED).await == Ok(Some(value))
+        {
+            let what = format!("a transaction has written a key, and then failed: {refusal}");
+            self.actor.report(Act::Violated(Rule::Transactions, what));
+        }
+    }
+
+    /// Reads a page of the accounts, as they are or as they were.
+    async fn scan(&mut self) {
+        let (actor, called) = (self.actor, self.actor.moment().now);
+        let at = Some(self.known_at).filter(|at| *at > LogIndex::default() && actor.one_in(3));
+        let limit = if actor.one_in(3) { 2 } else { 100 };
+        let Ok(page) = self.keys.client.scan(Scan { range: self.keys.accounts(), limit, at }).await else {
+            return;
+        };
+        let range = self.keys.range_in_store(self.keys.accounts());
+        // A read of the past is not ordered in real time.
+        let (called, returned) = if at.is_some() { (0, u64::MAX) } else { (called, actor.moment().now) };
+        actor.observe(Observation::Scanned {
+            range,
+            page: self.keys.page_in_store(page.clone()),
+            called,
+            returned,
+        });
+        self.learn(page);
+    }
+
+    /// Sends one of the reads whose results have no index.
+    async fn read(&self) {
+        let (actor, keys, from) = (self.actor, &self.keys, self.actor.moment().committed);
+        let (client, key) = (&keys.client, keys.account(actor));
+        if actor.shape().blunders && actor.one_in(3) {
+            return self.read_stale(keys.key_in_store(&key)).await;
+        }
+        let (range, found) = match actor.below(4) {
+            0 => (Range::key(key.clone()), client.get(key).await.map(Found::Value)),
+            1 => (Range::key(key.clone()), client.version(key).await.map(Found::Version)),
+            2 => (keys.accounts(), client.count(keys.accounts()).await.map(Found::Count)),
+            _ => {
+                let in_store = |(key, entry): (Bytes, Entry)| (keys.key_in_store(&key), entry);
+                let entries = client.range(keys.accounts()).await;
+                (keys.accounts(), entries.map(|all| Found::Entries(all.into_iter().map(in_store).collect())))
+            }
+        };
+        if let Ok(found) = found {
+            let (range, until) = (keys.range_in_store(range), actor.moment().last);
+            actor.observe(Observation::Read { range, found, from, until });
+        }
+    }
+
+    /// Reads a key from any node, which answers with the state at the index that it has applied.
+    async fn read_stale(&self, key: Bytes) {
+        let host = 1 + self.actor.below(self.actor.shape().nodes);
+        let (address, request) =
+            (Names::default().own(host).name(), Request::QueryStale { query: key.clone() });
+        if let Ok(Reply::Answer { applied, answer }) = self.keys.client.request(&address, request).await
+            && let Ok(Answer::Value(value)) = Answer::decode(&answer)
+        {
+            let (range, found) = (Range::key(key), Found::Value(value));
+            self.actor.observe(Observation::Read { range, found, from: applied, until: applied });
+        }
+    }
+
+    /// Sends one of the writes that need no transaction of the program. Later reads show their effects.
+    async fn write_plainly(&self, value: Bytes) {
+        let (client, key) = (&self.keys.client, self.keys.account(self.actor));
+        let expected = self.known.get(&key).map(|entry| entry.value.clone());
+        match self.actor.below(4) {
+            0 => drop(client.compare_and_set(key, expected, value).await),
+            // A deletion is a transaction.
+            1 if self.known_at > LogIndex::default() => drop(client.delete(key).await),
+            _ => drop(client.put(key, value).await),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The keys of the accounts, as a client with or without a prefix names them.
+
+use bytes::Bytes;
+use rivven_cluster::Client;
+use rivven_cluster::kv::{Changes, Outcome, Page, Range, Transacted};
+
+use crate::cluster::workload::formats::PREFIX;
+use crate::cluster::workload::stage::Actor;
+
+/// Number of accounts.
+const ACCOUNTS: u64 = 5;
+
+/// A client, and the translation of its keys to those in the store.
+pub(super) struct Keys {
+    pub(super) client: Client,
+    /// The part of each key that the client adds, and the part that the program writes.
+    added: &'static str,
+    written: &'static str,
+}
+
+impl Keys {
+    /// Gives the client a prefix in half of the cases.
+    pub(super) fn draw(actor: &Actor, client: &Client) -> Keys {
+        let (added, written) = if actor.one_in(2) { (PREFIX, "") } else { ("", PREFIX) };
+        let client = if added.is_empty() { client.clone() } else { client.with_prefix(added) };
+        Keys { client, added, written }
+    }
+
+    pub(super) fn has_prefix(&self) -> bool {
+        !self.added.is_empty()
+    }
+
+    /// Draws the key of an account.
+    pub(super) fn account(&self, actor: &Actor) -> Bytes {
+        Bytes::from(format!("{}account {}", self.written, actor.below(ACCOUNTS)))
+    }
+
+    /// Returns the range of all accounts.
+    pub(super) fn accounts(&self) -> Range {
+        Range::prefix(format!("{}account ", self.written))
+    }
+
+    /// Returns the range of all keys of the workload.
+    pub(super) fn all(&self) -> Range {
+        Range::prefix(self.written)
+    }
+
+    pub(super) fn key_in_store(&self, key: &[u8]) -> Bytes {
+        [self.added.as_bytes(), key].concat().into()
+    }
+
+    pub(super) fn range_in_store(&self, range: Range) -> Range {
+        if self.has_prefix() { range.within(self.added.as_bytes()) } else { range }
+    }
+
+    pub(super) fn page_in_store(&self, mut page: Page) -> Page {
+        let keys = page.entries.iter_mut().map(|(key, _)| key).chain(&mut page.next);
+        keys.for_each(|key| *key = self.key_in_store(key));
+        page
+    }
+
+    pub(super) fn transacted_in_store(&self, mut done: Transacted) -> Transacted {
+        for outcome in &mut done.outcomes {
+            if let Outcome::Scanned(page) = outcome {
+                *page = self.page_in_store(page.clone());
+            }
+        }
+        done
+    }
+
+    pub(super) fn changes_in_store(&self, mut changes: Changes) -> Changes {
+        changes.changes.iter_mut().for_each(|change| change.key = self.key_in_store(&change.key));
+        changes
+    }
+}

@@ -1,0 +1,83 @@
+//! The coordination workload: programs that use the key-value store and the typed client.
+//!
+//! | Program | Behavior |
+//! |---|---|
+//! | participant | Takes locks and permits, runs for election, registers and meets at barriers. It releases, drops or crashes. |
+//! | accountant | Reads and writes accounts with every operation of the store, in and outside a session. |
+//! | watcher | Follows a range of keys, and resumes where it stopped. |
+//! | teller | Uses the [ledger](super::ledger) through the typed client. |
+//!
+//! Their commands have no tickets, and their keys are disjoint from those of the application's clients. Everything that
+//! they learn becomes an [`Observation`](crate::cluster::checkers::Observation) for the checkers.
+
+mod accounts;
+mod keys;
+mod recipes;
+mod teller;
+mod watcher;
+
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::BoxFuture;
+use rivven_cluster::rng::Stream;
+
+use self::recipes::Recipe;
+pub(super) use self::teller::{garble_state, probe_results, send_poison, write_through_restarts};
+pub use super::formats::{LIFETIME_MAX, is_transaction, transaction_in};
+use super::stage::Actor;
+use crate::cluster::scenario::conditions::{Program, Traffic};
+
+/// What all programs of a run have in common.
+#[derive(Clone, Copy)]
+pub(super) struct Plan {
+    /// The only recipes of the run, so that the participants compete.
+    recipes: [Recipe; 2],
+    /// Time of the first transaction, in milliseconds. The store keeps no history before it.
+    transacts_at: u64,
+}
+
+impl Plan {
+    pub(super) fn draw(choices: &mut Stream) -> Plan {
+        let recipes = [Recipe::draw(choices), Recipe::draw(choices)];
+        Plan { recipes, transacts_at: if choices.chance(1, 3) { 3000 } else { 1000 } }
+    }
+
+    /// Returns a program by its number, from 0. It starts again after each error or crash.
+    pub(super) fn program(self, actor: Actor, number: u64) -> BoxFuture<()> {
+        Box::pin(async move {
+            let is_accountant = number % 6 == 2;
+            actor.wait_until(if is_accountant { 0 } else { self.transacts_at }).await;
+            let has_ledger = actor.shape().program != Program::Map;
+            for start in 0.. {
+                actor.rest(Traffic::Log).await;
+                if actor.is_over() {
+                    return;
+                }
+                let (client, name) = (actor.open(Caller::Client), actor.number << 32 | start);
+                match number % 6 {
+                    2 => accounts::keep(&actor, &client, name, self.transacts_at).await,
+                    3 => watcher::watch(&actor, &client, name).await,
+                    5 if has_ledger => teller::serve(&actor, &client).await,
+                    5 => watcher::watch(&actor, &client, name).await,
+                    _ => recipes::take_part(&actor, &client, name, self.recipes).await,
+                }
+                actor.pause(50, 700).await;
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::kv::Operation;
+
+    use super::*;
+
+    #[test]
+    fn transactions_differ_from_commands_with_tickets() {
+        let transaction = Transaction::new().then(Operation::hold("rivven/lock/1/a/1", "alone"));
+        assert_eq!(transaction_in(&transaction.encode()), Some(transaction.clone()));
+        assert_eq!(transaction_in(&Transaction::new().encode()), Some(Transaction::new()));
+        let ticket = Ticket { client: u64::from(TRANSACTION), operation: 1 };
+        assert_eq!(transaction_in(&ticket.wrap(&transaction.encode())), None);
+    }
+}

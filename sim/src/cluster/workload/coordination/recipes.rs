@@ -1,0 +1,233 @@
+//! The participants of locks, elections, semaphores, barriers and service registrations.
+//!
+//! Each program has two participants on one lease. A participant that waits when the work is over keeps waiting, so a queue
+//! that does not advance keeps the run from ending.
+
+use rivven_cluster::client::{ClientError, Queue, Rule as Turn};
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::{INDEXES, Operation, Range, Test, Transaction};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::{Client, Lease, LockGuard};
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::checkers::{Observation, Rule, Tenure};
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::scenario::shape::pick;
+use crate::cluster::workload::stage::{Act, Actor, Phase, draw_lifetime};
+
+/// Name of the lock, the election, the semaphore and the service.
+pub(super) const NAME: &str = "work";
+/// Number of permits of the semaphore.
+const PERMITS: usize = 2;
+/// Number of participants of a barrier.
+const PARTICIPANTS: usize = 3;
+
+/// A recipe of the manual.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Recipe {
+    Lock,
+    Election,
+    Semaphore,
+    Barrier,
+    Service,
+}
+
+impl Recipe {
+    pub(super) fn draw(choices: &mut Stream) -> Recipe {
+        use Recipe::{Barrier, Election, Lock, Semaphore, Service};
+        *pick(choices, &[Lock, Lock, Lock, Lock, Election, Semaphore, Semaphore, Barrier, Barrier, Service])
+    }
+}
+
+struct Participant<'a> {
+    actor: &'a Actor,
+    client: &'a Client,
+    lease: &'a Lease,
+    /// Name that is unique in the run.
+    name: String,
+}
+
+/// Takes part until the lease is lost. `name` is unique in the run.
+pub(super) async fn take_part(actor: &Actor, client: &Client, name: u64, recipes: [Recipe; 2]) {
+    let Ok(lease) = client.lease(draw_lifetime(actor)).await else { return };
+    if actor.one_in(4) {
+        let _ = lease.set_description(format!("program {name:x}")).await;
+    }
+    let [first, second] =
+        [0, 1].map(|half| Participant { actor, client, lease: &lease, name: format!("{name:x}.{half}") });
+    tokio::join!(biased; first.run(recipes), second.run(recipes));
+    if actor.one_in(2) {
+        let _ = lease.end().await;
+    }
+}
+
+impl Participant<'_> {
+    async fn run(&self, recipes: [Recipe; 2]) {
+        let (actor, mut barrier) = (self.actor, 0);
+        while actor.works_on(Traffic::Log) && self.relies_on_lease() && !actor.one_in(30) {
+            let (queue, turn) = match recipes[usize::from(actor.one_in(3))] {
+                Recipe::Lock if actor.one_in(3) => (Queue::Lock, Turn::Shared),
+                Recipe::Lock => (Queue::Lock, Turn::First),
+                Recipe::Election => (Queue::Election, Turn::First),
+                Recipe::Semaphore => (Queue::Semaphore, Turn::Permits(PERMITS)),
+                Recipe::Service => (Queue::Service, Turn::Always),
+                Recipe::Barrier => {
+                    // The entries of a failed round may still be there, and would count in the next one.
+                    barrier += u64::from(self.meet(&format!("{}.{barrier}", self.name)).await.is_err());
+                    actor.pause(50, 600).await;
+                    continue;
+                }
+            };
+            if let Ok(guard) = self.enter(queue, turn).await {
+                self.hold(guard, queue, turn).await;
+            }
+            actor.pause(5, 250).await;
+        }
+    }
+
+    /// Checks that the lease is valid, and reports until when the program may rely on it.
+    fn relies_on_lease(&self) -> bool {
+        let Some(remaining) = self.lease.remaining() else { return false };
+        let until = self.actor.moment().now + u64::try_from(remaining.as_nanos()).unwrap_or_default();
+        self.actor.observe(Observation::Relies { session: self.lease.session().id(), until });
+        true
+    }
+
+    /// Waits for its turn. Some participants give up, in one of the two ways that the manual has.
+    async fn enter(&self, queue: Queue, turn: Turn) -> Result<LockGuard, ClientError> {
+        let (actor, patience) = (self.actor, self.actor.millis(1, 200));
+        let lease = if actor.one_in(8) { self.lease.with_timeout(patience) } else { self.lease.clone() };
+        let entered = async {
+            match (queue, turn) {
+                (Queue::Election, _) => lease.elect(NAME, self.name.clone()).await,
+                (Queue::Semaphore, _) => lease.acquire(NAME, PERMITS).await,
+                (Queue::Service, _) => lease.register(NAME, self.name.clone()).await,
+                (_, Turn::Shared) => lease.lock_shared(NAME).await,
+                (_, _) => lease.lock(NAME).await,
+            }
+        };
+        if actor.one_in(6) {
+            timeout(patience, entered).await.map_err(|_| ClientError::NotFree)?
+        } else {
+            entered.await
+        }
+    }
+
+    fn tenure(&self, guard: &LockGuard, queue: String, turn: Turn) -> Tenure {
+        let (moment, token) = (self.actor.moment(), LogIndex::new(guard.token()));
+        Tenure { queue: queue.into(), turn, token, since: moment.last, from: moment.now, until: moment.now }
+    }
+
+    /// Holds its place for a while, sometimes longer than a session lasts without a renewal, and leaves in some way.
+    async fn hold(&self, guard: LockGuard, queue: Queue, turn: Turn) {
+        let (actor, mut tenure) = (self.actor, self.tenure(&guard, queue.prefix(NAME), turn));
+        let time = if actor.one_in(8) { actor.millis(1000, 4000) } else { actor.millis(10, 400) };
+        let works = async {
+            self.use_place(&guard, queue, turn).await;
+            actor.before(Phase::Over, sleep(time)).await;
+        };
+        tokio::select! {
+            biased;
+            () = guard.lost() => {}
+            () = works => {}
+        }
+        tenure.until = actor.moment().now;
+        actor.observe(Observation::Held(tenure));
+        self.relies_on_lease();
+        if actor.fails_one_in(8) {
+            // The program crashes: nothing that it still wants to send reaches a node.
+            self.client.close();
+        } else if actor.one_in(12) {
+            self.have_broken(&guard, queue).await;
+        } else if !actor.one_in(4) {
+            let _ = guard.release().await;
+        }
+    }
+
+    /// Uses one of the operations on a place that is held.
+    async fn use_place(&self, guard: &LockGuard, queue: Queue, turn: Turn) {
+        let client = self.client;
+        match (self.actor.below(6), queue) {
+            (0 | 1, _) => drop(guard.set_value(self.name.clone()).await),
+            (2, _) => {
+                // Below this feature level, a plain write takes the key from its session.
+                let is_safe =
+                    client.metadata().await.is_ok_and(|(_, metadata)| metadata.feature_level() >= INDEXES);
+                if let Some(key) = self.key_of(guard, queue).await.filter(|_| is_safe) {
+                    let _ = client.put(key, "overwritten").await;
+                }
+            }
+            (3, Queue::Lock) => {
+                let places = client.lock_places(NAME).await.unwrap_or_default();
+                if places.iter().any(|place| place.token == guard.token() && !place.holds) {
+                    self.violates(format!("the holder with token {} waits in {places:?}", guard.token()));
+                }
+            }
+            (3, Queue::Election) => {
+                if let Ok(Some((_, token))) = client.leader(NAME).await
+                    && token < guard.token()
+                    && guard.lease().remaining().is_some()
+                {
+                    self.violates(format!(
+                        "the leader has token {token} after {} was elected",
+                        guard.token()
+                    ));
+                }
+            }
+            (3, Queue::Service) => drop(client.instances(NAME).await),
+            // A tool that copies keys leaves one without a session in the queue.
+            (4, _) if self.actor.one_in(8) => {
+                drop(client.put(format!("{}copy", queue.prefix(NAME)), "").await)
+            }
+            (5, _) if turn == Turn::First => drop(self.evict_waiter(guard, queue).await),
+            (_, _) => {}
+        }
+    }
+
+    /// Deletes the key of a waiter, as an operator may, while this participant holds the lock.
+    async fn evict_waiter(&self, guard: &LockGuard, queue: Queue) -> Option<()> {
+        let entries = self.client.range(Range::prefix(queue.prefix(NAME))).await.ok()?;
+        let (own, entry) = entries.iter().find(|(_, entry)| entry.created.value() == guard.token())?;
+        let (waiter, _) =
+            self.actor.pick(entries.iter().filter(|(_, other)| other.created > entry.created))?;
+        let eviction = Transaction::new()
+            .when(own.clone(), Test::CreatedAt(entry.created))
+            .then(Operation::delete(waiter.clone()));
+        self.client.transact(&eviction).await.ok().map(drop)
+    }
+
+    fn violates(&self, what: String) {
+        self.actor.report(Act::Violated(Rule::MutualExclusion, what));
+    }
+
+    async fn key_of(&self, guard: &LockGuard, queue: Queue) -> Option<bytes::Bytes> {
+        let entries = self.client.range(Range::prefix(queue.prefix(NAME))).await.ok()?;
+        entries.into_iter().find(|(_, entry)| entry.created.value() == guard.token()).map(|(key, _)| key)
+    }
+
+    /// Deletes the key of its place, as an operator who breaks a lock does, and waits until the guard notices.
+    async fn have_broken(&self, guard: &LockGuard, queue: Queue) {
+        if let Some(key) = self.key_of(guard, queue).await
+            && self.client.delete(key).await == Ok(true)
+        {
+            guard.lost().await;
+            self.actor.reach(Mark::LockBroken);
+        }
+    }
+
+    /// Sends all participants of one round to a barrier, at different times.
+    async fn meet(&self, name: &str) -> Result<(), ClientError> {
+        let (actor, waits) = (self.actor, self.actor.one_in(2));
+        let pass = || async {
+            sleep(actor.millis(0, 150)).await;
+            let guard = self.lease.barrier(name, PARTICIPANTS).await?;
+            let tenure = self.tenure(&guard, Queue::Barrier.prefix(name), Turn::Participants(PARTICIPANTS));
+            actor.observe(Observation::Held(tenure));
+            if waits { guard.leave().await } else { guard.release().await }
+        };
+        tokio::try_join!(biased; pass(), pass(), pass())?;
+        actor.reach(Mark::BarrierPassed);
+        Ok(())
+    }
+}

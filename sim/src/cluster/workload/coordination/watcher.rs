@@ -1,0 +1,97 @@
+//! The watcher: follows a range of keys, sometimes far behind, and sometimes with a new watch from its last position.
+
+use rivven_cluster::Client;
+use rivven_cluster::client::{ClientError, Queue, RECIPE_PREFIX};
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::{Changes, Range, Refusal};
+use tokio::time::timeout;
+
+use super::keys::Keys;
+use super::recipes::NAME;
+use crate::cluster::checkers::{Observation, Watched};
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::workload::stage::{Actor, Phase};
+
+/// Prefix of keys that nobody writes.
+const QUIET: &str = "unused/";
+
+/// Watches until the history lacks its position. `name` is unique in the run.
+pub(super) async fn watch(actor: &Actor, client: &Client, name: u64) {
+    let keys = Keys::draw(actor, client);
+    if actor.one_in(3) {
+        return replay_history(actor, &keys, name).await;
+    }
+    let range = match actor.below(9) {
+        0 => Range::key(keys.account(actor)),
+        1 => keys.all(),
+        2 | 3 if !keys.has_prefix() => Range::prefix(RECIPE_PREFIX),
+        4 if !keys.has_prefix() => Range::prefix(Queue::Election.prefix(NAME)),
+        5 if !keys.has_prefix() => Range::prefix(Queue::Service.prefix(NAME)),
+        6 | 7 => Range::prefix(QUIET),
+        _ => keys.accounts(),
+    };
+    let opened = if range == Range::prefix(Queue::Election.prefix(NAME)) {
+        client.watch_election(NAME).await
+    } else if range == Range::prefix(Queue::Service.prefix(NAME)) {
+        client.watch_instances(NAME).await
+    } else {
+        keys.client.watch(range.clone(), None).await
+    };
+    let Ok(mut watch) = opened else { return };
+    if range == Range::prefix(QUIET) {
+        // Meanwhile the changes of other keys displace its position from the history.
+        actor.pause(500, 3000).await;
+    }
+    while actor.works_on(Traffic::Log) {
+        let after = watch.after();
+        // A watch that stops waiting misses nothing.
+        match actor.before(Phase::Over, timeout(actor.millis(50, 7000), watch.next())).await {
+            Some(Ok(Ok(changes))) => {
+                let (range, changes) = (keys.range_in_store(range.clone()), keys.changes_in_store(changes));
+                actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
+            }
+            Some(Ok(Err(ClientError::Refused(_)))) => {
+                let range = keys.range_in_store(range);
+                actor.observe(Observation::Compacted { range, after, until: actor.moment().last });
+                return actor.reach(Mark::WatchCompacted);
+            }
+            Some(Ok(Err(_))) => actor.pause(50, 500).await,
+            Some(Err(_)) | None if watch.after() > after => {
+                let (range, changes) = (
+                    keys.range_in_store(range.clone()),
+                    Changes { until: watch.after(), changes: Vec::new() },
+                );
+                actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
+            }
+            Some(Err(_)) | None => {}
+        }
+        if actor.one_in(40) {
+            return;
+        }
+        actor.pause(1, if actor.one_in(10) { 4000 } else { 200 }).await;
+        if actor.one_in(10)
+            && let Ok(resumed) = keys.client.watch(range.clone(), Some(watch.after())).await
+        {
+            watch = resumed;
+            actor.reach(Mark::WatchContinued);
+        }
+    }
+}
+
+/// Watches from the start of the log, and then from the oldest position that the store says it has.
+async fn replay_history(actor: &Actor, keys: &Keys, name: u64) {
+    let (range, mut after) = (keys.all(), LogIndex::default());
+    for _ in 0..4 {
+        let Ok(mut watch) = keys.client.watch(range.clone(), Some(after)).await else { return };
+        match timeout(actor.millis(200, 500), watch.next()).await {
+            Ok(Err(ClientError::Refused(Refusal::Compacted(compacted)))) => after = compacted.kept,
+            // The history begins with the first transaction, which may be later.
+            Ok(Ok(changes)) if after > LogIndex::default() => {
+                let (range, changes) = (keys.range_in_store(range), keys.changes_in_store(changes));
+                return actor.observe(Observation::Watched(Watched { watch: name, range, after, changes }));
+            }
+            Ok(_) | Err(_) => return,
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The built-in application, which `sweep`, `hunt` and `mutants` run: the key-value store next to a typed [`ledger`].
+//!
+//! The [`Program`] of a scenario selects its releases.
+
+mod binary;
+mod on_disk;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rivven_cluster::Typed;
+use rivven_cluster::kv::{Answer, Command, KeyValue, WithMap, own_query};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{DatabaseResult, Stored};
+use rivven_cluster::wire::codec;
+
+pub use self::binary::{Binary, Impostor};
+use self::on_disk::LedgerOnDisk;
+use super::app::{Application, Call, RegisterAction, RegisterCall, Ticket};
+use super::ledger::{self, Ledger};
+use crate::cluster::scenario::conditions::{OnDisk, Program};
+use crate::cluster::scenario::shape::Shape;
+use crate::cluster::storage::block_device::Device;
+
+/// The built-in application. Each client uses one private key, some shared keys, and the accounts of the ledger.
+#[derive(Clone, Debug)]
+pub struct DefaultApp {
+    program: Program,
+    shared_keys: u64,
+    value_bytes_max: u64,
+    sets_alarms: bool,
+    on_disk: Option<OnDisk>,
+}
+
+impl DefaultApp {
+    /// Creates the workload for a run of this shape.
+    pub fn new(shape: &Shape) -> DefaultApp {
+        DefaultApp {
+            program: shape.program,
+            shared_keys: shape.shared_keys,
+            value_bytes_max: shape.value_bytes_max,
+            sets_alarms: shape.sets_alarms,
+            on_disk: shape.on_disk,
+        }
+    }
+
+    fn value(&self, ticket: Ticket, choices: &mut Stream) -> Bytes {
+        let mut value = format!("{}.{}", ticket.client, ticket.operation);
+        let length = usize::try_from(choices.below(self.value_bytes_max)).unwrap_or_default();
+        while value.len() < length {
+            value.push('-');
+        }
+        Bytes::from(value)
+    }
+}
+
+impl Application for DefaultApp {
+    type Machine = Binary;
+    /// The value that the client last saw, by key.
+    type Memory = BTreeMap<Bytes, Bytes>;
+
+    fn machine(&self) -> Binary {
+        self.machine_of(1)
+    }
+
+    fn releases(&self) -> u16 {
+        if matches!(self.program, Program::LedgerUpgrade | Program::MapUpgrade) { 2 } else { 1 }
+    }
+
+    fn machine_of(&self, release: u16) -> Binary {
+        match (self.program, release) {
+            (Program::Map, _) | (Program::MapUpgrade, 1) => Binary::Map(KeyValue::default()),
+            (Program::LedgerUpgrade, 1) => Binary::First(WithMap::new(Typed::default())),
+            (Program::Ledger | Program::LedgerUpgrade, _) => Binary::Second(WithMap::new(Typed::default())),
+            (Program::MapUpgrade, _) => Binary::Second(WithMap::new(Typed::default()).machine_since(2)),
+        }
+    }
+
+    fn machine_on(&self, release: u16, disk: Device) -> DatabaseResult<Binary> {
+        let (stored, limits) = match (self.machine_of(release), self.on_disk) {
+            (Binary::First(_), Some(limits)) => (Stored::open(LedgerOnDisk::<1>::open(disk)?)?, limits),
+            (Binary::Second(_), Some(limits)) => (Stored::open(LedgerOnDisk::<2>::open(disk)?)?, limits),
+            (in_memory, _) => return Ok(in_memory),
+        };
+        let both =
+            WithMap::new(stored.journal_bytes(limits.journal_bytes).transfer_rate(limits.transfer_rate));
+        Ok(Binary::OnDisk(both.machine_since(if self.program == Program::MapUpgrade { 2 } else { 1 })))
+    }
+
+    fn impostor(&self) -> Option<Binary> {
+        Some(Binary::Other(Typed::default()))
+    }
+
+    fn silent_command(&self, value: u64) -> Option<Bytes> {
+        Some(Typed::<Ledger<2>>::command(&ledger::Command::Scribble(value)))
+    }
+
+    fn check(&self, machine: &Binary) -> Result<(), String> {
+        match machine {
+            Binary::First(both) => both.machine().state().audit(),
+            Binary::Second(both) => both.machine().state().audit(),
+            // A ledger on disk audits itself.
+            Binary::Map(_) | Binary::OnDisk(_) | Binary::Other(_) => Ok(()),
+        }
+    }
+
+    fn call(&self, memory: &mut Self::Memory, ticket: Ticket, choices: &mut Stream) -> Call {
+        let value = self.value(ticket, choices);
+        let shared = Bytes::from(format!("shared {}", choices.below(self.shared_keys)));
+        let own = Bytes::from(format!("own {}", ticket.client));
+        if ticket.client.is_multiple_of(3) && choices.chance(9, 10) {
+            // This client mostly reads: it detects a deposed leader that still answers queries.
+            return Call::Query(shared);
+        }
+        if self.sets_alarms && choices.chance(1, 16) {
+            return Call::Command(Typed::<Ledger<2>>::command(&ledger::Command::Alarm(choices.below(1000))));
+        }
+        if self.program != Program::Map && choices.chance(1, 4) {
+            // While the ledger is being introduced, the meaning of a query would change between two commands.
+            return if self.program != Program::MapUpgrade && choices.chance(1, 3) {
+                Call::Query(Typed::<Ledger<2>>::query_of(&ledger::Query::draw(choices)))
+            } else {
+                Call::Command(Typed::<Ledger<2>>::command(&ledger::Command::draw(choices)))
+            };
+        }
+        let command = match choices.below(12) {
+            0 | 1 => Command::Put { key: own, value },
+            2 => Command::Get { key: own },
+            3 => return Call::Query(own),
+            4 | 5 => Command::Put { key: shared, value },
+            6 => Command::Get { key: shared },
+            7..=9 => return Call::Query(shared),
+            _ => {
+                let expected = memory.get(&shared).cloned();
+                Command::CompareAndSet { key: shared, expected, value }
+            }
+        };
+        Call::Command(command.encode())
+    }
+
+    fn told(&self, memory: &mut Self::Memory, call: &Call, answer: &[u8]) {
+        let (Some(command), Ok(answer)) = (as_command(call), Answer::decode(answer)) else { return };
+        let (key, seen) = match (command, answer) {
+            (Command::Put { key, value } | Command::CompareAndSet { key, value, .. }, Answer::Stored) => {
+                (key, Some(value))
+            }
+            (
+                Command::Get { key } | Command::CompareAndSet { key, .. },
+                Answer::Value(found) | Answer::Conflict(found),
+            ) => (key, found),
+            (_, _) => return,
+        };
+        match seen {
+            Some(value) => memory.insert(key, value),
+            None => memory.remove(&key),
+        };
+    }
+
+    fn describe_command(&self, command: &[u8]) -> Option<String> {
+        let of_ledger = || codec::decode::<(u16, ledger::Command)>(command.get(2..)?).ok();
+        let of_map = codec::decode::<Command>(command).ok().map(|command| format!("{command:?}"));
+        of_map.or_else(|| of_ledger().map(|(_, command)| format!("{command:?}")))
+    }
+
+    fn describe_answer(&self, command: &[u8], answer: &[u8]) -> Option<String> {
+        codec::decode::<Command>(command).ok()?;
+        Answer::decode(answer).ok().map(|answer| format!("{answer:?}"))
+    }
+
+    fn register(&self, call: &Call, answer: Option<&[u8]>) -> Option<RegisterCall> {
+        let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+        let answer = answer.and_then(|answer| Answer::decode(answer).ok());
+        let (key, action) = match as_command(call)? {
+            Command::Put { key, value } => (key, RegisterAction::Write { value: text(&value) }),
+            Command::Get { key } => {
+                let found = answer.and_then(|answer| match answer {
+                    Answer::Value(found) => Some(found.as_ref().map(text)),
+                    Answer::Stored | Answer::Conflict(_) | Answer::Malformed => None,
+                });
+                (key, RegisterAction::Read { found })
+            }
+            Command::CompareAndSet { key, expected, value } => {
+                let stored = answer.map(|answer| answer == Answer::Stored);
+                let (expected, value) = (expected.as_ref().map(text), text(&value));
+                (key, RegisterAction::CompareAndSet { expected, value, stored })
+            }
+        };
+        Some(RegisterCall { key: text(&key), action })
+    }
+
+    fn coordinates(&self) -> bool {
+        true
+    }
+}
+
+/// Returns the command of the map that a call stands for. A query reads the key that it names.
+fn as_command(call: &Call) -> Option<Command> {
+    match call {
+        Call::Command(command) => codec::decode(command).ok(),
+        Call::Query(query) if query.starts_with(&own_query(&[])) => None,
+        Call::Query(key) => Some(Command::Get { key: key.clone() }),
+    }
+}

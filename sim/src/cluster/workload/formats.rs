@@ -1,0 +1,54 @@
+//! The keys and encodings that the workloads write and the checkers recognize.
+
+use bytes::Bytes;
+use rivven_cluster::kv::Transaction;
+use rivven_cluster::partition::records;
+use rivven_cluster::partition::records::{OpaqueBatch, Record};
+use rivven_cluster::wire::codec;
+
+use super::app::Ticket;
+
+/// First part of all keys of this workload, except those of the recipes. It is short, because the store tells the
+/// compacted changes of keys apart by their first 16 bytes.
+pub(crate) const PREFIX: &str = "app/";
+
+/// Longest lifetime of a session of these programs, in seconds.
+pub const LIFETIME_MAX: u64 = 3;
+
+/// First byte of a transaction in the log.
+pub(super) const TRANSACTION: u8 = 0xc1;
+
+/// Key of the transactions that read the past. Their outcome depends on compaction, so the model leaves them out.
+pub(super) const UNMODELLED: &str = "atomic key";
+
+/// Checks whether a command is a transaction of this workload that the model executes.
+pub fn is_transaction(command: &[u8]) -> bool {
+    command.first() == Some(&TRANSACTION)
+        && Ticket::unwrap(command).is_none()
+        && !command.windows(UNMODELLED.len()).any(|part| part == UNMODELLED.as_bytes())
+}
+
+/// Checks whether a key of the store is that of an account.
+pub(crate) fn is_account(key: &[u8]) -> bool {
+    key.strip_prefix(PREFIX.as_bytes()).is_some_and(|rest| rest.starts_with(b"account "))
+}
+
+/// Decodes a command, if it is a transaction of this workload.
+pub fn transaction_in(command: &[u8]) -> Option<Transaction> {
+    codec::decode(command.get(1..).filter(|_| is_transaction(command))?).ok()
+}
+
+/// Format of the opaque batches. Their bytes are encoded records.
+pub(super) const FORMAT: u8 = 7;
+
+/// Decodes the bytes of a batch of either kind.
+pub(crate) fn records_in(bytes: &Bytes, count: u32) -> Option<Vec<Record>> {
+    records::decode(
+        &OpaqueBatch::decode(bytes).ok()?.map_or_else(|| bytes.clone(), |batch| batch.bytes),
+        count,
+    )
+    .ok()
+}
+
+/// Name of the group.
+pub(crate) const GROUP: &str = "workers";

@@ -1,0 +1,245 @@
+//! The members of a consumer group, with each delivery guarantee of the manual.
+//!
+//! Members start late, leave and rejoin, crash, take their records in small pieces, and sometimes need longer for their records than a rebalance allows. When the work is
+//! over, they continue until the group has processed its backlog.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::client::{
+    ClientError, GroupFailure, GroupKeys, GroupOptions, GroupPositions, GroupRecords, GroupSettings,
+    RecordPosition, StartAt,
+};
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::kv::{Operation, Transaction};
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::BoxFuture;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::{Client, GroupConsumer, PartitionManager};
+use tokio::time::{Instant, sleep};
+
+use super::admin::FIRST_TOPIC;
+use super::formats::{GROUP, PREFIX};
+use super::records::{open_manager, report_records};
+use super::stage::{Act, Actor, Phase, draw_lifetime};
+use crate::cluster::checkers::{Delivery, Processed};
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::scenario::shape::pick;
+use crate::kit::runtime::lock::lock;
+
+/// Time that a member has for the records of a partition that it must give up.
+const HAND_OVER: Duration = Duration::from_millis(800);
+
+/// A recipe of the manual.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Guarantee {
+    /// The next call for records marks the earlier ones as processed.
+    AtLeastOnce,
+    /// The member commits before it processes.
+    AtMostOnce,
+    /// The member commits its result together with the position.
+    ExactlyOnce,
+    /// The member stores its position with its results in a database, and supplies it when it gains a partition.
+    Elsewhere,
+}
+
+/// A database beside the cluster, which no restore rolls back: the highest token and the position of each partition.
+#[derive(Clone, Default)]
+struct Database(Arc<Mutex<BTreeMap<u32, Row>>>);
+
+type Row = (LogIndex, Option<RecordPosition>);
+
+impl Database {
+    /// Stores a token, and a position if there is one. Returns the stored position, or fails for a former owner.
+    fn update(
+        &self,
+        number: u32,
+        token: LogIndex,
+        position: Option<RecordPosition>,
+    ) -> Result<Option<RecordPosition>, &'static str> {
+        let mut rows = lock(&self.0);
+        let row = rows.entry(number).or_default();
+        if token < row.0 {
+            return Err("the partition has a later owner");
+        }
+        *row = (token, position.or(row.1.take()));
+        Ok(row.1.clone())
+    }
+}
+
+/// What all members of a run have in common.
+#[derive(Clone)]
+pub(super) struct Plan {
+    guarantee: Guarantee,
+    begins_at_end: bool,
+    /// Whether the members start only when there is a backlog.
+    starts_late: bool,
+    database: Database,
+}
+
+impl Plan {
+    pub(super) fn draw(choices: &mut Stream) -> Plan {
+        let guarantee = *pick(
+            choices,
+            &[Guarantee::AtLeastOnce, Guarantee::AtMostOnce, Guarantee::ExactlyOnce, Guarantee::Elsewhere],
+        );
+        let (begins_at_end, starts_late) = (choices.chance(1, 3), choices.chance(1, 4));
+        Plan { guarantee, begins_at_end, starts_late, database: Database::default() }
+    }
+
+    /// Returns the program of a member. It starts again after each crash.
+    pub(super) fn program(self, actor: Actor) -> BoxFuture<()> {
+        Box::pin(async move {
+            actor.report(Act::Delivered(Delivery::Expected { begins_at_end: self.begins_at_end }));
+            if self.starts_late && !self.begins_at_end {
+                actor.wait_until(actor.shape().faults_until / 2).await;
+            }
+            while actor.phase() < Phase::Drained {
+                sleep(if actor.is_over() { actor.millis(100, 300) } else { actor.millis(100, 1500) }).await;
+                actor.rest(Traffic::Log).await;
+                let client = actor.open(Caller::Client);
+                if let Some(manager) = open_manager(&actor, &client, Phase::Drained).await {
+                    self.take_part(&actor, &client, manager).await;
+                }
+            }
+        })
+    }
+
+    fn options(&self, actor: &Actor, name: &str) -> GroupOptions {
+        let mut options = GroupOptions::from(GroupSettings {
+            member: name.to_owned(),
+            begins_at_end: self.begins_at_end,
+            lifetime: draw_lifetime(actor),
+            commit_interval: actor.millis(50, 2500),
+            hand_over_within: HAND_OVER,
+            ..GroupSettings::default()
+        });
+        options.records_max = actor.pick([4, 20, 500]).filter(|_| !actor.is_over()).unwrap_or(500);
+        options.poll_interval_max = actor.one_in(3).then_some(HAND_OVER * 3 / 2);
+        if self.guarantee != Guarantee::Elsewhere {
+            return options;
+        }
+        let (database, actor) = (self.database.clone(), actor.clone());
+        options.with_positions(move |number, token| {
+            let stored = database.update(number, token, None);
+            stored.iter().flatten().for_each(|_| actor.reach(Mark::PositionSupplied));
+            core::future::ready(stored)
+        })
+    }
+
+    async fn take_part(&self, actor: &Actor, client: &Client, manager: Arc<PartitionManager>) {
+        let name = format!("member {}.{}", actor.number, actor.millis_elapsed());
+        let joined =
+            GroupConsumer::join_with(Arc::clone(&manager), GROUP, FIRST_TOPIC, self.options(actor, &name));
+        let Ok(mut member) = joined.await else { return };
+        let mut last: Option<(Instant, RecordPosition)> = None;
+        while actor.works_on(Traffic::Log) || actor.is_over() {
+            // The next call marks the last records as processed.
+            if let Some((_, position)) = last.take().filter(|(taken, _)| taken.elapsed() < HAND_OVER / 8)
+                && self.guarantee == Guarantee::AtLeastOnce
+            {
+                let (member, at) = (name.clone(), actor.moment().last);
+                actor.report(Act::Delivered(Delivery::Finished { member, position, at }));
+            }
+            match actor.before(Phase::Drained, member.next_before_end()).await {
+                None => break,
+                Some(Ok(Some(records))) => {
+                    let taken = Instant::now();
+                    last = self.process(actor, &mut member, records).await.map(|position| (taken, position));
+                }
+                Some(Ok(None) | Err(_)) if actor.phase() == Phase::Drained => break,
+                Some(Ok(None) | Err(_)) => sleep(actor.millis(20, 100)).await,
+            }
+            if actor.fails_one_in(60) {
+                // The program crashes: nothing that it still wants to send reaches a node.
+                return client.close();
+            }
+            if !actor.is_over() && actor.one_in(80) {
+                break;
+            }
+            if actor.fails_one_in(30) {
+                self.administer(actor, client, &manager).await;
+            }
+        }
+        last.iter().for_each(|(_, position)| member.finish_before(position.offset()));
+        if member.close().await.is_ok() {
+            actor.reach(Mark::GroupLeft);
+        }
+    }
+
+    /// Processes all records of a batch, or its first ones. Returns the position after them.
+    async fn process(
+        &self,
+        actor: &Actor,
+        member: &mut GroupConsumer,
+        mut batch: GroupRecords,
+    ) -> Option<RecordPosition> {
+        let (partition, first, all) =
+            (batch.position.partition(), batch.records.first()?.offset, batch.records.len());
+        report_records(actor, partition, &batch.records);
+        if actor.fails_one_in(25) {
+            sleep(HAND_OVER * 2).await;
+        }
+        let is_partial = actor.fails_one_in(4) && self.guarantee != Guarantee::Elsewhere;
+        batch.records.truncate(actor.pick(1..all).filter(|_| is_partial).unwrap_or(all));
+        let end = batch.records.last()?.offset.next();
+        let position = batch.position.before(end);
+        let result =
+            Transaction::new().then(Operation::put(format!("{PREFIX}result"), format!("{partition} {end}")));
+        let committed = match (self.guarantee, is_partial) {
+            (Guarantee::AtLeastOnce, false) => Ok(Processed::AtLeastOnce),
+            (Guarantee::AtLeastOnce, true) => {
+                member.finish_before(end);
+                Ok(Processed::AtLeastOnce)
+            }
+            (Guarantee::AtMostOnce, false) => member.commit().await.map(|()| Processed::Once),
+            (Guarantee::AtMostOnce, true) => {
+                member.commit_before(end, Transaction::new()).await.map(|_| Processed::Once)
+            }
+            (Guarantee::ExactlyOnce, false) => member.commit_with(result).await.map(|_| Processed::Once),
+            (Guarantee::ExactlyOnce, true) => {
+                member.commit_before(end, result).await.map(|_| Processed::Once)
+            }
+            (Guarantee::Elsewhere, _) => {
+                let stored = self.database.update(partition.number, batch.token, Some(position.clone()));
+                stored.map(|_| Processed::Once).map_err(|_| GroupFailure::Lost)
+            }
+        };
+        let how = match committed {
+            Ok(how) => how,
+            Err(GroupFailure::Client(ClientError::Unknown(_) | ClientError::SessionExpired)) => {
+                Processed::Perhaps
+            }
+            Err(_) => {
+                actor.reach(Mark::GroupCommitRejected);
+                return None;
+            }
+        };
+        if batch.records.len() < all {
+            actor.reach(Mark::PartFinished);
+        }
+        actor.report(Act::Delivered(Delivery::Values(
+            batch.records.into_iter().map(|read| read.record.value).collect(),
+        )));
+        actor.report(Act::Delivered(Delivery::Processed { partition, offsets: first..end, how }));
+        Some(position)
+    }
+
+    /// Inspects the group as an operator does. Rewinds it if its records may come again, or else removes its members.
+    async fn administer(&self, actor: &Actor, client: &Client, manager: &Arc<PartitionManager>) {
+        let positions = GroupPositions::new(Arc::clone(manager), GROUP, FIRST_TOPIC);
+        let _ =
+            tokio::join!(biased; GroupPositions::list(client), positions.committed(), positions.members());
+        if self.guarantee != Guarantee::AtLeastOnce || self.begins_at_end {
+            let _ = client.transact(&GroupKeys::new(GROUP, FIRST_TOPIC).fence()).await;
+            return;
+        }
+        if actor.one_in(3) {
+            let _ = positions.delete().await;
+        } else if let Ok(start) = positions.find(0, StartAt::Earliest).await {
+            let _ = positions.store(&[start]).await;
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The history of a run: the clients' calls in order, with their outcomes.
+//!
+//! An acknowledged command took effect exactly once, a failed command never takes effect, and a command with an
+//! unknown outcome may or may not take effect. A history can be exported as JSON Lines for external checkers.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use bytes::Bytes;
+use rivven_cluster::id::LogIndex;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::workload::app::{Application, Call, RegisterAction, RegisterCall, Ticket};
+
+/// One call of one client. Times are in nanoseconds from the start of the run.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Operation {
+    /// Ticket of the call.
+    pub ticket: Ticket,
+    /// The command or query, without its ticket.
+    pub call: Call,
+    /// Time when the client first sent it.
+    pub called: u64,
+    /// Time when the client learned the outcome.
+    pub returned: Option<u64>,
+    /// Outcome, as far as the client knows.
+    pub outcome: Outcome,
+}
+
+/// Outcome of a call, as far as its client knows.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum Outcome {
+    /// The command was executed, or the query was answered.
+    Done {
+        /// Index of the command in the log. For a query, the index up to which the answering state was applied.
+        index: LogIndex,
+        /// Answer of the state machine.
+        answer: Bytes,
+    },
+    /// The command was not appended to the log and never will be.
+    Failed {
+        /// Reason for the failure.
+        reason: String,
+    },
+    /// The outcome is unknown, or the client is still waiting.
+    Unknown,
+}
+
+/// Number of calls by outcome.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+pub struct Counts {
+    /// Acknowledged calls.
+    pub done: u64,
+    /// Calls that certainly failed.
+    pub failed: u64,
+    /// Calls with an unknown outcome.
+    pub unknown: u64,
+}
+
+/// All calls of a run.
+#[derive(Clone, Debug, Default)]
+pub struct History {
+    operations: Vec<Operation>,
+    places: BTreeMap<Ticket, usize>,
+}
+
+impl History {
+    /// Records a call.
+    pub fn call(&mut self, ticket: Ticket, call: Call, at: u64) {
+        self.places.insert(ticket, self.operations.len());
+        let (returned, outcome) = (None, Outcome::Unknown);
+        self.operations.push(Operation { ticket, call, called: at, returned, outcome });
+    }
+
+    /// Records the outcome of a call.
+    pub fn end(&mut self, ticket: Ticket, at: u64, outcome: Outcome) {
+        let Some(place) = self.places.get(&ticket) else { return };
+        let operation = &mut self.operations[*place];
+        operation.returned = Some(at);
+        operation.outcome = outcome;
+    }
+
+    /// Returns all calls, in the order in which they were made.
+    pub fn operations(&self) -> &[Operation] {
+        &self.operations
+    }
+
+    /// Returns the call with this ticket.
+    pub fn find(&self, ticket: Ticket) -> Option<&Operation> {
+        self.places.get(&ticket).map(|place| &self.operations[*place])
+    }
+
+    /// Counts the calls by outcome.
+    pub fn counts(&self) -> Counts {
+        let mut counts = Counts::default();
+        for operation in &self.operations {
+            match operation.outcome {
+                Outcome::Done { .. } => counts.done += 1,
+                Outcome::Failed { .. } => counts.failed += 1,
+                Outcome::Unknown => counts.unknown += 1,
+            }
+        }
+        counts
+    }
+
+    /// Writes one JSON object per line.
+    ///
+    /// # Errors
+    ///
+    /// The error of `out`.
+    pub fn write<A: Application>(&self, app: &A, out: &mut impl Write) -> io::Result<()> {
+        for operation in &self.operations {
+            serde_json::to_writer(&mut *out, &Line::of(app, operation))?;
+            out.write_all(b"\n")?;
+        }
+        Ok(())
+    }
+}
+
+/// A line of a history file.
+#[derive(Serialize)]
+struct Line {
+    client: u64,
+    op: &'static str,
+    key: String,
+    value: serde_json::Value,
+    result: serde_json::Value,
+    call: u64,
+    r#return: Option<u64>,
+    outcome: &'static str,
+    position: Option<u64>,
+}
+
+impl Line {
+    fn of<A: Application>(app: &A, operation: &Operation) -> Line {
+        let (answer, position, outcome) = match &operation.outcome {
+            Outcome::Done { index, answer } => (Some(answer), Some(index.value()), "ok"),
+            Outcome::Failed { .. } => (None, None, "fail"),
+            Outcome::Unknown => (None, None, "unknown"),
+        };
+        let call = app.register(&operation.call, answer.map(|answer| &answer[..]));
+        let (op, key, value, result) = call.map_or_else(|| in_hex(operation, answer), in_words);
+        Line {
+            client: operation.ticket.client,
+            op,
+            key,
+            value,
+            result,
+            call: operation.called,
+            r#return: operation.returned,
+            outcome,
+            position,
+        }
+    }
+}
+
+type Words = (&'static str, String, serde_json::Value, serde_json::Value);
+
+fn in_words(call: RegisterCall) -> Words {
+    use serde_json::Value::Null;
+    match call.action {
+        RegisterAction::Read { found } => ("read", call.key, Null, found.flatten().into()),
+        RegisterAction::Write { value } => ("write", call.key, value.into(), Null),
+        RegisterAction::CompareAndSet { expected, value, stored } => {
+            ("cas", call.key, serde_json::json!([expected, value]), stored.into())
+        }
+    }
+}
+
+fn in_hex(operation: &Operation, answer: Option<&Bytes>) -> Words {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let result = answer.map(|answer| hex(answer)).into();
+    let name = match operation.call {
+        Call::Command(_) => "command",
+        Call::Query(_) => "query",
+    };
+    (name, String::new(), hex(operation.call.bytes()).into(), result)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::scenario::shape::Shape;
+    use crate::cluster::workload::default_app::DefaultApp;
+    use rivven_cluster::kv::{Command, KeyValue};
+    use rivven_cluster::state_machine::StateMachine;
+
+    #[test]
+    fn a_history_reads_as_json_lines() {
+        let mut history = History::default();
+        let key = Bytes::from("k7");
+        let put = Command::Put { key: key.clone(), value: Bytes::from("v") }.encode();
+        let get = Command::Get { key }.encode();
+        let ticket = |operation| Ticket { client: 3, operation };
+        history.call(ticket(1), Call::Command(put.clone()), 10);
+        history.call(ticket(2), Call::Command(get.clone()), 30);
+        let mut map = KeyValue::default();
+        map.apply(LogIndex::new(2), &put);
+        let answer = map.apply(LogIndex::new(3), &get);
+        history.end(ticket(2), 40, Outcome::Done { index: LogIndex::new(3), answer });
+        let mut text = Vec::new();
+        history.write(&DefaultApp::new(&Shape::light(1)), &mut text).unwrap();
+        let expected = concat!(
+            r#"{"client":3,"op":"write","key":"k7","value":"v","result":null,"call":10,"return":null,"outcome":"unknown","position":null}"#,
+            "\n",
+            r#"{"client":3,"op":"read","key":"k7","value":null,"result":"v","call":30,"return":40,"outcome":"ok","position":3}"#,
+            "\n"
+        );
+        assert_eq!(String::from_utf8(text).unwrap(), expected);
+    }
+}

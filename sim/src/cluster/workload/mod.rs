@@ -1,0 +1,36 @@
+//! What runs on a simulated cluster: the application, its clients, and the people who operate the cluster.
+//!
+//! The clients of an [`Application`](app::Application) send its commands and queries, and their [history] is checked for
+//! linearizability. Everything else is a program on the library's async client, which runs unchanged in both worlds:
+//!
+//! | Module | Programs |
+//! |---|---|
+//! | [`coordination`] | locks and the other recipes, transactions, watches, and the typed client |
+//! | [`records`] | producers and consumers |
+//! | [`group`] | the members of a consumer group |
+//! | [`admin`] | an administrator who constantly changes topics and placement |
+//! | `backups` | an operator who backs up the running cluster |
+//! | `blunders` | a client and an operator whose requests must all fail |
+//! | `operator`, `procedures` | membership changes, and the procedures of the operations manual |
+
+pub mod admin;
+mod alarms;
+pub mod app;
+mod backups;
+mod blunders;
+pub mod coordination;
+pub mod default_app;
+pub(crate) mod formats;
+pub mod group;
+pub mod history;
+pub mod ledger;
+mod marks;
+mod operator;
+mod procedures;
+pub(crate) mod programs;
+pub(crate) mod recorded;
+pub mod records;
+pub(crate) mod stage;
+pub(crate) mod tenants;
+mod ticket;
+pub mod upgrades;

@@ -1,0 +1,116 @@
+//! An operator who changes the membership, transfers the leadership or moves replicas.
+
+use core::time::Duration;
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::{Caller, Members, Part};
+use rivven_cluster::partition::metadata::Outcome;
+use rivven_cluster::quic::{Client, ClientError};
+use rivven_cluster::raft::Step;
+use tokio::time::sleep;
+
+use super::admin::move_replicas;
+use super::stage::{Act, Actor};
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::world::identities::node_id;
+use crate::cluster::world::names::Names;
+use crate::kit::faults::{Fault, Window};
+
+/// Interval between the requests.
+const INTERVAL: Duration = Duration::from_millis(150);
+
+/// Requests the change of a fault until it is done or the fault ends. The removal of several voters is requested until it is
+/// done.
+pub(super) async fn request(actor: Actor, window: Window) {
+    actor.wait_until(window.begins).await;
+    let (client, mut ends) = (actor.open(Caller::Operator), window.ends);
+    if let Fault::JointRemoval { nodes } = &window.fault {
+        actor.report(Act::Removes(nodes.clone()));
+        ends = u64::MAX;
+    }
+    while actor.millis_elapsed() < ends {
+        if window.fault == Fault::Reassignments {
+            reassign(&actor, &client, &window).await;
+        } else if ask(&client, &window.fault).await == Ok(true) {
+            return actor.count(&window);
+        } else {
+            sleep(INTERVAL).await;
+        }
+    }
+}
+
+/// Tries to add the last newcomer as a member, until shortly after its first start.
+pub(super) async fn add_newcomer(actor: Actor) {
+    let (client, shape) = (actor.open(Caller::Operator), actor.shape());
+    let (host, arrives) = (shape.nodes, shape.arrives(shape.nodes));
+    let address = Names::default().own(host).name();
+    sleep(actor.millis(arrives / 2, arrives + 200)).await;
+    while actor.millis_elapsed() < arrives + 1000 {
+        if client.add_member(node_id(host), address.clone(), shape.votes(host)).await.is_ok() {
+            return actor.reach(Mark::AddedByHand);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Requests the next reassignment, or the end of one.
+async fn reassign(actor: &Actor, client: &Client, window: &Window) {
+    if let Ok((_, metadata)) = client.metadata().await
+        && let Some(command) = actor.draw(|choices| move_replicas(&metadata, choices))
+        && let Ok(ordered) = client.propose_metadata(command).await
+        && ordered.answer == Ok(Outcome::Changed)
+    {
+        actor.count(window);
+    }
+    sleep(actor.millis(20, 400)).await;
+}
+
+/// Requests the change of a fault. Returns `true` if the change is done.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "most faults are no operations, and the rest is not possible now"
+)]
+async fn ask(client: &Client, fault: &Fault) -> Result<bool, ClientError> {
+    let members = client.members().await?;
+    let part =
+        |node: NodeId| members.members.iter().find(|member| member.node == node).map(|found| found.part);
+    if let Fault::JointRemoval { nodes } = fault {
+        let members = nodes.iter().copied().filter_map(NodeId::new).filter(|node| part(*node).is_some());
+        let steps: Vec<Step> = members.map(Step::Remove).collect();
+        return if steps.is_empty() { Ok(true) } else { client.change_members(steps).await.map(|_| true) };
+    }
+    let Some(node) = fault.target().and_then(NodeId::new) else { return Ok(false) };
+    let steps = match fault {
+        Fault::HandOver { .. } => {
+            if part(node) != Some(Part::Voter) || members.leader == Some(node) {
+                return Ok(false);
+            }
+            return client.transfer_leadership(Some(node)).await.map(|_| true);
+        }
+        Fault::Removal { .. } if part(node).is_some() => removal(&members, node),
+        Fault::Demotion { .. } if part(node) == Some(Part::Voter) => demotion(&members, node),
+        _ => return Ok(false),
+    };
+    if steps.is_empty() {
+        return Ok(false);
+    }
+    client.change_members(steps).await.map(|_| true)
+}
+
+fn of(members: &Members, part: Part) -> impl Iterator<Item = NodeId> {
+    members.members.iter().filter(move |member| member.part == part).map(|member| member.node)
+}
+
+fn removal(members: &Members, node: NodeId) -> Vec<Step> {
+    let learner = of(members, Part::Learner).find(|learner| *learner != node);
+    [Step::Remove(node)].into_iter().chain(learner.map(Step::Promote)).collect()
+}
+
+fn demotion(members: &Members, node: NodeId) -> Vec<Step> {
+    let voters = of(members, Part::Voter).count();
+    let another = of(members, Part::Voter).find(|voter| *voter > node).filter(|_| voters >= 5);
+    if voters < 3 {
+        return Vec::new();
+    }
+    [Step::Demote(node)].into_iter().chain(another.map(Step::Demote)).collect()
+}

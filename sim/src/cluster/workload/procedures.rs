@@ -1,0 +1,412 @@
+//! An operator who follows the procedures of the manual, as fast as it allows.
+//!
+//! The operator sees only what the commands of the manual show, and takes each step as soon as its documented signal
+//! appears. Each comment that begins with a page and a heading names the source of the steps.
+
+use core::fmt::Display;
+use core::time::Duration;
+
+use rivven_cluster::id::{LogIndex, NodeId, PeerName};
+use rivven_cluster::node::{Caller, Members, Part};
+use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, Recovery, TopicSpec};
+use rivven_cluster::partition::retention::Retention;
+use rivven_cluster::quic::{JoinConfig, JoinError, JoinToken, StopObstacle, Welcome};
+use rivven_cluster::raft::Step;
+use rivven_cluster::{Client, ClientError};
+use tokio::time::sleep;
+
+use super::records::open_manager;
+use super::stage::{Act, Actor, Order, Phase};
+use crate::cluster::checkers::Rule;
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::world::identities::authority;
+use crate::cluster::world::names::{Address, Names};
+use crate::kit::faults::{Fault, Window};
+
+/// Interval at which the operator repeats a command.
+const INTERVAL: Duration = Duration::from_millis(40);
+/// Lifetime of a join token.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(3600);
+/// Name of a topic with a single replica.
+const SCRATCH: &str = "scratch";
+/// Lifetime of a token that expires during the run.
+const BRIEF_LIFETIME: Duration = Duration::from_secs(1);
+
+struct Operator {
+    actor: Actor,
+    client: Client,
+    /// Number of hosts that should have a member.
+    hosts: usize,
+}
+
+/// Carries out the procedures, one after the other.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no procedures")]
+pub(super) async fn follow(actor: Actor, procedures: Vec<Window>) {
+    let hosts = usize::try_from(actor.shape().nodes).unwrap_or_default();
+    let mut operator = Operator { client: actor.open(Caller::Operator), actor, hosts };
+    for window in procedures {
+        operator.actor.wait_until(window.begins).await;
+        match &window.fault {
+            Fault::RollingRestart => operator.restart().await,
+            Fault::RollingUpgrade => operator.upgrade().await,
+            Fault::VolumeReplacement { nodes } => operator.replace_volumes(nodes).await,
+            Fault::ScaleUp => operator.scale_up().await,
+            Fault::ScaleDown { node } => operator.scale_down(*node).await,
+            _ => {}
+        }
+        operator.actor.count(&window);
+    }
+    operator.actor.awaits(None);
+}
+
+fn address_of(host: u64) -> PeerName {
+    Names::default().own(host).name()
+}
+
+/// Returns the hosts of the members, each with its node.
+fn hosts_of(members: &Members) -> Vec<(u64, NodeId)> {
+    let located = members
+        .members
+        .iter()
+        .filter_map(|member| Some((Address::of(member.address.as_ref()?).node, member.node)));
+    located.collect()
+}
+
+fn text(error: impl Display) -> String {
+    error.to_string()
+}
+
+impl Operator {
+    /// Repeats a step until it succeeds.
+    async fn repeat<T, F: Future<Output = Result<T, String>>>(&self, goal: &str, step: impl Fn() -> F) -> T {
+        self.actor.awaits(Some(goal.to_owned()));
+        loop {
+            match step().await {
+                Ok(done) => return done,
+                Err(obstacle) => self.actor.awaits(Some(format!("{goal}: {obstacle}"))),
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    fn order(&self, host: u64, order: Order) {
+        self.actor.report(Act::Order(host, order));
+    }
+
+    fn violates(&self, what: String) {
+        self.actor.report(Act::Violated(Rule::Procedures, what));
+    }
+
+    async fn is_ready(&self, host: u64) -> Result<(), String> {
+        let health = self.client.health(&address_of(host)).await.map_err(text)?;
+        health.ok_or("it has no health check")?.ready.map_err(|reason| format!("host {host}: {reason}"))
+    }
+
+    async fn wait_ready(&self, host: u64) {
+        self.repeat("one node is ready", || self.is_ready(host)).await;
+    }
+
+    /// Operating, Readiness. Returns the hosts with their nodes.
+    async fn wait_all_ready(&self) -> Vec<(u64, NodeId)> {
+        let step = || async {
+            let hosts = hosts_of(&self.client.members().await.map_err(text)?);
+            if hosts.len() != self.hosts {
+                return Err(format!("the members are {hosts:?}"));
+            }
+            for (host, _) in &hosts {
+                self.is_ready(*host).await?;
+            }
+            Ok(hosts)
+        };
+        self.repeat("all nodes are ready", step).await
+    }
+
+    async fn restart_host(&self, host: u64) {
+        self.actor.stop(host).await;
+        sleep(self.actor.millis(10, if self.actor.one_in(3) { 3000 } else { 300 })).await;
+    }
+
+    /// Operating, Restart a node.
+    async fn restart(&self) {
+        for (host, node) in self.wait_all_ready().await {
+            let client = self.actor.open_at(address_of(host));
+            // Only a query lets it learn the members by itself.
+            let is_connected = self.actor.phase() >= Phase::Quorum && client.metadata().await.is_ok();
+            self.wait_until_spared(node).await;
+            self.restart_host(host).await;
+            if is_connected && self.hosts > 2 {
+                let step = || async { client.metadata().await.map_err(text) };
+                self.repeat("a client that was given only the stopped node has found another", step).await;
+            }
+            client.close();
+            self.order(host, Order::Start);
+        }
+        self.wait_all_ready().await;
+    }
+
+    /// Waits until `health --can-stop` succeeds, or until a healthy cluster shows that it never will.
+    async fn wait_until_spared(&self, node: NodeId) {
+        let step = || async {
+            let health = self.client.cluster_health().await.map_err(text)?;
+            let own = health.members.iter().find(|member| member.node == node).ok_or("it is no member")?;
+            let are_ready = health.members.iter().all(|member| member.not_ready.is_none());
+            match &own.stop_obstacle {
+                Some(StopObstacle::Partitions { .. }) if are_ready => Ok(()),
+                Some(obstacle) => Err(format!("{obstacle}: {health:?}")),
+                None => Ok(()),
+            }
+        };
+        self.repeat("a node can be stopped", step).await;
+    }
+
+    /// Upgrading, Rolling upgrade.
+    async fn upgrade(&self) {
+        for (host, _) in self.wait_all_ready().await {
+            self.restart_host(host).await;
+            self.order(host, Order::Upgrade);
+            self.order(host, Order::Start);
+            self.wait_ready(host).await;
+        }
+        self.raise_feature_level().await;
+    }
+
+    async fn raise_feature_level(&self) {
+        let raise = || async { self.client.raise_feature_level_to(FEATURE_LEVEL).await.map_err(text) };
+        self.repeat("the feature level is raised", raise).await;
+    }
+
+    async fn create_token(&self) -> JoinToken {
+        self.raise_feature_level().await;
+        self.repeat("a token is created", || async {
+            self.client.create_token(1, TOKEN_LIFETIME).await.map_err(text)
+        })
+        .await
+    }
+
+    /// Runs `join` on a host while `token sign` runs next to the CA key.
+    async fn enroll(&self, token: &JoinToken, host: u64, timeout: Duration) -> Result<Welcome, JoinError> {
+        let members = (1..=self.actor.shape().nodes).filter(|other| *other != host).map(address_of);
+        let mut config = JoinConfig::new(token.clone(), members.collect(), address_of(host));
+        config.timeout = timeout;
+        let signs = async {
+            loop {
+                sleep(INTERVAL * 3).await;
+                let _ = self.client.sign_pending_joins(authority(0)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            joined = self.actor.join(config) => joined,
+            () = signs => unreachable!("it never ends"),
+        }
+    }
+
+    /// Joining, Join tokens. Starts a new node on an empty host.
+    async fn join(&self, host: u64) {
+        let step = || async {
+            let token = self.create_token().await;
+            let welcome = self.enroll(&token, host, Duration::from_secs(60)).await.map_err(text)?;
+            Ok((token, welcome))
+        };
+        let (token, welcome) = self.repeat("a node has joined", step).await;
+        self.order(host, Order::Join(welcome.node, welcome.members));
+        self.order(host, Order::Start);
+        self.misuse(token).await;
+    }
+
+    /// Tries to join another node with a token that is used up, revoked or expired.
+    async fn misuse(&self, mut token: JoinToken) {
+        let mut why = "used up";
+        if self.actor.one_in(3) {
+            (token, why) = (self.create_token().await, "revoked");
+            let id = token.id();
+            self.repeat("a token is revoked", || async { self.client.revoke_token(&id).await.map_err(text) })
+                .await;
+            let _ = self.client.tokens().await;
+        } else if self.actor.one_in(2)
+            && let Ok(brief) = self.client.create_token(1, BRIEF_LIFETIME).await
+        {
+            (token, why) = (brief, "expired");
+            // Cluster time stands still without a leader, but a session ends only after its lifetime in cluster time.
+            let Ok(session) = self.client.open_session(BRIEF_LIFETIME).await else { return };
+            sleep(BRIEF_LIFETIME * 3 / 2).await;
+            if session.renew().await != Err(ClientError::SessionExpired) {
+                return;
+            }
+        }
+        match self.enroll(&token, self.actor.shape().nodes + 2, Duration::from_millis(600)).await {
+            Ok(welcome) => self.violates(format!("a token that is {why} has admitted node {}", welcome.node)),
+            Err(JoinError::Refused(_)) => self.actor.reach(Mark::TokenRefused),
+            Err(_) => {}
+        }
+    }
+
+    /// Joining, Replace a lost disk. No disk is given up while faults may make the signals stale.
+    async fn replace_volumes(&self, hosts: &[u64]) {
+        self.actor.before(Phase::Quorum, core::future::pending::<()>()).await;
+        for host in hosts.iter().copied() {
+            let members = self.wait_all_ready().await;
+            let Some((_, former)) = members.into_iter().find(|(of, _)| *of == host) else { continue };
+            self.raise_feature_level().await;
+            let has_last_copy = self.actor.one_in(2) && self.create_scratch_topic(former).await;
+            self.wait_all_ready().await;
+            self.order(host, Order::Wipe(true));
+            if self.actor.one_in(2) {
+                self.move_replica_to(former).await;
+            }
+            self.join(host).await;
+            if self.actor.one_in(4) {
+                // The new node is lost, too.
+                sleep(self.actor.millis(0, 1000)).await;
+                self.order(host, Order::Wipe(false));
+                self.join(host).await;
+            }
+            if has_last_copy {
+                self.give_up_scratch_topic(former).await;
+            }
+            self.wait_ready(host).await;
+            let is_removed = || async {
+                let members = self.client.members().await.map_err(text)?;
+                members.removed.contains(&former).then_some(()).ok_or(format!("the members are {members:?}"))
+            };
+            self.repeat("the former member is removed", is_removed).await;
+        }
+    }
+
+    /// Creates a topic whose only replica is on a node. Returns whether it may exist.
+    async fn create_scratch_topic(&self, node: NodeId) -> bool {
+        if self.actor.shape().beat_interval == 0 {
+            return false;
+        }
+        let (name, recovery, retention) = (SCRATCH.to_owned(), Recovery::Manual, Retention::default());
+        let spec = TopicSpec { name, replicas: 1, min_in_sync: 1, recovery, retention };
+        let _ =
+            self.client.propose_metadata(Command::CreateTopic { spec, assignments: vec![vec![node]] }).await;
+        true
+    }
+
+    /// Waits until a replaced node has lost its vote and its other replicas. It must stay a member until its only copy is
+    /// deleted.
+    async fn give_up_scratch_topic(&self, former: NodeId) {
+        let step = || async {
+            let members = self.client.members().await.map_err(text)?;
+            if members.members.iter().any(|member| member.node == former && member.part != Part::Learner) {
+                return Err(format!("the members are {members:?}"));
+            }
+            let (_, metadata) = self.client.metadata().await.map_err(text)?;
+            let Some((topic, record)) = metadata.topic_named(SCRATCH) else { return Ok(()) };
+            // The controller may have moved the copy before the disk was lost.
+            let has_only_copy =
+                matches!(&record.partitions[..], [partition] if partition.replicas == [former]);
+            if members.removed.contains(&former) && has_only_copy {
+                self.violates(format!("node {former} was removed with the only copy of a partition"));
+            }
+            if let Some(other) = metadata.partitions_of(former).find(|id| id.topic != topic) {
+                return Err(format!("node {former} still has a replica of {other}"));
+            }
+            self.client.propose_metadata(Command::DeleteTopic { topic }).await.map_err(text)?;
+            Err("it was still there".to_owned())
+        };
+        self.repeat("the topic of the former member is deleted", step).await;
+    }
+
+    /// Starts to move a replica to a node, as a colleague may who does not know that it is gone.
+    async fn move_replica_to(&self, node: NodeId) {
+        let Ok((_, metadata)) = self.client.metadata().await else { return };
+        let others = metadata.all_partitions().filter(|(_, record)| !record.replicas.contains(&node));
+        let Some((partition, record)) = self.actor.pick(others) else { return };
+        let target = record.replicas.iter().copied().skip(1).chain([node]).collect();
+        let _ = self
+            .client
+            .propose_metadata(Command::StartReassignment { partition, epoch: record.epoch, target })
+            .await;
+    }
+
+    /// Joining, Cancel a join. The node never starts.
+    async fn join_and_cancel(&self, host: u64) {
+        let token = self.create_token().await;
+        let Ok(Welcome { node, .. }) = self.enroll(&token, host, Duration::from_secs(60)).await else {
+            return;
+        };
+        let is_listed = || async {
+            let pending = self.client.pending_joins().await.map_err(text)?;
+            pending
+                .iter()
+                .any(|join| join.node == node)
+                .then_some(())
+                .ok_or(format!("{pending:?} are pending"))
+        };
+        self.repeat("the join is listed", is_listed).await;
+        let cancel = || async { self.client.cancel_join(node).await.map_err(text) };
+        if !self.repeat("the join is cancelled", cancel).await.removed.contains(&node) {
+            self.violates(format!("node {node} can still become a member after its join was cancelled"));
+        }
+        self.repeat("the join is not listed", || async { is_listed().await.err().ok_or("it is".to_owned()) })
+            .await;
+    }
+
+    /// Operating, Add a node.
+    async fn scale_up(&mut self) {
+        self.wait_all_ready().await;
+        let host = self.actor.shape().nodes + 1;
+        if self.actor.one_in(2) {
+            self.join_and_cancel(host).await;
+        }
+        self.join(host).await;
+        self.hosts += 1;
+        self.wait_ready(host).await;
+        if self.actor.shape().beat_interval == 0 {
+            return;
+        }
+        let Some(manager) = open_manager(&self.actor, &self.client, Phase::Over).await else { return };
+        self.repeat("a plan has started", || async { manager.start_plan().await.map_err(text) }).await;
+        let has_ended =
+            || async { manager.progress().map_or(Ok(()), |progress| Err(format!("{progress:?}"))) };
+        self.repeat("the plan has ended", has_ended).await;
+    }
+
+    /// Operating, Remove a node.
+    async fn scale_down(&mut self, host: u64) {
+        let members = self.wait_all_ready().await;
+        let Some((_, node)) = members.into_iter().find(|(of, _)| *of == host) else { return };
+        if self.actor.shape().beat_interval > 0 {
+            self.drain(node).await;
+        }
+        // The node can leave by itself, with its own certificate.
+        let own = self.actor.open(Caller::Node(node));
+        let remover = if self.actor.one_in(2) { &own } else { &self.client };
+        let remove = || async { remover.change_members(vec![Step::Remove(node)]).await.map_err(text) };
+        let members = self.repeat("the node is removed", remove).await;
+        self.hosts -= 1;
+        self.wait_all_ready().await;
+        let Some((other, _)) = hosts_of(&members).into_iter().find(|(_, of)| Some(*of) == members.leader)
+        else {
+            return;
+        };
+        match own.entries(&address_of(other), LogIndex::new(1), 1).await {
+            Ok(_) => self.violates(format!("node {node} can read the log after its removal")),
+            Err(ClientError::Rejected(_)) => self.actor.reach(Mark::RemovedNodeRefused),
+            Err(_) => {}
+        }
+    }
+
+    async fn drain(&self, node: NodeId) {
+        let Some(manager) = open_manager(&self.actor, &self.client, Phase::Over).await else { return };
+        let step = || async {
+            // As many nodes as replicas must remain, so no other node may drain.
+            let wrong = manager.with_metadata(|metadata| {
+                metadata
+                    .nodes()
+                    .find(|(other, record)| record.is_draining != (*other == node))
+                    .map(|(other, _)| other)
+            });
+            if let Some(other) = wrong {
+                manager.set_draining(other, other == node).await.map_err(text)?;
+                return Err(format!("node {other} was not marked"));
+            }
+            let held = manager.with_metadata(|metadata| metadata.partitions_of(node).next());
+            held.map_or(Ok(()), |id| Err(format!("it has partition {id}")))
+        };
+        self.repeat("the node is drained", step).await;
+    }
+}

@@ -1,0 +1,88 @@
+//! Selects the programs of a run, and runs them.
+
+use std::sync::Arc;
+
+use rivven_cluster::quic::BoxFuture;
+use tokio::task::JoinSet;
+
+use super::app::Application;
+use super::stage::{Site, Stage};
+use super::{admin, backups, blunders, coordination, group, operator, procedures, records, tenants};
+use crate::cluster::scenario::{Scenario, WorldKind};
+use crate::kit::faults::{Fault, Window};
+
+/// Number of clients that write during a rolling restart, so that one has a request in flight when a node stops.
+const WRITERS: usize = 8;
+
+/// The programs of a run, which have not started yet.
+pub(crate) struct Programs(Vec<BoxFuture<()>>);
+
+impl Programs {
+    /// Selects the programs of a scenario. Those that need the key-value store run only if the application has it.
+    pub(crate) fn of(
+        scenario: &Scenario,
+        app: &impl Application,
+        stage: &Stage,
+        site: &Arc<dyn Site>,
+    ) -> Programs {
+        let (shape, seed) = (&scenario.shape, scenario.root().child("programs", 0));
+        let actor = || stage.actor(site, seed);
+        let restricts = shape.restricts && tenants::are_served(app);
+        let mut all: Vec<BoxFuture<()>> = if restricts { tenants::all(actor) } else { Vec::new() };
+        let restricted = || actor().with_client(restricts.then(tenants::programs));
+        if shape.beat_interval > 0 {
+            let has_procedure = stage.operator().is_some();
+            all.push(Box::pin(admin::administer(restricted(), has_procedure)));
+            all.push(Box::pin(records::Workload::new(restricted).run()));
+        }
+        if app.coordinates() {
+            let plan = coordination::Plan::draw(&mut seed.stream("coordination", 0));
+            all.extend((0..shape.coordinators).map(|number| plan.program(restricted(), number)));
+            let plan = group::Plan::draw(&mut seed.stream("group", 0));
+            all.extend((0..shape.group_members).map(|_| plan.clone().program(restricted())));
+        }
+        let is_procedure = |window: &&Window| window.fault.kind().is_procedure();
+        let planned: Vec<Window> = scenario.faults.iter().filter(is_procedure).cloned().collect();
+        if !planned.is_empty() {
+            all.push(Box::pin(procedures::follow(actor(), planned)));
+        }
+        for window in scenario.faults.iter().cloned() {
+            if window.fault.kind().is_request() {
+                all.push(Box::pin(operator::request(actor(), window)));
+            } else if window.fault == Fault::UnreadableState && app.coordinates() {
+                all.push(Box::pin(coordination::garble_state(actor(), window)));
+            } else if matches!(window.fault, Fault::Divergence { .. }) && app.coordinates() {
+                all.push(Box::pin(coordination::probe_results(actor(), window)));
+            } else if window.fault == Fault::Poison && app.coordinates() {
+                all.push(Box::pin(coordination::send_poison(actor(), window)));
+            } else if window.fault == Fault::RollingRestart
+                && scenario.world == WorldKind::Turmoil
+                && app.coordinates()
+            {
+                for _ in 0..WRITERS {
+                    all.push(Box::pin(coordination::write_through_restarts(actor())));
+                }
+            }
+        }
+        if shape.blunders {
+            all.push(Box::pin(blunders::commit(actor())));
+        }
+        if shape.adds_by_hand {
+            all.push(Box::pin(operator::add_newcomer(actor())));
+        }
+        // A run without other programs stays one that can be copied.
+        if !all.is_empty() && backups::is_planned(scenario) {
+            all.push(Box::pin(backups::take(actor())));
+        }
+        Programs(all)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Runs the programs until all of them have ended. Passes a panic on.
+    pub(crate) async fn run(self) {
+        self.0.into_iter().collect::<JoinSet<()>>().join_all().await;
+    }
+}

@@ -1,0 +1,298 @@
+//! The producers and consumers of a simulated cluster.
+//!
+//! Every record has a unique value. So each record that a producer or consumer reports can be compared with the record
+//! that is committed at its offset, and a record that is reported as not written must be nowhere.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use rivven_cluster::client::{
+    ConsumeFailure, Consumed, Discontinuity, PartitionSettings, ProduceFailure, ProducerSettings, StartAt,
+};
+use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::node::Caller;
+use rivven_cluster::partition::records::{self, OpaqueBatch, Record};
+use rivven_cluster::partition::replica::io::Acks;
+use rivven_cluster::{Client, Consumer, PartitionManager, Producer};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::formats::FORMAT;
+use super::stage::{Act, Actor, Phase};
+use crate::cluster::checkers::{Rule, Told};
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::scenario::shape::RETRIES_WITHIN;
+use crate::kit::runtime::lock::lock;
+
+/// Time for which a producer repeats a batch.
+pub const RETRIES: Duration = Duration::from_millis(1500);
+/// Time after the faults in which producers keep their pace while a procedure goes on, in milliseconds.
+const FULL_SPEED: u64 = 25_000;
+/// A producer uses at most this fraction, as a divisor, of the bandwidth of a link.
+const LINK_SHARE: u64 = 8;
+
+/// Three producers and two consumers, in one process.
+pub struct Workload {
+    producers: [Actor; 3],
+    consumers: [Actor; 2],
+}
+
+impl Workload {
+    pub(super) fn new(actor: impl Fn() -> Actor) -> Workload {
+        Workload { producers: [(); 3].map(|()| actor()), consumers: [(); 2].map(|()| actor()) }
+    }
+
+    pub(super) async fn run(self) {
+        let first = &self.producers[0];
+        let Some(manager) = open_manager(first, &first.open(Caller::Client), Phase::Over).await else {
+            return;
+        };
+        let mut all = JoinSet::new();
+        for (place, actor) in self.producers.into_iter().enumerate() {
+            let acks = actor.pick([Acks::All, Acks::Leader, Acks::None]).filter(|_| place == 0);
+            all.spawn(produce(actor, Arc::clone(&manager), acks.unwrap_or(Acks::All)));
+        }
+        for actor in self.consumers {
+            all.spawn(consume(actor, Arc::clone(&manager)));
+        }
+        all.join_all().await;
+    }
+}
+
+/// Opens a partition manager as soon as the cluster answers. Gives up at the start of a phase.
+pub(super) async fn open_manager(
+    actor: &Actor,
+    client: &Client,
+    until: Phase,
+) -> Option<Arc<PartitionManager>> {
+    let opened = async {
+        loop {
+            match PartitionManager::open(client.clone(), PartitionSettings::default()).await {
+                Ok(manager) => {
+                    manager.register_format(FORMAT, |batch| records::decode(&batch.bytes, batch.count));
+                    return Arc::new(manager);
+                }
+                Err(_) => tokio::time::sleep(actor.millis(50, 200)).await,
+            }
+        }
+    };
+    actor.before(until, opened).await
+}
+
+/// Draws a partition, and returns the name of its topic and its number.
+fn choose(actor: &Actor, manager: &PartitionManager) -> Option<(String, u32)> {
+    manager.with_metadata(|metadata| {
+        let (_, topic) = actor.pick(metadata.topics())?;
+        let count = u64::try_from(topic.partitions.len()).ok()?.max(1);
+        // The last partition may be new, and get records before its readers know it.
+        let number = if actor.one_in(4) { count - 1 } else { actor.below(count) };
+        Some((topic.spec.name.clone(), u32::try_from(number).ok()?))
+    })
+}
+
+/// Writes a few records at a time: to one partition, by key, or round-robin.
+async fn produce(actor: Actor, manager: Arc<PartitionManager>, acks: Acks) {
+    let patience = if actor.one_in(3) { actor.millis(1, 1000) } else { Duration::ZERO };
+    let batch_bytes = actor.pick([1, 500, 20_000]).unwrap_or_default();
+    let settings = ProducerSettings { acks, timeout: RETRIES, patience, batch_bytes, batch_records: 3 };
+    let (mut producers, mut sent, mut pending) = (BTreeMap::new(), 0, JoinSet::new());
+    let order = Order::default();
+    while !actor.is_over() {
+        if let Some((topic, partition)) = choose(&actor, &manager) {
+            let open = |topic: &String| Arc::new(Producer::new(Arc::clone(&manager), topic, settings));
+            let producer = producers.entry(topic).or_insert_with_key(open);
+            let (is_spread, mut bytes) = (actor.one_in(4), 0);
+            for _ in 0..=actor.below(4) {
+                sent += 1;
+                let mut value = format!("record {}/{sent} ", actor.number).into_bytes();
+                let padding = actor.below(actor.shape().record_bytes_max + 1);
+                bytes += padding;
+                value.resize(value.len() + usize::try_from(padding).unwrap_or_default(), b'-');
+                let key = actor.one_in(2).then(|| Bytes::from(format!("key {}", actor.below(8))));
+                let (record, partition) =
+                    (Record { key, value: value.into() }, Some(partition).filter(|_| !is_spread));
+                let sending = send(actor.clone(), Arc::clone(producer), acks, partition, record);
+                pending.spawn(order.clone().check(actor.clone(), sent, sending));
+            }
+            // Beyond the bandwidth of a link, no implementation could keep up.
+            let takes = (bytes * 8 * LINK_SHARE).checked_div(actor.shape().link_kbits).unwrap_or_default();
+            actor.pause(takes, takes + 1).await;
+        }
+        // A partition without a leader does not stop the records of the others at once.
+        while pending.len() > 6 {
+            pending.join_next().await.transpose().expect("sending does not panic");
+        }
+        // With tiny limits, a new replica would hardly gain on the producers, and a procedure would take too long.
+        let is_overdue = actor.phase() == Phase::Quorum
+            && actor.millis_elapsed() > actor.shape().faults_until + FULL_SPEED;
+        actor.pause(1, if is_overdue { 4000 } else { 240 }).await;
+        actor.rest(Traffic::Records).await;
+    }
+    pending.join_all().await;
+}
+
+/// The number and the offset of a producer's last committed record in each partition.
+#[derive(Clone, Default)]
+struct Order(Arc<Mutex<BTreeMap<PartitionId, (u64, Offset)>>>);
+
+impl Order {
+    /// Sends the record with this number, and compares its offset with that of the last one.
+    async fn check(
+        self,
+        actor: Actor,
+        number: u64,
+        sending: impl Future<Output = Option<(PartitionId, Offset)>>,
+    ) {
+        let Some((partition, offset)) = sending.await else { return };
+        let last = lock(&self.0).insert(partition, (number, offset));
+        if last.is_some_and(|last| (last.0 < number) != (last.1 < offset)) {
+            actor.report(Act::Told(Told::Reordered(partition)));
+        }
+    }
+}
+
+/// Sends a record, and returns its place if it is committed.
+async fn send(
+    actor: Actor,
+    producer: Arc<Producer>,
+    acks: Acks,
+    partition: Option<u32>,
+    record: Record,
+) -> Option<(PartitionId, Offset)> {
+    let value = record.value.clone();
+    let result = match partition {
+        Some(partition) if actor.one_in(8) => {
+            let written =
+                producer.send_batch(partition, OpaqueBatch::new(FORMAT, 1, records::encode(&[record]))).await;
+            written.inspect(|_| actor.reach(Mark::OpaqueWritten))
+        }
+        Some(partition) => producer.send_to(partition, record).await,
+        None => producer.send(record).await,
+    };
+    match result {
+        Ok(written) => match written.offset.filter(|_| acks == Acks::All) {
+            Some(offset) => {
+                actor.report(Act::Told(Told::Record { partition: written.partition, offset, value }));
+                return Some((written.partition, offset));
+            }
+            None => actor.reach(Mark::WrittenWithoutAll),
+        },
+        Err(ProduceFailure::Unknown(_) | ProduceFailure::Ended) => {}
+        Err(_) => actor.report(Act::Told(Told::Unwritten(value))),
+    }
+    None
+}
+
+/// A consumer, with the offset of the record that it must return next.
+struct Reading {
+    consumer: Consumer,
+    due: Option<Offset>,
+    /// Partition of the offset to which it has last moved. The topic may have been replaced since.
+    sought_in: Option<PartitionId>,
+    /// An offset that was committed at this time.
+    seen: Option<(Instant, Offset)>,
+}
+
+/// Reads the next records of a random partition, again and again.
+async fn consume(actor: Actor, manager: Arc<PartitionManager>) {
+    let mut readings = BTreeMap::new();
+    while !actor.is_over() {
+        if let Some((topic, number)) = choose(&actor, &manager) {
+            let open = || {
+                let start = actor.pick([StartAt::Earliest, StartAt::Earliest, StartAt::Latest]);
+                let consumer =
+                    Consumer::new(Arc::clone(&manager), &topic, number, start.unwrap_or(StartAt::Earliest));
+                Reading { consumer, due: None, sought_in: None, seen: None }
+            };
+            let reading = readings.entry((topic.clone(), number)).or_insert_with(open);
+            match (actor.below(20), reading.consumer.position().cloned()) {
+                (0, Some(position)) => {
+                    reading.consumer = Consumer::resume(Arc::clone(&manager), &topic, position)
+                }
+                (1, Some(position)) => {
+                    let offset = Offset::new(actor.below(position.offset().value() + 1));
+                    reading.consumer.seek(StartAt::Offset(offset));
+                    (reading.due, reading.sought_in) = (Some(offset), Some(position.partition()));
+                }
+                (2, _) => drop(reading.consumer.offsets().await),
+                (3, Some(position)) => reading.delete_or_search(&actor, position.offset()).await,
+                (_, _) => reading.read(&actor).await,
+            }
+        }
+        actor.pause(1, 120).await;
+        actor.rest(Traffic::Records).await;
+    }
+}
+
+impl Reading {
+    /// Deletes old records, whose producers have stopped retrying, or else searches for an offset.
+    async fn delete_or_search(&mut self, actor: &Actor, offset: Offset) {
+        let (seen_at, old) = *self.seen.get_or_insert((Instant::now(), offset));
+        if seen_at.elapsed() > RETRIES_WITHIN && actor.one_in(2) {
+            self.seen = None;
+            if self.consumer.delete_before(Offset::new(actor.below(old.value() + 1))).await.is_ok() {
+                actor.reach(Mark::RecordsDeleted);
+            }
+            return;
+        }
+        let mut wanted = None;
+        let found = self.consumer.find_offset(|batch| {
+            wanted = wanted.or((batch.first..batch.end()).contains(&old).then_some(batch.first));
+            old < batch.end()
+        });
+        let found = found.await;
+        if let Some((found, wanted)) = found.ok().zip(wanted).filter(|(found, wanted)| found < wanted) {
+            let what = format!("a search for the batch at {wanted} has found offset {found}");
+            actor.report(Act::Violated(Rule::Records, what));
+        }
+    }
+
+    async fn read(&mut self, actor: &Actor) {
+        let read = self.consumer.next_within(actor.millis(0, 200)).await;
+        let Some(partition) = self.consumer.partition() else { return };
+        match read {
+            Ok(records) => {
+                if let Some((first, due)) =
+                    records.first().zip(self.due).filter(|(first, due)| first.offset != *due)
+                {
+                    let what = format!("a consumer of {partition} got offset {} for {due}", first.offset);
+                    actor.report(Act::Violated(Rule::Records, what));
+                }
+                self.due = records.last().map(|last| last.offset.next()).or(self.due);
+                report_records(actor, partition, &records);
+            }
+            Err(ConsumeFailure::TooLate(_) | ConsumeFailure::Damaged { .. }) => {}
+            Err(_) => {
+                self.due = None;
+                match self.consumer.skip_to_valid() {
+                    Some(Discontinuity::Deleted { start, .. }) => {
+                        actor.report(Act::Told(Told::Trimmed { partition, start }))
+                    }
+                    Some(Discontinuity::Differs { .. })
+                        if self.sought_in.take().is_none_or(|sought| sought == partition) =>
+                    {
+                        actor.report(Act::Told(Told::Diverged(partition)))
+                    }
+                    Some(_) => {}
+                    None => self.consumer.seek(StartAt::Earliest),
+                }
+            }
+        }
+    }
+}
+
+/// Checks that records are consecutive, and reports them.
+pub(super) fn report_records(actor: &Actor, partition: PartitionId, records: &[Consumed]) {
+    if let Some([before, after]) =
+        records.array_windows().find(|[before, after]| before.offset.next() != after.offset)
+    {
+        let what = format!("a consumer of {partition} got offset {} after {}", after.offset, before.offset);
+        actor.report(Act::Violated(Rule::Records, what));
+    }
+    for Consumed { offset, record, .. } in records.first().into_iter().chain(records.last()) {
+        actor.report(Act::Told(Told::Record { partition, offset: *offset, value: record.value.clone() }));
+    }
+}

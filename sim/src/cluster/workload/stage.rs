@@ -1,0 +1,407 @@
+//! The stage: what programs see of the world in which they run, and how they report to it.
+//!
+//! ```text
+//!   world ── time, log indexes, phase ──► Stage ──► Actor: one for each program, with its own random stream
+//!   world ◄── Act: what a program has seen, or wants done to a host ──┘
+//! ```
+
+use core::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::access::ACCESS_CONTROL;
+use rivven_cluster::driver::backup::Report;
+use rivven_cluster::id::{LogIndex, NodeId, PeerName};
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::{BoxFuture, Client, JoinConfig, JoinError, Welcome};
+use rivven_cluster::rng::{Seed, Stream};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::formats::LIFETIME_MAX;
+use crate::cluster::checkers::{Checkers, Delivery, Observation, Rule, Told};
+use crate::cluster::observe::coverage::{Coverage, Mark};
+use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::scenario::shape::Shape;
+use crate::cluster::world::identities::Holder;
+use crate::kit::faults::{Effects, FaultKind, Window};
+use crate::kit::runtime::MILLISECOND;
+use crate::kit::runtime::lock::lock;
+
+/// Timeout of a program's requests.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// What a world provides to programs.
+pub(crate) trait Site: Send + Sync {
+    /// Opens a client that knows all hosts.
+    fn client(&self, caller: Caller, timeout: Duration, seed: Seed) -> Client {
+        self.client_of(None, caller.into(), timeout, seed)
+    }
+
+    /// Opens a client that knows this address, or all hosts.
+    fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client;
+
+    /// Performs the token exchange for a node whose keys follow from `seed`.
+    fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>>;
+}
+
+/// The phase of a run.
+#[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
+pub(crate) enum Phase {
+    /// Faults occur.
+    #[default]
+    Faults,
+    /// A quorum is healed, or an operator is still at work.
+    Quorum,
+    /// All nodes are healed.
+    Healed,
+    /// Programs finish what they have begun.
+    Over,
+    /// The consumer group has processed its backlog.
+    Drained,
+}
+
+impl Phase {
+    /// Returns the phase at a time in milliseconds, up to [`Phase::Over`].
+    pub(crate) fn at(shape: &Shape, now: u64) -> Phase {
+        let ends = [
+            (shape.faults_until, Phase::Faults),
+            (shape.quorum_until, Phase::Quorum),
+            (shape.work_until, Phase::Healed),
+        ];
+        ends.into_iter().find(|(until, _)| now < *until).map_or(Phase::Over, |(_, phase)| phase)
+    }
+}
+
+/// Something that a program reports to its world.
+pub(crate) enum Act {
+    Observed(Observation),
+    Told(Told),
+    Delivered(Delivery),
+    Violated(Rule, String),
+    /// The fault with this ID had an effect.
+    Effect(u64, FaultKind),
+    Reached(Mark),
+    /// An operator wants these nodes to be removed.
+    Removes(Vec<u64>),
+    BackupBegins,
+    /// The file of a backup. Only the pure world takes backups, and restores them itself.
+    BackedUp(Vec<u8>, Report),
+    /// An operator does something to a host.
+    Order(u64, Order),
+}
+
+/// What an operator does to a host.
+#[derive(Clone, Debug)]
+pub(crate) enum Order {
+    /// Shuts its node down gracefully.
+    Stop,
+    Start,
+    /// Installs the latest releases of the library and of the application.
+    Upgrade,
+    /// Kills its node and deletes its volume. With `true`, the operator has just seen all nodes ready.
+    Wipe(bool),
+    /// Configures a new node with this ID and these peers.
+    Join(NodeId, Vec<PeerName>),
+}
+
+impl Act {
+    /// Passes a report on. Returns it if it is an order, which only the world can carry out.
+    pub(crate) fn record(
+        self,
+        checkers: &mut Checkers,
+        effects: &mut Effects,
+        marks: &mut Coverage,
+    ) -> Option<(u64, Order)> {
+        match self {
+            Act::Observed(observation) => checkers.observed(observation),
+            Act::Told(told) => checkers.heard(told),
+            Act::Delivered(delivery) => checkers.delivered(delivery),
+            Act::Violated(rule, what) => checkers.broken(rule, what),
+            Act::Effect(id, kind) => effects.count(id, kind),
+            Act::Reached(mark) => marks.note(mark),
+            Act::Removes(nodes) => checkers.wants_removed(&nodes),
+            Act::BackupBegins => checkers.backup_begins(),
+            Act::BackedUp(..) => {}
+            Act::Order(host, order) => return Some((host, order)),
+        }
+        None
+    }
+}
+
+/// A point of a run.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Moment {
+    /// Simulated time in nanoseconds.
+    pub(crate) now: u64,
+    /// Highest commit index of any node.
+    pub(crate) committed: LogIndex,
+    /// Last index of the longest log.
+    pub(crate) last: LogIndex,
+    feature_level: u16,
+}
+
+/// The connection between a world and its programs.
+#[derive(Clone)]
+pub(crate) struct Stage(Arc<Shared>);
+
+struct Shared {
+    shape: Shape,
+    state: Mutex<State>,
+    /// Wakes programs when the phase or the set of stopped hosts changes.
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    moment: Moment,
+    phase: Phase,
+    acts: Vec<Act>,
+    /// Hosts whose nodes have stopped on the operator's order.
+    stopped: BTreeSet<u64>,
+    /// What the operator is waiting for, until all procedures are done.
+    operator: Option<String>,
+    has_operator_begun: bool,
+    streams: Vec<Arc<Mutex<Stream>>>,
+}
+
+impl Stage {
+    pub(crate) fn new(shape: &Shape, faults: &[Window]) -> Stage {
+        let has_procedure = faults.iter().any(|window| window.fault.kind().is_procedure());
+        let state = State { operator: has_procedure.then(String::new), ..State::default() };
+        Stage(Arc::new(Shared { shape: shape.clone(), state: Mutex::new(state), changed: Notify::new() }))
+    }
+
+    /// Creates the actor of a program.
+    pub(crate) fn actor(&self, site: &Arc<dyn Site>, seed: Seed) -> Actor {
+        let mut state = lock(&self.0.state);
+        let number = u64::try_from(state.streams.len()).unwrap_or_default();
+        let choices = Arc::new(Mutex::new(seed.stream("program", number)));
+        state.streams.push(Arc::clone(&choices));
+        Actor { stage: self.clone(), site: Arc::clone(site), number, choices, client: None }
+    }
+
+    /// Replaces the random streams of all programs.
+    pub(crate) fn redraw(&self, seed: Seed) {
+        for (number, choices) in (0..).zip(&lock(&self.0.state).streams) {
+            *lock(choices) = seed.stream("program", number);
+        }
+    }
+
+    /// Sets what the programs see until the next call. The phase never goes back.
+    pub(crate) fn show(&self, now: u64, checkers: &Checkers, phase: Phase) {
+        let mut state = lock(&self.0.state);
+        state.moment = Moment {
+            now,
+            committed: checkers.commit_index(),
+            last: checkers.last_index(),
+            feature_level: checkers.feature_level(),
+        };
+        if phase > state.phase {
+            state.phase = phase;
+            self.0.changed.notify_waiters();
+        }
+    }
+
+    /// Returns what the programs have reported since the last call.
+    pub(crate) fn take_acts(&self) -> Vec<Act> {
+        core::mem::take(&mut lock(&self.0.state).acts)
+    }
+
+    /// Records that a node has stopped on the operator's order.
+    pub(crate) fn has_stopped(&self, host: u64) {
+        lock(&self.0.state).stopped.insert(host);
+        self.0.changed.notify_waiters();
+    }
+
+    /// Returns what the operator is waiting for, unless all procedures are done.
+    pub(crate) fn operator(&self) -> Option<String> {
+        lock(&self.0.state).operator.clone()
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        lock(&self.0.state).phase
+    }
+
+    /// Waits until the run has reached a phase.
+    pub(crate) async fn reaches(&self, phase: Phase) {
+        self.wait_for(|state| state.phase >= phase).await;
+    }
+
+    async fn wait_for(&self, mut is_done: impl FnMut(&mut State) -> bool) {
+        loop {
+            let changed = self.0.changed.notified();
+            if is_done(&mut lock(&self.0.state)) {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
+/// One program's access to the stage. Its clones share its random stream.
+#[derive(Clone)]
+pub(crate) struct Actor {
+    stage: Stage,
+    site: Arc<dyn Site>,
+    /// Number of the program, unique in the run.
+    pub(crate) number: u64,
+    choices: Arc<Mutex<Stream>>,
+    client: Option<Holder>,
+}
+
+impl Actor {
+    /// Returns the shape with which the run began.
+    pub(crate) fn shape(&self) -> &Shape {
+        &self.stage.0.shape
+    }
+
+    pub(crate) fn draw<T>(&self, draw: impl FnOnce(&mut Stream) -> T) -> T {
+        draw(&mut lock(&self.choices))
+    }
+
+    pub(crate) fn below(&self, bound: u64) -> u64 {
+        self.draw(|choices| choices.below(bound))
+    }
+
+    /// Returns `true` in one of so many cases.
+    pub(crate) fn one_in(&self, cases: u64) -> bool {
+        self.below(cases) == 0
+    }
+
+    /// Like [`Actor::one_in`], but only while faults occur.
+    pub(crate) fn fails_one_in(&self, cases: u64) -> bool {
+        self.phase() == Phase::Faults && self.one_in(cases)
+    }
+
+    /// Draws one of the items.
+    pub(crate) fn pick<T>(&self, items: impl IntoIterator<Item = T>) -> Option<T> {
+        let mut items: Vec<T> = items.into_iter().collect();
+        let count = u64::try_from(items.len()).ok().filter(|count| *count > 0)?;
+        Some(items.swap_remove(usize::try_from(self.below(count)).ok()?))
+    }
+
+    /// Draws a duration from a range of milliseconds.
+    pub(crate) fn millis(&self, least: u64, most: u64) -> Duration {
+        Duration::from_millis(self.draw(|choices| choices.between(least, most)))
+    }
+
+    pub(crate) fn open(&self, caller: Caller) -> Client {
+        self.open_as(self.client.filter(|_| caller == Caller::Client).unwrap_or_else(|| caller.into()))
+    }
+
+    pub(crate) fn open_as(&self, holder: Holder) -> Client {
+        self.site.client_of(None, holder, REQUEST_TIMEOUT, Seed::new(self.draw(Stream::draw)))
+    }
+
+    /// Makes the program use this certificate instead of that of a client without a name.
+    pub(crate) fn with_client(self, client: Option<Holder>) -> Actor {
+        Actor { client, ..self }
+    }
+
+    /// Checks that the cluster has committed the feature level of access control.
+    pub(crate) fn has_access_control(&self) -> bool {
+        self.moment().feature_level >= ACCESS_CONTROL
+    }
+
+    /// Opens a client that knows only one address.
+    pub(crate) fn open_at(&self, address: PeerName) -> Client {
+        self.site.client_of(
+            Some(address),
+            self.client.unwrap_or_else(|| Caller::Client.into()),
+            REQUEST_TIMEOUT,
+            Seed::new(self.draw(Stream::draw)),
+        )
+    }
+
+    /// Performs the token exchange for a new node.
+    pub(crate) fn join(&self, config: JoinConfig) -> BoxFuture<Result<Welcome, JoinError>> {
+        self.site.join(config, Seed::new(self.draw(Stream::draw)))
+    }
+
+    pub(crate) fn moment(&self) -> Moment {
+        lock(&self.stage.0.state).moment
+    }
+
+    /// Returns the simulated time in milliseconds.
+    pub(crate) fn millis_elapsed(&self) -> u64 {
+        self.moment().now / MILLISECOND
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        self.stage.phase()
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.phase() >= Phase::Over
+    }
+
+    /// Checks that the work is not over, and that this traffic does not pause.
+    pub(crate) fn works_on(&self, traffic: Traffic) -> bool {
+        !self.is_over() && self.shape().rests_until(traffic, self.millis_elapsed()).is_none()
+    }
+
+    /// Waits for a result, but not beyond the start of a phase.
+    pub(crate) async fn before<T>(&self, phase: Phase, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = self.stage.reaches(phase) => None,
+        }
+    }
+
+    /// Pauses for a time from a range of milliseconds, but not beyond the end of the work.
+    pub(crate) async fn pause(&self, least: u64, most: u64) {
+        self.before(Phase::Over, sleep(self.millis(least, most))).await;
+    }
+
+    /// Waits until a time in milliseconds.
+    pub(crate) async fn wait_until(&self, at: u64) {
+        sleep(Duration::from_millis(at.saturating_sub(self.millis_elapsed()))).await;
+    }
+
+    /// Waits while this traffic pauses.
+    pub(crate) async fn rest(&self, traffic: Traffic) {
+        if let Some(until) = self.shape().rests_until(traffic, self.millis_elapsed()) {
+            self.wait_until(until).await;
+        }
+    }
+
+    pub(crate) fn report(&self, act: Act) {
+        lock(&self.stage.0.state).acts.push(act);
+    }
+
+    pub(crate) fn observe(&self, observation: Observation) {
+        self.report(Act::Observed(observation));
+    }
+
+    pub(crate) fn reach(&self, mark: Mark) {
+        self.report(Act::Reached(mark));
+    }
+
+    pub(crate) fn count(&self, window: &Window) {
+        self.report(Act::Effect(window.id, window.fault.kind()));
+    }
+
+    /// Shuts the node of a host down, and waits until it has stopped.
+    pub(crate) async fn stop(&self, host: u64) {
+        self.report(Act::Order(host, Order::Stop));
+        self.stage.wait_for(|state| state.stopped.remove(&host)).await;
+    }
+
+    /// Records what the operator is waiting for; `None` when all procedures are done.
+    pub(crate) fn awaits(&self, what: Option<String>) {
+        let mut state = lock(&self.stage.0.state);
+        (state.operator, state.has_operator_begun) = (what, true);
+    }
+
+    /// Checks whether an operator has begun a procedure.
+    pub(crate) fn has_operator_begun(&self) -> bool {
+        lock(&self.stage.0.state).has_operator_begun
+    }
+}
+
+/// Draws the lifetime of a session.
+pub(super) fn draw_lifetime(actor: &Actor) -> Duration {
+    Duration::from_secs(1 + actor.below(LIFETIME_MAX))
+}

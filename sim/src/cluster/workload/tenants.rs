@@ -1,0 +1,329 @@
+//! An operator who keeps changing the access policy, and clients with names who try everything meanwhile.
+//!
+//! The [checker](crate::cluster::checkers) judges which of their requests may succeed. Their writes to topics are invalid or
+//! change nothing, so the other programs are not disturbed while no policy is in effect.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::Client;
+use rivven_cluster::access::{Access, Grant, Permissions, Resource, Revocation};
+use rivven_cluster::id::{LogIndex, Offset, PeerName};
+use rivven_cluster::kv::{Command, Operation, Query, Range, SYSTEM_PREFIX, Scan, Test, Transaction};
+use rivven_cluster::node::{Caller, Rejection, Reply, Request};
+use rivven_cluster::partition::metadata::Command as Metadata;
+use rivven_cluster::partition::replica::io::Acks;
+use rivven_cluster::partition::replicas::exchange::Question;
+use rivven_cluster::partition::replicas::io::{Answer, Consume, PartitionRequest, Produce};
+use rivven_cluster::quic::BoxFuture;
+use rivven_cluster::session::{Proposal, Ticket};
+use rivven_cluster::state_machine::StateMachine as _;
+
+use super::app::Application;
+use super::ledger::LEDGER;
+use super::stage::{Actor, Phase};
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::world::identities::{Holder, credentials};
+
+/// Name of the client of the other programs, which is restricted to all that they need.
+pub(crate) const PROGRAMS: &str = "programs";
+/// A name that stands for every topic.
+pub(crate) const TOPIC: &str = "topic";
+/// The keys that tenants use, each with the resource to which it belongs.
+pub(crate) const KEYS: [(&str, Resource, &str); 7] = [
+    ("t/a/0", Resource::Key, "t/a/0"),
+    ("t/a/1", Resource::Key, "t/a/1"),
+    ("t/b/0", Resource::Key, "t/b/0"),
+    ("rivven/barrier/4/t/a//0", Resource::Lock, "t/a/"),
+    ("rivven/barrier/4/t/b//0", Resource::Lock, "t/b/"),
+    ("rivven/position/t%2Fa%2F/x/0", Resource::Group, "t/a/"),
+    ("rivven/position/t%2Fb%2F/x/0", Resource::Group, "t/b/"),
+];
+
+fn holder(name: &str, certificate: u64) -> Holder {
+    Holder { principal: name.parse().expect("a valid name"), certificate }
+}
+
+/// Returns the holder of the other programs' client certificate.
+pub(super) fn programs() -> Holder {
+    holder(&format!("{PROGRAMS}.client"), 0)
+}
+
+/// Returns the tenants. Two of them share a name.
+fn tenants() -> [Holder; 3] {
+    [holder("shop.client", 0), holder("shop.client", 1), holder("guest.client", 0)]
+}
+
+/// Returns whether the application passes the checks of restricted clients on to the key-value store.
+pub(super) fn are_served(app: &impl Application) -> bool {
+    let (caller, grants) = (programs().principal, Grant::all(Access::Read, ""));
+    app.coordinates() && app.machine().authorizer().query(&Permissions::new(&caller, &grants), b"key").is_ok()
+}
+
+/// Returns the programs of the operator, of the tenants, and of the removed nodes.
+pub(super) fn all(actor: impl Fn() -> Actor) -> Vec<BoxFuture<()>> {
+    let tenant = |own| -> BoxFuture<()> { Box::pin(Tenant::new(actor(), own).run()) };
+    let others: [BoxFuture<()>; 2] = [Box::pin(govern(actor())), Box::pin(haunt(actor()))];
+    (0..tenants().len()).map(tenant).chain(others).collect()
+}
+
+async fn govern(actor: Actor) {
+    let (operator, mut is_confined) = (actor.open(Caller::Operator), false);
+    while actor.phase() < Phase::Healed {
+        let tenant = actor.pick(tenants()).expect("there are tenants");
+        let certificate = credentials(tenant, 0).sender().certificate.filter(|_| actor.one_in(2));
+        let revocation = certificate.map_or(Revocation::Name(tenant.principal), Revocation::Certificate);
+        let change = async {
+            match actor.below(12) {
+                _ if !is_confined => operator.restrict(programs().principal, grants_of_programs()).await,
+                0 => operator.unrestrict(tenant.principal).await,
+                1 | 2 => operator.revoke(revocation).await,
+                3..7 => operator.reinstate(revocation).await,
+                _ => operator.restrict(tenant.principal, draw_grants(&actor)).await,
+            }
+        };
+        if let Some(Ok(())) = actor.before(Phase::Over, change).await {
+            is_confined = true;
+            actor.reach(Mark::PolicyChanged);
+        }
+        actor.pause(10, 400).await;
+        actor.rest(Traffic::Log).await;
+    }
+}
+
+fn grants_of_programs() -> Vec<Grant> {
+    let mut grants = Grant::all(Access::Write, "");
+    grants.retain(|grant| grant.resource != Resource::Custom);
+    grants.extend([
+        Grant::new(Access::Write, Resource::Custom, LEDGER),
+        Grant::new(Access::Write, Resource::Key, format!("{SYSTEM_PREFIX}note")),
+        Grant::new(Access::Read, Resource::Key, SYSTEM_PREFIX),
+    ]);
+    grants
+}
+
+fn draw_grants(actor: &Actor) -> Vec<Grant> {
+    let mut grants = Vec::new();
+    for resource in [Resource::Key, Resource::Lock, Resource::Group, Resource::Topic] {
+        let prefixes =
+            if resource == Resource::Topic { &["", "", "none"][..] } else { &["", "t/a/", "t/a/0", "t/b/"] };
+        for _ in 0..actor.below(3) {
+            let access = if actor.one_in(2) { Access::Read } else { Access::Write };
+            grants.extend(actor.pick(prefixes).map(|prefix| Grant::new(access, resource, *prefix)));
+        }
+    }
+    grants
+}
+
+/// Sends requests with the certificates of removed nodes.
+async fn haunt(actor: Actor) {
+    let client = actor.open(Caller::Client);
+    while actor.phase() < Phase::Healed {
+        actor.pause(500, 2000).await;
+        let Some(Ok(members)) = actor.before(Phase::Over, client.members_of_any_node()).await else {
+            continue;
+        };
+        let address = actor.pick(members.members.iter().filter_map(|member| member.address.clone()));
+        let Some((removed, address)) = actor.pick(members.removed.iter().copied()).zip(address) else {
+            continue;
+        };
+        let requests = [
+            Request::Query { query: KEYS[0].0.into() },
+            Request::Entries { from: LogIndex::new(2), limit: 1 },
+        ];
+        let (ghost, request) =
+            (actor.open(Caller::Node(removed)), actor.pick(requests).expect("there are two"));
+        if let Some(Ok(Reply::Rejected(Rejection::Denied(_)))) =
+            actor.before(Phase::Over, ghost.request(&address, request)).await
+        {
+            actor.reach(Mark::RemovedNodeDenied);
+        }
+        ghost.close();
+    }
+}
+
+struct Tenant {
+    actor: Actor,
+    client: Client,
+    /// The client of a tenant with another name.
+    rival: Client,
+    /// A client without restrictions, which finds the nodes and the partitions.
+    scout: Client,
+    session: Option<LogIndex>,
+    number: u64,
+}
+
+impl Tenant {
+    fn new(actor: Actor, own: usize) -> Tenant {
+        let (holder, scout) = (tenants()[own], actor.open(Caller::Client));
+        let rival = tenants()
+            .into_iter()
+            .find(|other| other.principal != holder.principal)
+            .expect("there are two names");
+        Tenant {
+            client: actor.open_as(holder),
+            rival: actor.open_as(rival),
+            scout,
+            actor,
+            session: None,
+            number: 0,
+        }
+    }
+
+    async fn run(mut self) {
+        let actor = self.actor.clone();
+        while actor.phase() < Phase::Healed {
+            let Some(Ok(members)) = actor.before(Phase::Over, self.scout.members_of_any_node()).await else {
+                actor.pause(50, 200).await;
+                continue;
+            };
+            let addresses: Vec<PeerName> =
+                members.members.into_iter().filter_map(|member| member.address).collect();
+            for _ in 0..8 {
+                let Some(address) = actor.pick(&addresses) else { break };
+                if let Some(Some(Reply::Rejected(Rejection::Denied(_)))) =
+                    actor.before(Phase::Over, self.attempt(address)).await
+                {
+                    actor.reach(Mark::PermissionDenied);
+                }
+                actor.pause(1, 80).await;
+            }
+            actor.rest(Traffic::Log).await;
+        }
+    }
+
+    /// Sends one request to one node.
+    async fn attempt(&mut self, address: &PeerName) -> Option<Reply> {
+        let request = match (self.actor.below(12), self.session) {
+            (0, _) | (1..5, None) => return self.open_session(address).await,
+            (1..4, Some(session)) => {
+                self.number += 1;
+                let ticket = Ticket { session, number: self.number, oldest: self.number };
+                Request::Propose(Proposal::Once { ticket, command: self.command() })
+            }
+            (4, Some(session)) => return self.rival.request(address, renewal(session)).await.ok(),
+            (5, _) => Request::Propose(Proposal::Command(self.command())),
+            (6 | 7, _) => Request::Query { query: self.query() },
+            (8, _) => Request::QueryStale { query: self.query() },
+            (9, _) => Request::Status,
+            _ => return self.use_topic().await,
+        };
+        self.client.request(address, request).await.ok()
+    }
+
+    /// Opens a session, whose ID the rival guesses before it is applied.
+    async fn open_session(&mut self, address: &PeerName) -> Option<Reply> {
+        let open = Request::Propose(Proposal::Open { lifetime: Duration::from_secs(3) });
+        let guess = self.actor.has_access_control().then(|| renewal(self.actor.moment().last.next()));
+        let (opened, _) = tokio::join!(biased; self.client.request(address, open), async {
+            self.rival.request(address, guess?).await.ok()
+        });
+        if let Ok(Reply::Opened { session }) = opened {
+            self.session = Some(session);
+        }
+        opened.ok()
+    }
+
+    fn key(&self) -> Bytes {
+        self.actor.pick(KEYS).expect("there are keys").0.into()
+    }
+
+    fn range(&self) -> Range {
+        match self.actor.below(5) {
+            0 => Range::prefix(
+                self.actor
+                    .pick(["t/", "t/a/", "rivven/barrier/4/t/", "rivven/position/t"])
+                    .unwrap_or_default(),
+            ),
+            1 => Range::between("t/a/1", "t/b/1"),
+            2 => Range::between(KEYS[3].0, "rivven/barrier/4/t/c"),
+            _ => Range::key(self.key()),
+        }
+    }
+
+    fn command(&self) -> Bytes {
+        let operation = || match self.actor.below(3) {
+            0 => Operation::put(self.key(), "value"),
+            1 => Operation::Delete(self.range()),
+            _ => Operation::Scan(Scan::of(self.range())),
+        };
+        match self.actor.below(6) {
+            0 => Command::Put { key: self.key(), value: "value".into() }.encode(),
+            1 => Command::Get { key: self.key() }.encode(),
+            2 => Transaction::new().when(self.key(), Test::Present).encode(),
+            3 => Transaction::new().otherwise(operation()).encode(),
+            _ => Transaction::new().then(operation()).encode(),
+        }
+    }
+
+    fn query(&self) -> Bytes {
+        match self.actor.below(4) {
+            0 => self.key(),
+            1 => Query::Count(self.range()).encode(),
+            2 => Query::Scan(Scan::of(self.range())).encode(),
+            _ => Query::Watch { range: self.range(), after: self.actor.moment().committed }.encode(),
+        }
+    }
+
+    /// Reads or waits for records, or tries to change a topic.
+    async fn use_topic(&self) -> Option<Reply> {
+        let (_, metadata) = self.scout.metadata().await.ok()?;
+        let (partition, record) = self.actor.pick(metadata.all_partitions())?;
+        let address = &metadata.node(record.leader?)?.address;
+        let ask = |ask| Request::Ask { partition, epoch: None, ask };
+        let question = match self.actor.below(5) {
+            0 => {
+                let (topic, version) = (partition.topic, u32::MAX);
+                let stale = Metadata::ConfigureTopic {
+                    topic,
+                    version,
+                    min_in_sync: None,
+                    recovery: None,
+                    retention: None,
+                };
+                return self
+                    .client
+                    .request(address, Request::Propose(Proposal::Metadata(Box::new(stale))))
+                    .await
+                    .ok();
+            }
+            1 => {
+                let (timeout, records) = (Duration::from_secs(1), "invalid".into());
+                Question::Plain(PartitionRequest::Produce(Produce {
+                    acks: Acks::All,
+                    timeout,
+                    count: 1,
+                    stamp: None,
+                    records,
+                }))
+            }
+            2 => Question::Delete(Offset::new(0)),
+            _ => {
+                let offsets = self.scout.request(address, ask(PartitionRequest::Offsets)).await.ok()?;
+                let Reply::Told(Ok(Answer::Offsets { end, .. })) = offsets else { return None };
+                Question::Plain(PartitionRequest::Consume(Consume {
+                    from: end,
+                    bytes: 1000,
+                    wait: Duration::from_secs(1),
+                    from_anybody: false,
+                }))
+            }
+        };
+        let request = if self.actor.has_access_control()
+            && (self.actor.one_in(2) || matches!(question, Question::Delete(_)))
+        {
+            Request::exchange_of(self.actor.below(u64::MAX), (partition, record.leader_epoch), question)
+        } else {
+            ask(question.plain())
+        };
+        self.client.request(address, request).await.ok()
+    }
+}
+
+fn renewal(session: LogIndex) -> Request {
+    Request::Propose(Proposal::Once {
+        ticket: Ticket { session, number: 0, oldest: 0 },
+        command: Bytes::new(),
+    })
+}

@@ -1,0 +1,58 @@
+//! The schedule of application upgrades: when each node gets the next release.
+
+use rivven_cluster::rng::Seed;
+
+use crate::cluster::scenario::shape::{NEVER, Shape};
+
+/// Time for which an operator puts the earlier release back, in milliseconds.
+const BACK: u64 = 3000;
+
+/// The releases of the user's program on each node.
+#[derive(Clone, Debug, Default)]
+pub struct Upgrades {
+    /// Time in milliseconds, node, and the release that it runs from then on. Ordered by time.
+    steps: Vec<(u64, u64, u16)>,
+}
+
+impl Upgrades {
+    /// Plans the upgrades to all `releases`, while there are faults. Each release reaches the nodes in a random order, and may be
+    /// taken back from one of them for a while. Plans nothing if an operator upgrades the nodes.
+    pub fn draw(seed: Seed, shape: &Shape, releases: u16) -> Upgrades {
+        let mut choices = seed.stream("releases", 0);
+        let mut steps = Vec::new();
+        // The last part is for the time in which the last release was taken back.
+        let part = (shape.faults_until / (u64::from(releases) + 1)).max(1);
+        for release in (2..=releases).filter(|_| shape.upgrade_at != NEVER) {
+            let begins = part * u64::from(release - 1);
+            let times =
+                (1..=shape.nodes).map(|node| (begins + choices.below(part), node)).collect::<Vec<_>>();
+            steps.extend(times.iter().map(|(at, node)| (*at, *node, release)));
+            if let (true, Some((at, node))) = (choices.chance(1, 3), times.first()) {
+                let back = at + choices.below(part);
+                steps.extend([(back, *node, release - 1), (back + BACK, *node, release)]);
+            }
+        }
+        steps.sort_unstable();
+        Upgrades { steps }
+    }
+
+    /// Returns the times at which a node restarts with another release, in milliseconds.
+    pub fn steps(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.steps.iter().map(|(at, node, _)| (*at, *node))
+    }
+
+    /// Returns the release that a node runs if it starts at this time, in milliseconds.
+    pub fn release(&self, node: u64, at: u64) -> u16 {
+        self.until(node, at).last().unwrap_or(1)
+    }
+
+    /// Checks whether a node has ever run a later release than at this time.
+    pub fn went_back(&self, node: u64, at: u64) -> bool {
+        self.until(node, at).max() > Some(self.release(node, at))
+    }
+
+    fn until(&self, node: u64, at: u64) -> impl Iterator<Item = u16> {
+        let of_node = self.steps.iter().filter(move |(begins, of, _)| *of == node && *begins <= at);
+        of_node.map(|(_, _, release)| *release)
+    }
+}

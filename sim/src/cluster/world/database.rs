@@ -1,0 +1,110 @@
+//! The part of a node's disk that holds the database of a state on disk.
+
+use rivven_cluster::driver::Owner;
+use rivven_cluster::driver::backup::{BackupError, verify_database};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{DatabaseError, StateMachine};
+use rivven_cluster::time::WallSeconds;
+
+use super::disk::{DatabaseDisk, NodeDisk};
+use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
+use crate::cluster::storage::content::Content;
+use crate::cluster::storage::offline::{Copy, Held, power_loss};
+use crate::cluster::workload::app::Application;
+
+/// Returns whether the last release of an application keeps its state on disk.
+pub(super) fn is_on_disk(app: &impl Application) -> bool {
+    app.machine_on(app.releases(), Device::default()).is_ok_and(|machine| machine.stored().is_some())
+}
+
+impl DatabaseDisk {
+    /// Opens the state machine of a release. A new database is created atomically, and an operator deletes a corrupt one.
+    pub(super) fn open<A: Application>(&mut self, app: &A, release: u16) -> Result<A::Machine, String> {
+        let faults = self.device.disk_faults();
+        self.may_fail = faults.is_full || faults.is_unreadable || faults.fails_next_sync;
+        let is_new = self.device.image().is_empty();
+        let machine = app.machine_on(release, self.device.attach()).map_err(|error| error.to_string());
+        self.is_used |= machine.as_ref().is_ok_and(|machine| machine.stored().is_some());
+        self.settle();
+        if machine.is_err() && (is_new || (self.may_be_corrupt && !self.may_fail)) {
+            self.may_fail |= self.may_be_corrupt;
+            self.replace(Content::default());
+        }
+        machine
+    }
+
+    /// Completes all writes and syncs. Call this before a node learns that one has returned.
+    pub(super) fn settle(&self) {
+        self.device.settle();
+    }
+
+    pub(super) fn cut(&self, cut: Cut, random: &mut Stream) {
+        if self.is_used {
+            self.device.cut(cut, random);
+        }
+    }
+
+    /// Sets the faults that the disk reports. What it does silently is for the database to detect, not for the node.
+    pub(super) fn set_faults(&mut self, faults: DiskFaults) {
+        self.may_fail |= faults.is_full || faults.is_unreadable || faults.fails_next_sync;
+        self.may_be_corrupt |= faults.fails_next_sync;
+        self.device.set_disk_faults(DiskFaults { misdirects_by: None, ..faults });
+    }
+
+    pub(super) fn image(&self) -> Content {
+        self.device.image()
+    }
+
+    pub(super) fn replace(&self, image: Content) {
+        self.device.replace(image);
+    }
+}
+
+/// The operations of an operator on a stopped node, with the binary of a release.
+impl NodeDisk {
+    fn with_machine<A: Application, T>(
+        &mut self,
+        (app, release): (&A, u16),
+        work: impl FnOnce(&mut NodeDisk, &mut A::Machine) -> Result<T, BackupError>,
+    ) -> Result<T, BackupError> {
+        let mut machine = self.database.open(app, release).map_err(DatabaseError::Failed)?;
+        let result = work(self, &mut machine);
+        self.database.settle();
+        let (cut, mut random) = power_loss();
+        self.database.cut(cut, &mut random);
+        result
+    }
+
+    /// Backs the node up. Returns `None` if it is fetching its state.
+    pub(super) fn back_up_as(
+        &mut self,
+        binary: (&impl Application, u16),
+        owner: &Owner,
+    ) -> Option<Result<Copy, BackupError>> {
+        Some(self.with_machine(binary, |disk, machine| disk.back_up(owner, machine)))
+            .filter(|copy| !lacks_state(copy))
+    }
+
+    /// Replaces the log by a backup, and restores that into the database, which may hold a later state.
+    pub(super) fn restore_as(
+        &mut self,
+        binary: (&impl Application, u16),
+        (owner, copy): (&Owner, &Copy),
+        wall: WallSeconds,
+    ) -> Result<Held, BackupError> {
+        self.with_machine(binary, |disk, machine| disk.restore(owner, copy, wall, machine.stored()))
+    }
+
+    /// Returns whether the node could continue alone. It cannot while it is fetching its state.
+    pub(super) fn has_state(&mut self, binary: (&impl Application, u16), owner: &Owner) -> bool {
+        let verify = |disk: &mut NodeDisk, machine: &mut dyn StateMachine| {
+            verify_database(&disk.read_all(owner)?, machine)
+        };
+        !self.database.is_used
+            || !lacks_state(&self.with_machine(binary, |disk, machine| verify(disk, machine)))
+    }
+}
+
+fn lacks_state<T>(result: &Result<T, BackupError>) -> bool {
+    matches!(result, Err(BackupError::Database(DatabaseError::Gap(_))))
+}

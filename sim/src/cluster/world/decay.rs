@@ -1,0 +1,69 @@
+//! Decay of the segment log of a running node.
+
+use rivven_cluster::driver::{Owner, SegmentStorage, Storage, StorageError};
+use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
+
+use super::listing::Listing;
+use crate::cluster::storage::folder::SimFolder;
+
+/// Damage that a disk may suffer.
+pub(super) struct Decay {
+    segment: String,
+    at: usize,
+    /// Whether it may hit the header of a write.
+    is_hole: bool,
+    /// The batches that are unreadable afterwards.
+    pub(super) lost: Vec<(PartitionId, Offset)>,
+}
+
+impl Decay {
+    /// Aims at the payload of a batch, or with `is_hole` at what precedes it. The last segment is spared, because damage to the
+    /// last write looks like a crash.
+    pub(super) fn aim(
+        (folder, listing, owner): (&SimFolder, &Listing, &Owner),
+        (partition, batch): (PartitionId, &Batch),
+        is_hole: bool,
+    ) -> Option<Decay> {
+        let (segment, start) = folder.locate(&batch.records, 1)?;
+        if !is_hole {
+            let (at, lost) = (start + batch.records.len() / 2, vec![(partition, batch.first)]);
+            return Some(Decay { segment, at, is_hole, lost });
+        }
+        // Only the store knows which batches it has moved into that write. So a copy of it is damaged first.
+        let (copy, at, mut lost) = (folder.duplicate(), start - 3, Vec::new());
+        let mut store = resume(&copy, owner).ok()?;
+        copy.settle();
+        copy.garble(&segment, at);
+        while let Ok(UpkeepResult::Scrubbed(found)) = store.upkeep(&Upkeep::Scrub) {
+            lost.extend(found.damaged.iter().flat_map(|(id, offsets)| listing.batches_in(*id, offsets)));
+            if found.ends_pass {
+                return Some(Decay { segment, at, is_hole, lost });
+            }
+        }
+        None
+    }
+
+    pub(super) fn strike(self, folder: &SimFolder, listing: &mut Listing) {
+        folder.garble(&self.segment, self.at);
+        listing.decay(self.lost);
+        listing.holes.extend(self.is_hole.then_some((self.segment, self.at)));
+    }
+}
+
+/// Undoes the holes that the node has not replaced yet, if it cannot start with them.
+///
+/// They may hide state of Raft, so a quarantine would be right. But no plan of faults expects one on several nodes.
+pub(super) fn close_fatal_holes(folder: &SimFolder, listing: &mut Listing, owner: &Owner) {
+    if !listing.holes.is_empty() && resume(&folder.duplicate(), owner).is_err() {
+        listing.holes.drain(..).for_each(|(segment, at)| folder.garble(&segment, at));
+    }
+}
+
+fn resume(folder: &SimFolder, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
+    SegmentStorage::resume_sized(folder.attach(), owner, 0, SEGMENT_BYTES, |_| {})
+}
+
+/// Size of a log segment in bytes: small, so that a run fills many segments.
+pub(super) const SEGMENT_BYTES: u64 = 32 * 1024;

@@ -1,0 +1,439 @@
+//! The disk of a node: either a list of atomic batches, or a production store on a simulated medium.
+
+use bytes::Bytes;
+use rivven_cluster::driver::backup::BackupError;
+use rivven_cluster::driver::{Folder as _, Owner, Storage, StorageError};
+use rivven_cluster::formation::FormationState;
+use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::node::{Durable, StartError, WriteBatch};
+use rivven_cluster::partition::log::{Logs, Read};
+use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
+use rivven_cluster::raft::Snapshot;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{self, StateMachine};
+use rivven_cluster::time::WallSeconds;
+
+use super::decay::Decay;
+use super::listing::Listing;
+use super::stored::{Ended, Image, Stored, StoredDisk};
+use crate::cluster::releases::protocol::Files;
+use crate::cluster::scenario::shape::Store;
+use crate::cluster::storage::block_device::{Cut, Device, DiskFaults};
+use crate::cluster::storage::content::Content;
+use crate::cluster::storage::folder::{self, SimFolder};
+use crate::cluster::storage::offline::{self, Copy, Held};
+
+/// The disk of a node. At most one write of its log is in progress.
+pub(super) struct NodeDisk {
+    log: LogDisk,
+    /// The file of a state on disk.
+    pub(super) database: DatabaseDisk,
+}
+
+enum LogDisk {
+    /// Models the contract of a store: each batch is stored whole or not at all.
+    Batches(Box<BatchDisk>),
+    /// A production store, on a medium that tears, corrupts and misdirects writes.
+    Stored(Box<dyn Stored>),
+}
+
+#[derive(Clone, Default)]
+pub(super) struct BatchDisk {
+    durable: Durable,
+    /// Records of the partitions.
+    records: Logs<Bytes>,
+    in_flight: Option<WriteBatch>,
+    disk_faults: DiskFaults,
+}
+
+impl NodeDisk {
+    pub(super) fn new(store: Store) -> NodeDisk {
+        let log = match store {
+            Store::Batches => LogDisk::Batches(Box::default()),
+            Store::Redb => LogDisk::Stored(Box::new(StoredDisk::<Device>::empty())),
+            Store::Segments => LogDisk::Stored(Box::new(StoredDisk::<SimFolder>::empty())),
+        };
+        NodeDisk { log, database: DatabaseDisk::default() }
+    }
+
+    /// Returns an independent copy of the log. Returns `None` for a production store, which cannot be copied while it is open.
+    pub(super) fn fork(&self) -> Option<NodeDisk> {
+        match &self.log {
+            LogDisk::Batches(disk) => {
+                Some(NodeDisk { log: LogDisk::Batches(disk.clone()), database: DatabaseDisk::default() })
+            }
+            LogDisk::Stored(_) => None,
+        }
+    }
+
+    /// Opens the disk for a new process and reads the durable state. A store that is damaged or contradicts itself is
+    /// set aside.
+    pub(super) fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+        let found = self.open_once(owner)?;
+        let checked = found.check(owner.node);
+        if !matches!(checked, Err(StartError::Recovery(_) | StartError::SnapshotMissing)) {
+            return Ok(found);
+        }
+        self.set_aside()?;
+        self.open_once(owner)
+    }
+
+    fn open_once(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+        match &mut self.log {
+            LogDisk::Batches(disk) => Ok(disk.durable.clone()),
+            LogDisk::Stored(disk) => disk.open(owner),
+        }
+    }
+
+    /// Forces a recovery with this node alone. Its process must have ended.
+    pub(super) fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
+        match &mut self.log {
+            LogDisk::Batches(disk) => offline::recover(disk.as_mut(), owner, wall),
+            LogDisk::Stored(disk) => disk.recover(owner, wall),
+        }
+    }
+
+    /// Backs the node up. Its process must have ended.
+    pub(super) fn back_up(
+        &mut self,
+        owner: &Owner,
+        machine: &mut dyn StateMachine,
+    ) -> Result<Copy, BackupError> {
+        match &mut self.log {
+            LogDisk::Batches(disk) => {
+                let durable = disk.durable.clone();
+                offline::copy((disk.as_mut(), machine), owner, durable)
+            }
+            LogDisk::Stored(disk) => disk.back_up(owner, machine),
+        }
+    }
+
+    /// Replaces the content of the disk by a backup. The process must have ended.
+    pub(super) fn restore(
+        &mut self,
+        owner: &Owner,
+        copy: &Copy,
+        wall: WallSeconds,
+        database: Option<&state_machine::Stored>,
+    ) -> Result<Held, BackupError> {
+        self.empty_log();
+        match &mut self.log {
+            LogDisk::Batches(disk) => {
+                offline::restore(owner, (copy, database), wall, |backup| backup.restore(disk.as_mut()))
+            }
+            LogDisk::Stored(disk) => disk.restore(owner, (copy, database), wall),
+        }
+    }
+
+    /// Reads the durable state. The process must have ended.
+    pub(super) fn read_all(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+        match &mut self.log {
+            LogDisk::Batches(disk) => Ok(disk.durable.clone()),
+            LogDisk::Stored(disk) => disk.read_all(owner),
+        }
+    }
+
+    /// Sets the store aside, as if it were damaged. A process that starts on the disk finds nothing.
+    pub(super) fn set_aside(&mut self) -> Result<(), StorageError> {
+        match &mut self.log {
+            LogDisk::Batches(disk) => {
+                disk.durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
+                disk.records = Logs::default();
+                Ok(())
+            }
+            LogDisk::Stored(disk) => disk.set_aside(),
+        }
+    }
+
+    /// Starts a write. If the disk `is_late`, a snapshot that is saved meanwhile comes first.
+    pub(super) fn submit(&mut self, batch: WriteBatch, is_late: bool) {
+        match &mut self.log {
+            LogDisk::Batches(disk) => disk.in_flight = Some(batch),
+            LogDisk::Stored(disk) => disk.submit(batch, is_late),
+        }
+    }
+
+    /// Reads batches of a partition.
+    pub(super) fn read(&mut self, read: &Read) -> Result<Vec<Batch>, String> {
+        match &mut self.log {
+            LogDisk::Batches(disk) => Ok(disk.records.read(read)),
+            LogDisk::Stored(disk) => disk.read(read).map_err(|error| error.to_string()),
+        }
+    }
+
+    /// Saves a snapshot. A list of batches does nothing, since the batch that refers to the snapshot contains it.
+    pub(super) fn save(&mut self, snapshot: &Snapshot) -> Result<(), String> {
+        match &mut self.log {
+            LogDisk::Batches(_) => Ok(()),
+            LogDisk::Stored(disk) => disk.save(snapshot).map_err(|error| error.to_string()),
+        }
+    }
+
+    /// Completes the save of a snapshot.
+    pub(super) fn complete_save(&mut self) {
+        if let LogDisk::Stored(disk) = &mut self.log {
+            disk.settle();
+        }
+    }
+
+    /// Completes the write in progress.
+    pub(super) fn complete(&mut self) -> Result<(), String> {
+        match &mut self.log {
+            LogDisk::Batches(disk) => disk.complete(),
+            LogDisk::Stored(disk) => disk.complete().map_err(|error| error.to_string()),
+        }
+    }
+
+    /// Checks whether a write is in progress.
+    pub(super) fn is_busy(&self) -> bool {
+        match &self.log {
+            LogDisk::Batches(disk) => disk.in_flight.is_some(),
+            LogDisk::Stored(disk) => disk.is_busy(),
+        }
+    }
+
+    /// Checks whether the write in progress renames files.
+    pub(super) fn is_renaming(&self) -> bool {
+        match &self.log {
+            LogDisk::Batches(_) => false,
+            LogDisk::Stored(disk) => disk.is_renaming(),
+        }
+    }
+
+    /// Ends the process, and decides what happens to the write in progress.
+    pub(super) fn cut(&mut self, cut: Cut, random: &mut Stream) -> Ended {
+        self.database.cut(cut, &mut random.clone());
+        match &mut self.log {
+            LogDisk::Batches(disk) => disk.cut(random),
+            LogDisk::Stored(disk) => disk.cut(cut, random),
+        }
+    }
+
+    /// Returns a copy of the durable content.
+    pub(super) fn image(&self) -> Image {
+        match &self.log {
+            LogDisk::Batches(disk) => Image::Durable(Box::new((disk.durable.clone(), disk.records.clone()))),
+            LogDisk::Stored(disk) => disk.image(),
+        }
+    }
+
+    /// Replaces the content of the disk by an image. The process must have ended. Returns `true` if the content
+    /// changed.
+    pub(super) fn replace(&mut self, image: Image) -> bool {
+        let changes = self.image() != image;
+        match (&mut self.log, image) {
+            (LogDisk::Batches(disk), Image::Durable(durable)) => (disk.durable, disk.records) = *durable,
+            (LogDisk::Stored(disk), image) => disk.replace(image),
+            (LogDisk::Batches(_), Image::Blocks(_) | Image::Files(_)) => {
+                unreachable!("an image goes back to the disk that it was taken of")
+            }
+        }
+        changes
+    }
+
+    /// Returns the files of a segment log. Other disks have none.
+    pub(super) fn files(&self) -> Files {
+        match self.image() {
+            Image::Files(files) => files.to_files(),
+            Image::Durable(_) | Image::Blocks(_) => Files::default(),
+        }
+    }
+
+    /// Replaces the files of a segment log. The process must have ended.
+    pub(super) fn replace_files(&mut self, files: Files) {
+        self.replace(Image::Files(folder::Image::of_files(files)));
+    }
+
+    /// Reads the durable state from a copy of a segment log.
+    pub(super) fn look(&self, owner: &Owner) -> Result<Durable, StorageError> {
+        let mut copy = NodeDisk::new(Store::Segments);
+        copy.replace_files(self.files());
+        copy.open(owner)
+    }
+
+    /// Empties the disk. The process must have ended. Returns `true` if the disk held anything.
+    pub(super) fn empty(&mut self) -> bool {
+        self.database.replace(Content::default());
+        self.empty_log()
+    }
+
+    /// Empties the disk, except for the database.
+    pub(super) fn empty_log(&mut self) -> bool {
+        let held = self.image();
+        self.replace(held.emptied());
+        !held.is_empty()
+    }
+
+    /// Flips bits of the stored data and returns their number, which is 0 for a list of batches.
+    pub(super) fn rot(&mut self, random: &mut Stream) -> u64 {
+        match &mut self.log {
+            LogDisk::Batches(_) => 0,
+            LogDisk::Stored(disk) => disk.rot(random),
+        }
+    }
+
+    fn stored(&mut self) -> Option<&mut dyn Stored> {
+        match &mut self.log {
+            LogDisk::Batches(_) => None,
+            LogDisk::Stored(disk) => Some(disk.as_mut()),
+        }
+    }
+
+    /// Lets an idle store do a part of its maintenance. Returns whether there may be more to do.
+    pub(super) fn tidy(&mut self) -> bool {
+        self.stored().is_some_and(Stored::tidy)
+    }
+
+    /// Does the same as [`Storage::regains_room`].
+    pub(super) fn regains_room(&mut self) -> bool {
+        self.stored().is_some_and(Stored::regains_room)
+    }
+
+    /// Does the same as [`Storage::upkeep`].
+    pub(super) fn upkeep(&mut self, task: &Upkeep) -> UpkeepResult {
+        self.stored().map_or(UpkeepResult::Declined, |disk| disk.upkeep(task))
+    }
+
+    /// Completes that task.
+    pub(super) fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
+        self.stored().into_iter().for_each(|disk| disk.end_upkeep(owner, task, result));
+    }
+
+    /// Completes the write in progress and closes the store in order, as the driver does when it ends.
+    pub(super) fn close(&mut self) {
+        self.stored().into_iter().for_each(Stored::close);
+    }
+
+    /// Lets the files of a segment log grow by only so many bytes, or lifts that limit.
+    pub(super) fn limit(&mut self, room: Option<u64>) {
+        self.stored().and_then(|disk| disk.folder()).into_iter().for_each(|folder| folder.limit(room));
+    }
+
+    /// Checks whether that limit has refused a write since the store was opened.
+    pub(super) fn has_lacked_room(&mut self) -> bool {
+        self.stored().and_then(|disk| disk.folder()).is_some_and(SimFolder::has_lacked_room)
+    }
+
+    /// Returns the batches of records in a production store.
+    pub(super) fn listing(&self) -> Option<&Listing> {
+        match &self.log {
+            LogDisk::Batches(_) => None,
+            LogDisk::Stored(disk) => Some(disk.listing()),
+        }
+    }
+
+    /// Does the same as [`Decay::aim`]. A process must run.
+    pub(super) fn aim(
+        &mut self,
+        owner: &Owner,
+        batch: (PartitionId, Offset),
+        is_hole: bool,
+    ) -> Option<Decay> {
+        self.stored()?.aim(owner, batch, is_hole)
+    }
+
+    pub(super) fn decay(&mut self, decay: Decay) {
+        if let Some(disk) = self.stored() {
+            disk.decay(decay);
+        }
+    }
+
+    /// Checks whether a gap has replaced a segment with a hole.
+    pub(super) fn has_replaced_a_hole(&mut self) -> bool {
+        let Some((folder, listing)) = self.stored().and_then(|disk| Some((disk.folder()?, disk.listing())))
+        else {
+            return false;
+        };
+        listing.holes.iter().any(|(segment, _)| folder.has(&format!("{segment}.gap")))
+    }
+
+    /// Deletes the checkpoint of a segment log. The process must have ended.
+    pub(super) fn lose_checkpoint(&mut self) {
+        if let Some(folder) = self.stored().and_then(|disk| disk.folder()) {
+            let _ = folder.attach().remove("checkpoint");
+            folder.settle();
+        }
+    }
+
+    /// Returns the active disk faults.
+    pub(super) fn disk_faults(&self) -> DiskFaults {
+        match &self.log {
+            LogDisk::Batches(disk) => disk.disk_faults,
+            LogDisk::Stored(disk) => disk.disk_faults(),
+        }
+    }
+
+    /// Sets the active disk faults.
+    pub(super) fn set_disk_faults(&mut self, disk_faults: DiskFaults) {
+        self.database.set_faults(disk_faults);
+        match &mut self.log {
+            LogDisk::Batches(disk) => disk.disk_faults = disk_faults,
+            LogDisk::Stored(disk) => disk.set_disk_faults(disk_faults),
+        }
+    }
+}
+
+/// Used by the commands of an operator, which write synchronously. A process writes with [`NodeDisk::submit`]
+/// instead.
+impl Storage for BatchDisk {
+    fn recover(&mut self) -> Result<Durable, StorageError> {
+        Ok(self.durable.clone())
+    }
+
+    fn write(&mut self, batch: &WriteBatch) -> Result<(), StorageError> {
+        self.keep(batch);
+        Ok(())
+    }
+
+    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
+        Ok(self.records.read(read))
+    }
+
+    fn save(&mut self, _snapshot: &Snapshot) -> Result<(), StorageError> {
+        Ok(())
+    }
+}
+
+impl BatchDisk {
+    fn complete(&mut self) -> Result<(), String> {
+        let Some(batch) = self.in_flight.take() else { return Ok(()) };
+        if self.disk_faults.is_full {
+            return Err("no space left".to_owned());
+        }
+        if core::mem::take(&mut self.disk_faults.fails_next_sync) {
+            return Err("the sync failed".to_owned());
+        }
+        self.keep(&batch);
+        Ok(())
+    }
+
+    fn keep(&mut self, batch: &WriteBatch) {
+        self.durable.apply(batch);
+        batch.logs.iter().for_each(|change| self.records.apply(change));
+    }
+
+    fn cut(&mut self, random: &mut Stream) -> Ended {
+        let Some(batch) = self.in_flight.take() else { return Ended::Idle };
+        let fails = self.disk_faults.is_full || self.disk_faults.fails_next_sync;
+        if fails || random.chance(1, 2) {
+            return Ended::Lost { shows: true };
+        }
+        self.keep(&batch);
+        Ended::Kept
+    }
+}
+
+/// The device of a database.
+#[derive(Default)]
+pub(super) struct DatabaseDisk {
+    pub(super) device: Device,
+    /// Whether a state machine has ever kept a database on it.
+    pub(super) is_used: bool,
+    /// Whether a fault explains an error of the database since it was opened.
+    pub(super) may_fail: bool,
+    /// Whether a sync may have failed, after which the page cache can hide that the disk lacks some pages.
+    pub(super) may_be_corrupt: bool,
+    /// Whether it may still hold the database of another cluster.
+    pub(super) may_be_foreign: bool,
+}

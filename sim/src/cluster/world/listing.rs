@@ -1,0 +1,135 @@
+//! The batches of records that a store has, kept beside it. Once some have decayed, a full read can no longer list them.
+
+use core::ops::Range;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::formation::FormationState;
+use rivven_cluster::id::{BootId, Offset, PartitionId};
+use rivven_cluster::node::{Durable, WriteBatch};
+use rivven_cluster::partition::log::{Change, Logs, What};
+use rivven_cluster::partition::replica::io::Batch;
+
+use crate::cluster::storage::resumed::{check_producers, has_extents, with_listed};
+
+#[derive(Default)]
+pub(super) struct Listing {
+    /// The logs before the last write.
+    logs: Logs<()>,
+    /// The changes of the last write, which a crash may undo.
+    last: Vec<Change>,
+    /// Batches that have decayed, and are not repaired.
+    decayed: BTreeSet<(PartitionId, Offset)>,
+    /// Contents of batches before they decayed.
+    pub(super) originals: BTreeMap<(PartitionId, Offset), Batch>,
+    /// Whether anything has decayed since the store was last found to be sound.
+    is_damaged: bool,
+    /// Segment and offset of damage outside of payloads.
+    pub(super) holes: Vec<(String, usize)>,
+    /// Logs that were ever truncated.
+    truncated: BTreeSet<PartitionId>,
+    /// Whether the store was written elsewhere, so that its truncations are unknown.
+    is_foreign: bool,
+}
+
+impl Listing {
+    pub(super) fn new(is_foreign: bool) -> Listing {
+        Listing { is_foreign, ..Listing::default() }
+    }
+
+    /// Checks what a new process has found, and starts over with it.
+    pub(super) fn opened(&mut self, durable: &Durable) {
+        let lacks_headers = |partition| self.decayed.iter().any(|(of, _)| *of == partition);
+        check_producers(durable, |id| self.is_foreign || self.truncated.contains(&id) || lacks_headers(id));
+        if has_forgotten(durable) {
+            self.is_sound();
+        }
+        (self.logs, self.last) = (durable.logs.map(|()| ()), Vec::new());
+    }
+
+    /// Records that the store begins to write a batch.
+    pub(super) fn begin(&mut self, batch: &WriteBatch) {
+        self.last.drain(..).for_each(|change| self.logs.note(&change));
+        self.last.clone_from(&batch.logs);
+        let truncations = batch.logs.iter().filter(|change| matches!(change.what, What::Truncate(_)));
+        self.truncated.extend(truncations.map(|change| change.partition));
+    }
+
+    /// Returns the batches that have some of these offsets.
+    pub(super) fn batches_in(
+        &self,
+        partition: PartitionId,
+        offsets: &Range<Offset>,
+    ) -> Vec<(PartitionId, Offset)> {
+        let logs = self.latest();
+        let all = logs.get(partition).into_iter().flat_map(|log| log.batches());
+        let hit = all.filter(|batch| batch.first < offsets.end && offsets.start < batch.end());
+        hit.map(|batch| (partition, batch.first)).collect()
+    }
+
+    fn latest(&self) -> Logs<()> {
+        let mut logs = self.logs.clone();
+        self.last.iter().for_each(|change| logs.note(change));
+        logs
+    }
+
+    pub(super) fn decay(&mut self, batches: impl IntoIterator<Item = (PartitionId, Offset)>) {
+        self.decayed.extend(batches);
+        self.is_damaged = true;
+    }
+
+    pub(super) fn repaired(&mut self, batch: (PartitionId, Offset)) {
+        self.decayed.remove(&batch);
+    }
+
+    /// Records that a full read has found no damage, and checks what it has found.
+    pub(super) fn verified(&mut self, found: &Durable) {
+        assert!(
+            found.logs == self.latest(),
+            "a repaired store has {:?}, not {:?}",
+            found.logs,
+            self.latest()
+        );
+        self.is_sound();
+    }
+
+    fn is_sound(&mut self) {
+        (self.decayed, self.holes, self.is_damaged) = Default::default();
+    }
+
+    pub(super) fn has_decayed(&self) -> bool {
+        self.is_damaged
+    }
+
+    /// Returns the batches that have decayed, and are still in their logs.
+    pub(super) fn lost(&self) -> impl Iterator<Item = (PartitionId, Offset)> {
+        let is_there = |(id, first): &(PartitionId, Offset)| {
+            self.logs.get(*id).is_some_and(|log| log.find(*first).is_some())
+        };
+        self.decayed.iter().copied().filter(is_there)
+    }
+
+    /// Returns the committed batches that have not decayed.
+    pub(super) fn intact(&self) -> BTreeSet<(PartitionId, Offset)> {
+        let committed = self.logs.iter().flat_map(|(partition, log)| {
+            let batches = log
+                .batches()
+                .filter(|batch| batch.first >= log.start() && batch.end() <= log.high_watermark());
+            batches.map(move |batch| (partition, batch.first))
+        });
+        committed.filter(|batch| !self.decayed.contains(batch)).collect()
+    }
+
+    /// Adds the batches to what a start has found, with or without the last write.
+    pub(super) fn complete(&self, resumed: Durable) -> Durable {
+        let mut logs = self.logs.clone();
+        if !has_extents(&resumed, &logs) {
+            self.last.iter().for_each(|change| logs.note(change));
+        }
+        with_listed(resumed, &logs)
+    }
+}
+
+/// Checks whether a process has started on an empty store because its damaged store was set aside.
+pub(super) fn has_forgotten(found: &Durable) -> bool {
+    found.standing == FormationState::Damaged && found.boot == BootId::default()
+}

@@ -1,0 +1,180 @@
+//! Plays [ailments](Ailment), and checks at the end of each that the nodes have named it or got over it.
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::{Lane, Message, Node};
+use rivven_cluster::raft::{self, Body};
+
+use super::network::link_down;
+use super::process::Process;
+use super::{World, place};
+use crate::cluster::checkers::Rule;
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::names::Address;
+use crate::kit::faults::{Ailment, Fault, FaultKind, Window};
+use crate::kit::runtime::MILLISECOND;
+
+/// Time for which a name is stale, in milliseconds.
+const STALE: u64 = 2500;
+/// Longest election timeouts within which a node must name a problem.
+const DIAGNOSED_WITHIN: u64 = 14;
+
+impl<A: Application> World<A> {
+    /// Returns the window of this ailment and its host, while it lasts.
+    fn ailing(&self, wanted: Ailment) -> Option<(&Window, u64)> {
+        let window = &self.scenario.faults[self.ailment?];
+        let Fault::Ailment { node, what } = window.fault else { return None };
+        (what == wanted).then_some((window, node))
+    }
+
+    fn ails(&self, host: u64, what: Ailment) -> bool {
+        self.ailing(what).is_some_and(|(_, node)| node == host)
+    }
+
+    /// Returns when a write of a host completes that would otherwise complete at `done`.
+    pub(super) fn delay_write(&mut self, host: u64, done: u64) -> u64 {
+        if self.ailing(Ailment::SlowDisks).is_some() {
+            return done + self.scenario.shape.election_max * MILLISECOND;
+        }
+        let hung = self.ailing(Ailment::HungDisk).filter(|(_, node)| *node == host);
+        hung.map_or(done, |(window, _)| done.max((window.ends + 1) * MILLISECOND))
+    }
+
+    pub(super) fn blocks_gossip(&self, from: u64, to: u64) -> bool {
+        self.ails(from, Ailment::ClosedGossipPort) || self.ails(to, Ailment::ClosedGossipPort)
+    }
+
+    /// Returns the host that a dial of `from` reaches at the name of `host`.
+    pub(super) fn host_at(&self, from: u64, host: u64) -> Option<u64> {
+        let stale = self.ailing(Ailment::StaleName).filter(|(_, node)| *node == host);
+        if stale.is_some_and(|(window, _)| self.now < (window.begins + STALE) * MILLISECOND) {
+            return Some(self.neighbor(host)).filter(|other| *other != from);
+        }
+        Some(host).filter(|_| !self.ails(host, Ailment::Nat))
+    }
+
+    /// Returns the host that receives a message over a connection to the name of `host`, at which node `id` has answered.
+    pub(super) fn receiver(&self, (host, id): (u64, u64), message: &Message) -> Option<u64> {
+        let has_entries = matches!(message, Message::Raft(raft::Message { body: Body::Append { .. }, .. }));
+        if self.ails(host, Ailment::Starved) && (has_entries || message.lane() == Lane::Snapshot) {
+            return None;
+        }
+        let is_misled = self.ails(host, Ailment::StaleName) && id == self.identity(self.neighbor(host));
+        Some(if is_misled { self.neighbor(host) } else { host })
+    }
+
+    fn neighbor(&self, host: u64) -> u64 {
+        host % self.scenario.shape.nodes + 1
+    }
+
+    fn nodes(
+        &self,
+    ) -> impl Iterator<Item = (u64, &Node<crate::cluster::workload::recorded::Recorded<A::Machine>>)> {
+        (1..=self.scenario.shape.nodes)
+            .filter_map(|host| Some((host, self.hosts[place(host)].process.as_ref()?.node()?)))
+    }
+
+    /// Begins an ailment, if all nodes have recovered from the earlier faults.
+    pub(super) fn begin_ailment(&mut self, fault: usize, host: u64, what: Ailment) {
+        let ready = self.nodes().filter(|(_, node)| node.health().ready.is_ok()).count();
+        if u64::try_from(ready) != Ok(self.scenario.shape.nodes) {
+            return;
+        }
+        self.ailment = Some(fault);
+        self.effects.count(self.scenario.faults[fault].id, FaultKind::Ailment);
+        let leader = self.nodes().find(|(_, node)| node.has_committed_in_its_term()).map(|(host, _)| host);
+        match what {
+            Ailment::SlowDisks => leader.into_iter().for_each(|leader| self.restart_host(leader)),
+            Ailment::StaleName => {
+                self.restart_host(host);
+                self.break_links_to(host);
+            }
+            Ailment::Nat => self.break_links_to(host),
+            Ailment::HungDisk | Ailment::ClosedGossipPort | Ailment::Starved => {}
+        }
+    }
+
+    fn restart_host(&mut self, host: u64) {
+        self.end_process(host, Cut::Killed);
+        self.start_within(host, 50, 300);
+    }
+
+    fn break_links_to(&mut self, host: u64) {
+        for other in (1..=self.scenario.shape.nodes).filter(|other| *other != host) {
+            let Some(process) = &mut self.host(other).process else { continue };
+            let lost: Vec<Address> =
+                process.links.extract_if(.., |to, _| to.node == host).map(|(to, _)| to).collect();
+            for address in lost {
+                self.deliver(other, link_down(address));
+                self.plan_dial(other, address);
+            }
+        }
+    }
+
+    pub(super) fn end_ailment(&mut self, host: u64, what: Ailment) {
+        if self.ailment.is_some()
+            && let Err(what) = self.judge_ailment(host, what)
+        {
+            self.checkers.broken(Rule::Diagnosis, what);
+        }
+        self.ailment = None;
+    }
+
+    fn judge_ailment(&self, host: u64, what: Ailment) -> Result<(), String> {
+        let id = NodeId::new(self.roster.id(host));
+        let problems: Vec<_> = self
+            .nodes()
+            .flat_map(|(at, node)| node.health().problems.into_iter().map(move |it| (at, it)))
+            .collect();
+        let own = |kind| problems.iter().any(|(at, it)| *at == host && it.kind() == kind);
+        let about = |kind| problems.iter().any(|(_, it)| it.kind() == kind && it.peer() == id);
+        let sick = self.nodes().find(|(at, _)| *at == host).map(|(_, node)| node);
+        let leader = self.nodes().map(|(_, node)| node).find(|node| node.has_committed_in_its_term());
+        let patience = self.scenario.shape.election_max * DIAGNOSED_WITHIN;
+        let holds = match what {
+            Ailment::HungDisk => {
+                own("disk_hung")
+                    || sick.is_none_or(|node| node.health().write_time.as_millis() < patience.into())
+            }
+            Ailment::SlowDisks => leader.is_some() && problems.iter().any(|(_, it)| it.kind() == "disk_slow"),
+            Ailment::Nat => own("unanswered") && about("unreachable"),
+            Ailment::ClosedGossipPort => own("gossip_blocked") || about("gossip_blocked"),
+            Ailment::Starved => about("follower_behind") || !self.has_lagged(sick, leader),
+            Ailment::StaleName => {
+                (1..=self.scenario.shape.nodes).all(|other| other == host || self.reaches(other, host))
+            }
+        };
+        let is_false = |kind| {
+            (kind == "unanswered" && !matches!(what, Ailment::Nat | Ailment::HungDisk))
+                || (kind == "gossip_blocked" && what != Ailment::ClosedGossipPort)
+                || (kind == "disk_hung" && what != Ailment::HungDisk)
+        };
+        if holds && !problems.iter().any(|(_, it)| is_false(it.kind())) {
+            return Ok(());
+        }
+        let leads = if leader.is_some() { "a" } else { "no" };
+        Err(format!("host {host} {what}; the cluster has {leads} leader, and the hosts report {problems:?}"))
+    }
+
+    /// Checks whether a follower lacks an entry that the present leader has written, and that leader has led for long.
+    fn has_lagged<S: rivven_cluster::StateMachine>(
+        &self,
+        follower: Option<&Node<S>>,
+        leader: Option<&Node<S>>,
+    ) -> bool {
+        let Some((follower, leader)) = follower.zip(leader) else { return false };
+        let since = self.elected_at + self.scenario.shape.election_max * DIAGNOSED_WITHIN * MILLISECOND;
+        let lag = |of: &Node<S>, to: &Node<S>| {
+            Some(to.indexes()?.commit.value().saturating_sub(of.indexes()?.last.value()))
+        };
+        since <= self.now && lag(follower, leader).is_some_and(|entries| entries > 0)
+    }
+
+    fn reaches(&self, from: u64, host: u64) -> bool {
+        let id = self.identity(host);
+        self.hosts[place(from)]
+            .process
+            .as_ref()
+            .is_none_or(|process: &Process<_>| process.links.values().any(|it| *it == id))
+    }
+}

@@ -1,0 +1,56 @@
+//! Restores the backups of the running cluster on a host outside of it, and starts a node there.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+
+use rivven_cluster::driver::backup::{Backup, Report};
+use rivven_cluster::driver::{SegmentStorage, Storage as _};
+use rivven_cluster::node::{Config, Node, Partitioning};
+use rivven_cluster::partition::log::{Change, Logs, What};
+use rivven_cluster::state_machine::StateMachine as _;
+use rivven_cluster::time::Instant;
+
+use super::World;
+use crate::cluster::checkers::{Restored, Rule};
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::storage::folder::SimFolder;
+use crate::cluster::workload::app::Application;
+use crate::cluster::workload::recorded::Recorded;
+use crate::cluster::world::disk::DatabaseDisk;
+
+const SEGMENT_BYTES: u64 = 32 * 1024;
+
+impl<A: Application> World<A> {
+    pub(super) fn check_backup(&mut self, file: &[u8], report: &Report) {
+        self.marks.note(Mark::BackedUpOnline);
+        match self.restore_elsewhere(file, report) {
+            Ok(restored) => self.checkers.backup_restored(&restored),
+            Err(error) => {
+                self.checkers.broken(Rule::Survivor, format!("a backup of the cluster is unusable: {error}"))
+            }
+        }
+    }
+
+    fn restore_elsewhere(&self, file: &[u8], report: &Report) -> Result<Restored, Box<dyn Error>> {
+        let (owner, folder) = (&report.contents.owner, SimFolder::default());
+        let open = |folder| SegmentStorage::open_sized(folder, owner, 0, SEGMENT_BYTES);
+        let machine = Recorded::new(DatabaseDisk::default().open(&self.app, self.app.releases())?, false);
+        let backup = machine
+            .stored()
+            .into_iter()
+            .fold(Backup::open(file, owner)?.at(self.wall()), Backup::with_database);
+        let last = backup.restore_to(&folder.attach(), open)?.last;
+        let mut storage = open(folder.attach())?;
+        let (durable, mut logs) = (storage.recover()?, Logs::default());
+        durable.logs.iter().for_each(|(partition, log)| logs.change(partition, &What::Restart(log.start())));
+        storage.read_all(&durable.logs, &mut |partition, batch| {
+            logs.apply(&Change { partition, what: What::Append(batch) });
+            true
+        })?;
+        let mut config = Config::new(owner.node, "elsewhere:9093".parse()?, BTreeSet::new());
+        config.partitioning = Some(Partitioning::default());
+        let metadata = Node::start(config, self.seed, durable, machine, Instant::ORIGIN)?.metadata().clone();
+        let gaps = report.gaps.iter().map(|gap| gap.partition).collect();
+        Ok(Restored { node: owner.node, last, metadata, logs, gaps })
+    }
+}

@@ -1,0 +1,63 @@
+//! Tracks the requests that a process has not answered yet.
+
+use std::collections::BTreeMap;
+
+use rivven_cluster::id::{Offset, PartitionId, RequestId};
+use rivven_cluster::node::{Reply, Request};
+use rivven_cluster::partition::replica::io::{Acks, Stamp};
+use rivven_cluster::partition::replicas::exchange::Question;
+use rivven_cluster::partition::replicas::io::{Answer, PartitionRequest, Produce};
+
+use crate::cluster::checkers::Told;
+use crate::cluster::observe::questions::{answers, questions};
+
+/// What the answer to a question claims about committed records.
+#[derive(Clone, Copy)]
+enum Claim {
+    Has(Stamp),
+    From(Offset),
+}
+
+/// The claims of the questions that one process has not answered yet.
+#[derive(Clone, Default)]
+pub(super) struct Claims {
+    /// The session of each request. One that travels alone has its ID instead.
+    sessions: BTreeMap<RequestId, u64>,
+    /// Claims by session and tag.
+    open: BTreeMap<(u64, u64), (PartitionId, Claim)>,
+}
+
+impl Claims {
+    pub(super) fn note(&mut self, id: RequestId, request: &Request) {
+        if !request.is_of_records() {
+            return;
+        }
+        let session = request.exchange().map_or(id.value(), |exchange| exchange.session);
+        self.sessions.insert(id, session);
+        for (tag, partition, question) in questions(request) {
+            let claim = match question.plain() {
+                _ if matches!(question, Question::Epoch(_)) => None,
+                PartitionRequest::Produce(Produce { acks: Acks::All, stamp, .. }) => stamp.map(Claim::Has),
+                PartitionRequest::Consume(consume) => Some(Claim::From(consume.from)),
+                PartitionRequest::Produce(_) | PartitionRequest::Offsets => None,
+            };
+            self.open.extend(claim.map(|claim| ((session, tag), (partition, claim))));
+        }
+    }
+
+    /// Returns what a reply claims.
+    pub(super) fn of_reply(&mut self, id: RequestId, reply: &Reply) -> Vec<Told> {
+        let Some(session) = self.sessions.remove(&id) else { return Vec::new() };
+        let seen = |(tag, answer): (u64, Option<Answer>)| match (self.open.remove(&(session, tag))?, answer?)
+        {
+            ((partition, Claim::Has(stamp)), Answer::Produced { first }) => {
+                Some(Told::Acknowledged { partition, first: first?, stamp })
+            }
+            ((partition, Claim::From(from)), Answer::Consumed { batches, .. }) if !batches.is_empty() => {
+                Some(Told::Read { partition, from, batches })
+            }
+            (_, _) => None,
+        };
+        answers(reply).into_iter().filter_map(seen).collect()
+    }
+}

@@ -1,0 +1,53 @@
+//! The state of the clients, which `clients` and `worker` drive.
+
+use rivven_cluster::client::ClientMachine;
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::node::Request;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::time::Instant;
+
+use super::event::Attempt;
+use crate::cluster::checkers::Attempts;
+use crate::cluster::workload::app::{Call, Ticket};
+
+/// One program.
+#[derive(Clone)]
+pub(super) struct Worker<M> {
+    pub(super) ticket: Ticket,
+    pub(super) memory: M,
+    pub(super) choices: Stream,
+    pub(super) under_way: Option<UnderWay>,
+    pub(super) session: Option<LogIndex>,
+    /// Time of the next call.
+    pub(super) rests_until: u64,
+    /// Time at which the program sent the last call that was answered.
+    pub(super) served: u64,
+}
+
+/// A call without an answer.
+#[derive(Clone)]
+pub(super) struct UnderWay {
+    pub(super) call: Call,
+    /// Whether the session for it is being opened or renewed.
+    pub(super) is_opening: bool,
+    /// Time at which the program does not want to wait any longer.
+    pub(super) until: Instant,
+    pub(super) cancels_at: u64,
+}
+
+/// One client.
+#[derive(Clone)]
+pub(super) struct Client<M> {
+    pub(super) number: u64,
+    pub(super) machine: ClientMachine,
+    pub(super) worker: Worker<M>,
+    pub(super) attempts: Attempts,
+    /// The last attempt, if it was a command in a session.
+    pub(super) last_command: Option<(Attempt, Request)>,
+    /// Time until which it is paused.
+    pub(super) paused_until: u64,
+    /// Time for which it is woken next.
+    pub(super) wakes_at: u64,
+    /// Node in the process of the client.
+    pub(super) own: Option<u64>,
+}

@@ -1,0 +1,177 @@
+//! The clients of the application in the pure world: a [`Worker`] each, on the sans-IO client of the library.
+//!
+//! [`ClientMachine`] decides where a request goes, and when it is sent again. Some clients pause for a while.
+
+use rivven_cluster::client::{ClientInput, ClientMachine, ClientOutput, Failure, Nodes};
+use rivven_cluster::machine::Machine as _;
+use rivven_cluster::node::{Reply, Request};
+use rivven_cluster::session::Proposal;
+use rivven_cluster::time::Instant;
+
+use super::client_state::{Client, Worker};
+use super::event::{Attempt, Event, FIRST_CLIENT};
+use super::requests::IDLE;
+use super::{World, client_key, place};
+use crate::cluster::checkers::Attempts;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::names::{Address, Names};
+use crate::kit::runtime::MILLISECOND;
+use crate::kit::runtime::choice::Draw;
+use crate::reachable;
+
+impl<M> Client<M> {
+    /// Checks that no request waits for an answer.
+    pub(super) fn is_idle(&self) -> bool {
+        self.worker.is_idle()
+    }
+
+    /// Returns the time at which it sent the last call that was answered.
+    pub(super) fn served(&self) -> u64 {
+        self.worker.served
+    }
+}
+
+impl<A: Application> World<A> {
+    pub(super) fn add_client(&mut self, number: u64) {
+        let count = self.scenario.shape.nodes;
+        // Each client begins with another node.
+        let order = (0..count).map(|place| (number + place) % count + 1);
+        let mut nodes = Nodes::new(order.map(|node| Names::default().own(node).name()).collect());
+        let own = number.is_multiple_of(3).then_some(number % count + 1);
+        if let Some(own) = own {
+            nodes.set_own(Names::default().own(own).name());
+        }
+        let machine = ClientMachine::new(nodes, self.seed.child("client", number));
+        let (worker, wakes_at) =
+            (Worker::new(number, self.seed.stream("workload", number)), number * MILLISECOND);
+        let attempts = Attempts::new(own.map(|own| Names::default().own(own).name()));
+        self.clients.push(Client {
+            number,
+            machine,
+            worker,
+            attempts,
+            last_command: None,
+            paused_until: 0,
+            wakes_at,
+            own,
+        });
+        self.queue.push(wakes_at, Event::ClientWakes { client: number });
+    }
+
+    /// Replaces the random streams of the clients.
+    pub(super) fn redraw_clients(&mut self) {
+        for client in &mut self.clients {
+            client.worker.choices = self.seed.stream("workload", client.number);
+        }
+    }
+
+    /// Wakes all clients, because the time of their work is over.
+    pub(super) fn wake_clients(&mut self) {
+        for client in &self.clients {
+            self.queue.push(self.now, Event::ClientWakes { client: client.number });
+        }
+    }
+
+    pub(super) fn instant(&self) -> Instant {
+        Instant::from_nanos(self.now)
+    }
+
+    /// Handles the timers of a client.
+    pub(super) fn client_wakes(&mut self, number: u64) {
+        let (now, client) = (self.instant(), &mut self.clients[place(number)]);
+        if client.paused_until > self.now {
+            return self.queue.push(client.paused_until, Event::ClientWakes { client: number });
+        }
+        if client.wakes_at <= self.now {
+            client.wakes_at = u64::MAX;
+        }
+        client.machine.handle_timeout(now);
+        self.go_on(place(number));
+    }
+
+    /// Handles the outcome of an attempt.
+    pub(super) fn answer_arrives(&mut self, attempt: Attempt, outcome: Result<Reply, Failure>) {
+        let (now, Attempt { client, request: id, number, .. }) = (self.instant(), attempt);
+        if let Some(paused) = self.clients.get(place(client)).filter(|client| client.paused_until > self.now)
+        {
+            return self.queue.push(paused.paused_until, Event::Answer { attempt, outcome });
+        }
+        self.trace.draw(|picture| picture.client_hears(self.now, attempt.lane(), attempt.tells(), &outcome));
+        if client >= FIRST_CLIENT {
+            return self.program_hears(attempt, outcome);
+        }
+        if number > 1 && matches!(outcome, Ok(Reply::Done { .. })) {
+            reachable!(self.marks, Retried);
+        }
+        self.clients[place(client)].attempts.hears(now, (id, number), &outcome);
+        self.clients[place(client)]
+            .machine
+            .handle(now, ClientInput::Answered { id, attempt: number, outcome });
+        self.go_on(place(client));
+    }
+
+    /// Lets a worker take its next steps, and carries out what its client wants.
+    fn go_on(&mut self, place: usize) {
+        let mut wakes_at = self.take_steps(place);
+        while let Some(output) = self.clients[place].machine.poll() {
+            match output {
+                ClientOutput::Send { id, attempt, to, request } => {
+                    if attempt > 1 && matches!(request, Request::Propose(Proposal::Once { .. })) {
+                        reachable!(self.marks, SentAgain);
+                    }
+                    let (now, node) = (self.instant(), Address::of(&to).node);
+                    let client = &mut self.clients[place];
+                    self.checkers.note(client.attempts.sends(now, (id, attempt), &to, &request));
+                    let attempt = Attempt::new(client.number, (id, attempt), node);
+                    let is_local = client.own == Some(node);
+                    let is_in_session = matches!(request, Request::Propose(Proposal::Once { .. }));
+                    client.last_command = is_in_session.then(|| (attempt, request.clone()));
+                    self.send_request(Attempt { is_local, ..attempt }, request, self.now + IDLE);
+                }
+                ClientOutput::Done { id, result } => {
+                    let (now, client) = (self.instant(), &mut self.clients[place]);
+                    self.checkers.note(client.attempts.done(now, &result, &client.machine));
+                    if let Some((attempt, request)) = client.last_command.take().filter(|_| result.is_ok()) {
+                        self.duplicate_later(attempt, request);
+                    }
+                    self.call_is_done(place, id, result);
+                    wakes_at = self.take_steps(place);
+                }
+            }
+        }
+        let client = &mut self.clients[place];
+        let deadline = client.machine.deadline().map_or(u64::MAX, Instant::as_nanos);
+        let wakes_at = wakes_at.min(deadline).max(self.now + 1);
+        if wakes_at < client.wakes_at {
+            client.wakes_at = wakes_at;
+            self.queue.push(wakes_at, Event::ClientWakes { client: client.number });
+        }
+    }
+
+    /// Sometimes lets a copy of a command that was executed arrive much later, as an abandoned attempt may.
+    fn duplicate_later(&mut self, attempt: Attempt, request: Request) {
+        let (shape, stream) =
+            (&self.scenario.shape, self.choices.stream(Draw::Pause, client_key(attempt.client)));
+        if self.now < shape.faults_until * MILLISECOND && stream.chance(1, 6) {
+            let node = if stream.chance(1, 2) { attempt.node } else { stream.between(1, shape.nodes + 1) };
+            let attempt = Attempt { request: 0, node, ..attempt };
+            self.queue.push(
+                self.now + stream.between(1, 2000) * MILLISECOND,
+                Event::Request { node, attempt, request },
+            );
+        }
+    }
+
+    /// Lets a worker take its next steps. Returns when it wants to be woken.
+    fn take_steps(&mut self, place: usize) -> u64 {
+        let (now, shape) = (self.now, &self.scenario.shape);
+        let (has_faults, is_over) =
+            (now < shape.faults_until * MILLISECOND, now >= shape.work_until * MILLISECOND);
+        let client = &mut self.clients[place];
+        if has_faults && self.choices.stream(Draw::Pause, client_key(client.number)).chance(1, 300) {
+            let pause = self.choices.stream(Draw::Pause, client_key(client.number)).between(100, 2000);
+            client.paused_until = now + pause * MILLISECOND;
+        }
+        self.work(place, has_faults, is_over)
+    }
+}

@@ -1,0 +1,94 @@
+//! The faults of a state on disk in the pure world.
+
+use rivven_cluster::id::LogIndex;
+use rivven_cluster::node::{Message, SnapshotMessage};
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::state_machine::{Context, StateMachine};
+
+use super::World;
+use super::event::Event;
+use super::process::Process;
+use crate::cluster::checkers::Rule;
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::content::Content;
+use crate::cluster::workload::app::{Application, Call, Ticket};
+use crate::cluster::world::disk::DatabaseDisk;
+use crate::kit::faults::{FaultKind, Substitute, Window};
+use crate::kit::runtime::MILLISECOND;
+use crate::kit::runtime::choice::Draw;
+
+/// Number of calls that clients have made in another cluster.
+const FOREIGN_CALLS: u64 = 60;
+
+impl<A: Application> World<A> {
+    /// Restarts a node with another database, if the cluster can do without its state.
+    pub(super) fn replace_database(&mut self, node: u64, by: Substitute, window: &Window) {
+        let mut nodes = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node());
+        let all_have_state = nodes.all(|node| !node.lacks_state());
+        let has_database = |process: &Process<A::Machine>| {
+            process.node().is_some_and(|node| node.state_machine().stored().is_some())
+        };
+        if !all_have_state
+            || !self.can_spare(node)
+            || !self.host(node).process.as_ref().is_some_and(has_database)
+        {
+            return;
+        }
+        let image = match by {
+            Substitute::Empty => Content::default(),
+            Substitute::Stale => self.host(node).old_database.clone(),
+            Substitute::Foreign => self.foreign_database(window),
+        };
+        self.end_process(node, Cut::Killed);
+        let database = &mut self.host(node).disk.database;
+        database.replace(image);
+        database.may_be_foreign |= by == Substitute::Foreign;
+        self.checkers.database_changed(self.roster.id(node));
+        self.effects.count(window.id, FaultKind::WrongDatabase);
+        self.start_within(node, 10, 300);
+    }
+
+    /// Cuts the power after one request for a piece of the state in four, while there are faults.
+    pub(super) fn interrupt_transfer(&mut self, node: u64, message: &Message) {
+        let Message::Transfer(SnapshotMessage::Part { parcel, .. }) = message else { return };
+        // The messages about a state on disk are at index 0, and have their kind as the length.
+        let is_request = (parcel.at.index.value(), parcel.length) == (0, 1);
+        let has_faults =
+            !self.scenario.faults.is_empty() && self.now < self.scenario.shape.faults_until * MILLISECOND;
+        if is_request && has_faults && self.choices.stream(Draw::Disk, node).chance(1, 4) {
+            let (at, process) = (self.now + self.pause(node, 0, 3), self.host(node).started);
+            self.queue.push(at, Event::Outage { node, process });
+        }
+    }
+
+    /// Returns the database of a cluster with the same application and other commands.
+    fn foreign_database(&mut self, window: &Window) -> Content {
+        let (mut disk, mut memory) = (DatabaseDisk::default(), A::Memory::default());
+        let Ok(mut machine) = disk.open(&self.app, 1) else { return Content::default() };
+        let choices = self.choices.stream(Draw::Fault, window.id * 10_000);
+        let stride = *crate::cluster::scenario::shape::pick(choices, &[1, 1000]);
+        for operation in 2..FOREIGN_CALLS {
+            if let Call::Command(command) =
+                self.app.call(&mut memory, Ticket { client: 1, operation }, choices)
+            {
+                machine.apply_in(&Context::new(LogIndex::new(operation * stride), FEATURE_LEVEL), &command);
+            }
+        }
+        drop(machine);
+        disk.settle();
+        disk.image()
+    }
+
+    /// Checks that a fault explains an error of a node's database. An operator deletes one of another cluster.
+    pub(super) fn database_has_failed(&mut self, node: u64, error: &str) {
+        let database = &self.host(node).disk.database;
+        if database.may_be_foreign && error.contains("another cluster") {
+            self.host(node).disk.database.replace(Content::default());
+            self.checkers.database_changed(self.roster.id(node));
+        } else if !database.may_fail {
+            let what =
+                format!("node {} cannot use its database, on a sound disk: {error}", self.roster.id(node));
+            self.checkers.broken(Rule::Database, what);
+        }
+    }
+}

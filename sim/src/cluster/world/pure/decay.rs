@@ -1,0 +1,143 @@
+//! The fault `decay`, in which records are damaged on several running nodes, and the scrub and the repair that undo it.
+
+use std::collections::BTreeSet;
+
+use rivven_cluster::id::{Offset, PartitionId, RequestId};
+use rivven_cluster::node::{Caller, Input, Request};
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
+
+use super::event::Event;
+use super::process::Process;
+use super::{World, place};
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::identities::owner;
+use crate::cluster::world::listing::Listing;
+use crate::kit::faults::{Fault, FaultKind};
+use crate::kit::runtime::choice::Draw;
+use crate::kit::runtime::{MICROSECOND, MILLISECOND};
+use crate::reachable;
+
+/// Rate of the scrub while records decay, in bytes per second. A pass takes two seconds.
+const SCRUB_RATE: u64 = 128 * 1024 * 1024;
+
+impl<A: Application> World<A> {
+    /// Damages a batch on a random host, and schedules the next one while the fault lasts.
+    pub(super) fn decay(&mut self, fault: usize) {
+        let (id, ends) = (self.scenario.faults[fault].id, self.scenario.faults[fault].ends);
+        if self.now >= ends * MILLISECOND {
+            return;
+        }
+        let random = self.choices.stream(Draw::Fault, id);
+        self.queue.push(self.now + random.between(20, 150) * MILLISECOND, Event::Operation { place: fault });
+        let (node, pick) = (random.between(1, self.scenario.shape.nodes + 1), random.draw());
+        let restarts = random.chance(1, 4);
+        if self.host(node).process.is_none() || !self.damage(node, pick) {
+            return;
+        }
+        self.effects.count(id, FaultKind::Decay);
+        self.checkers.has_decayed(self.roster.id(node));
+        if restarts {
+            // A checkpoint is only a cache. Without it, the start reads the damaged segment.
+            self.end_process(node, Cut::Killed);
+            if pick & 8 == 0 {
+                self.host(node).disk.lose_checkpoint();
+            }
+            self.start_within(node, 50, 300);
+        }
+    }
+
+    /// Damages the batch that `pick` chooses, or the header of its write, unless too few intact copies would be left.
+    fn damage(&mut self, node: u64, pick: u64) -> bool {
+        let own = self.host(node).disk.listing().map(Listing::intact).unwrap_or_default();
+        let place_of_batch = usize::try_from(pick >> 32).ok().and_then(|pick| pick.checked_rem(own.len()));
+        let Some(batch) = place_of_batch.and_then(|place| own.iter().nth(place)) else { return false };
+        let owner = owner(self.identity(node));
+        let Some(decay) = self.host(node).disk.aim(&owner, *batch, pick.is_multiple_of(8)) else {
+            return false;
+        };
+        let others = self.hosts.iter().enumerate().filter(|(other, _)| *other != place(node));
+        let intact: Vec<_> = others.filter_map(|(_, host)| Some(host.disk.listing()?.intact())).collect();
+        let has_copies =
+            |batch| intact.iter().filter(|all| all.contains(batch)).count() >= self.copies_to_keep();
+        let may_decay = decay.lost.iter().all(has_copies);
+        if may_decay {
+            self.host(node).disk.decay(decay);
+        }
+        may_decay
+    }
+
+    /// Returns the number of hosts on which a batch stays intact: two if another fault may take one of them away.
+    fn copies_to_keep(&self) -> usize {
+        let takes_a_copy = |kind: FaultKind| {
+            kind != FaultKind::Decay && (kind.damages() || kind.is_request() || kind.is_operation())
+        };
+        1 + usize::from(self.scenario.faults.iter().any(|window| takes_a_copy(window.fault.kind())))
+    }
+
+    /// Raises the rate of the scrub of a node that has started, if records decay in this run.
+    pub(super) fn hasten_scrub(&mut self, node: u64) {
+        if self.scenario.faults.iter().any(|window| window.fault == Fault::Decay) {
+            let request = Request::scrub_rate(SCRUB_RATE);
+            self.feed(node, Input::Request { id: RequestId::default(), from: Caller::Operator, request });
+        }
+    }
+
+    /// Passes the next task of a node to its store.
+    pub(super) fn begin_upkeep(&mut self, node: u64) {
+        let host = self.host(node);
+        let Some(task) = host.process.as_mut().and_then(Process::poll_upkeep) else { return };
+        let (process, result) = (host.started, host.disk.upkeep(&task));
+        let at = self.now + self.scenario.shape.write_micros.1 * MICROSECOND;
+        self.queue.push(at, Event::UpkeepDone { node, process, done: Box::new((task, result)) });
+    }
+
+    pub(super) fn end_upkeep(&mut self, node: u64, (task, result): (Upkeep, UpkeepResult)) {
+        if matches!(&result, UpkeepResult::Scrubbed(found) if !found.damaged.is_empty()) {
+            reachable!(self.marks, ScrubFoundDamage);
+        }
+        if self.host(node).disk.has_replaced_a_hole() {
+            reachable!(self.marks, SegmentReplaced);
+        }
+        let owner = owner(self.identity(node));
+        self.host(node).disk.end_upkeep(&owner, &task, &result);
+        for task in self.last_copies(node) {
+            let disk = &mut self.host(node).disk;
+            let restored = disk.upkeep(&task);
+            disk.end_upkeep(&owner, &task, &restored);
+        }
+        self.deliver(node, Input::upkeep_done(owner.node, result));
+    }
+
+    /// Returns the tasks that undo the decay of batches which no host has intact any more.
+    ///
+    /// The fault leaves a copy of each batch, but the operator may then reduce a partition to its damaged replicas.
+    fn last_copies(&self, node: u64) -> Vec<Upkeep> {
+        let Some(own) = self.hosts[place(node)].disk.listing().filter(|own| own.has_decayed()) else {
+            return Vec::new();
+        };
+        let intact: BTreeSet<_> =
+            self.hosts.iter().filter_map(|host| host.disk.listing()).flat_map(Listing::intact).collect();
+        let restore = |key: (PartitionId, Offset)| {
+            Some(Upkeep::Repair { partition: key.0, batches: vec![own.originals.get(&key)?.clone()] })
+        };
+        own.lost().filter(|batch| !intact.contains(batch)).filter_map(restore).collect()
+    }
+
+    /// Describes a store that a full read still finds damaged, although other nodes have all its lost batches.
+    pub(super) fn unrepaired(&self, present: &BTreeSet<u64>) -> Option<String> {
+        let hosts =
+            (1..).map(|host| self.roster.id(host)).zip(&self.hosts).filter(|(id, _)| present.contains(id));
+        let listings: Vec<_> = hosts.filter_map(|(id, host)| Some((id, host.disk.listing()?))).collect();
+        let mut damaged =
+            listings.iter().filter(|(id, own)| own.has_decayed() && !self.checkers.suspects(*id));
+        let (node, own) = damaged.find(|(_, own)| {
+            let intact: BTreeSet<_> = listings.iter().flat_map(|(_, other)| other.intact()).collect();
+            own.lost().all(|batch| intact.contains(&batch))
+        })?;
+        Some(format!(
+            "the store of node {node} is still damaged, and has lost {:?}",
+            Vec::from_iter(own.lost())
+        ))
+    }
+}

@@ -1,0 +1,136 @@
+//! The events of the pure world.
+
+use rivven_cluster::access::Sender;
+use rivven_cluster::client::Failure;
+use rivven_cluster::id::WriteId;
+use rivven_cluster::node::{Caller, Input, Message, Reply, Request};
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
+use rivven_cluster::swim::{CallId, Question};
+
+use crate::cluster::world::names::Address;
+
+/// An event in the queue. `node` is the number of a host, and `place` the index of a fault in the plan.
+#[derive(Clone, Debug)]
+pub(super) enum Event {
+    /// A message arrives at a host. `ids` are those of its sender and its receiver.
+    Message { ids: (u64, u64), to: u64, message: Message },
+    /// The link between two hosts can take more of the messages that wait for it.
+    LinkFree { path: (u64, u64) },
+    /// A node dials a peer.
+    Dial { node: u64, process: u64, peer: Address },
+    /// A node detects that the process of a peer has ended.
+    LinkLost { node: u64, process: u64, peer: Address },
+    /// The disk of a node has completed a write.
+    WriteDone { node: u64, process: u64, id: WriteId },
+    /// A process receives an input, such as the result of a read, a background job or a gossip request.
+    Input { node: u64, process: u64, input: Input },
+    /// The store of a node may have been idle for long enough to do its maintenance.
+    Tidy { node: u64, process: u64 },
+    /// The store of a node has completed a task of the scrub or the repair.
+    UpkeepDone { node: u64, process: u64, done: Box<(Upkeep, UpkeepResult)> },
+    /// A node checks whether its disk has room again.
+    Room { node: u64, process: u64 },
+    /// A gossip datagram arrives.
+    Datagram { from: u64, to: u64, bytes: Vec<u8> },
+    /// A gossip question arrives. `asker` is the node that asks, its process, and the number of the call there.
+    Asked { node: u64, asker: (u64, u64, CallId), question: Question },
+    /// A node reads its wall clock.
+    Wall { node: u64, process: u64 },
+    /// The timer of a node fires. Its deadline may have passed.
+    Timer { node: u64, process: u64 },
+    /// The request of a client arrives at a node.
+    Request { node: u64, attempt: Attempt, request: Request },
+    /// A client learns the outcome of an attempt.
+    Answer { attempt: Attempt, outcome: Result<Reply, Failure> },
+    /// The timer of a client fires.
+    ClientWakes { client: u64 },
+    /// The process of a node starts.
+    Start { node: u64 },
+    /// A fault of the plan begins or ends.
+    Switch { place: usize, begins: bool },
+    /// The disk of a node is copied. A fault puts the copy back later.
+    Copy { place: usize },
+    /// A fault cuts the power of a node, unless that has happened already.
+    Cut { place: usize },
+    /// The power of a node fails soon after it has restarted from a failure.
+    Outage { node: u64, process: u64 },
+    /// A faulty member sends a forged message.
+    Forge { place: usize },
+    /// An operator carries out a step of an operation on the whole cluster.
+    Operation { place: usize },
+    /// The programs take a turn.
+    Programs,
+    /// A node is restarted with another version.
+    Version { node: u64 },
+    /// A node has finished the work of its last step.
+    Worked { node: u64, process: u64 },
+    /// The executor of a node has carried out its order, for at most `count` entries or queries.
+    Executed { node: u64, process: u64, count: u64 },
+    /// The leader receives the next commands of the backlog.
+    Flood,
+    /// The flight recordings of the nodes are replayed.
+    Flights,
+    /// The world checks whether a quiet phase can end.
+    Phase,
+    /// The world checks whether the run is over.
+    Check,
+}
+
+impl Event {
+    /// Returns the node that handles the event as soon as it is awake, and its process, if only that one may handle it.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others happen even if the node is paused")]
+    pub(super) fn receiver(&self) -> Option<(u64, Option<u64>)> {
+        match self {
+            Event::Message { to: node, .. }
+            | Event::Datagram { to: node, .. }
+            | Event::Asked { node, .. }
+            | Event::Request { node, .. } => Some((*node, None)),
+            Event::Dial { node, process, .. }
+            | Event::LinkLost { node, process, .. }
+            | Event::WriteDone { node, process, .. }
+            | Event::Input { node, process, .. }
+            | Event::Executed { node, process, .. }
+            | Event::UpkeepDone { node, process, .. }
+            | Event::Tidy { node, process }
+            | Event::Room { node, process }
+            | Event::Wall { node, process }
+            | Event::Timer { node, process } => Some((*node, Some(*process))),
+            _ => None,
+        }
+    }
+}
+
+/// One attempt of a client to carry out a request.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Attempt {
+    pub(super) client: u64,
+    /// Number of the request at its client.
+    pub(super) request: u64,
+    /// Number of the attempt, from 1.
+    pub(super) number: u64,
+    /// Node that gets the request.
+    pub(super) node: u64,
+    pub(super) sender: Sender,
+    /// Whether the client runs in the process of that node, so that there is no network between them.
+    pub(super) is_local: bool,
+}
+
+impl Attempt {
+    /// Creates an attempt of an ordinary client, over the network.
+    pub(super) fn new(client: u64, (request, number): (u64, u64), node: u64) -> Attempt {
+        Attempt { client, request, number, node, sender: Caller::Client.into(), is_local: false }
+    }
+
+    /// Returns the lane of its client in the report. All programs share one.
+    pub(super) fn lane(self) -> u64 {
+        self.client.min(FIRST_CLIENT)
+    }
+
+    /// Returns a number that identifies the attempt among those of its client.
+    pub(super) fn tells(self) -> u64 {
+        self.request << 16 | self.number
+    }
+}
+
+/// Number of the first client of a program. The clients of the application have lower numbers.
+pub(super) const FIRST_CLIENT: u64 = 2000;

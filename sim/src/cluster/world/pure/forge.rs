@@ -1,0 +1,168 @@
+//! A faulty member that sends forged Raft messages, which no correct member sends.
+//!
+//! Raft does not tolerate Byzantine members, and this library does not claim to. But some forged messages are easy to
+//! detect, because they contradict themselves or the state of the receiver. The receiver rejects those when they
+//! arrive (`raft::guard`); otherwise they would stop the node. Each message that is forged here must be rejected.
+
+use rivven_cluster::id::{LogIndex, NodeId, Term};
+use rivven_cluster::node::{Input, Message as NodeMessage};
+use rivven_cluster::raft::{
+    BIRTH, Ballot, Body, Entry, Indexes, Message, Position, Role, SoftState, Verdict,
+};
+use rivven_cluster::rng::Stream;
+
+use super::World;
+use super::event::Event;
+use super::process::Process;
+use crate::cluster::checkers::Rule;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::identities::node_id;
+use crate::kit::faults::{Fault, FaultKind};
+use crate::kit::runtime::MILLISECOND;
+use crate::kit::runtime::choice::Draw;
+use crate::reachable;
+
+/// Node ID that no member has.
+const STRANGER: u64 = 99;
+
+/// State of the victim that the forged messages are built from.
+struct Victim {
+    id: NodeId,
+    standing: SoftState,
+    indexes: Indexes,
+    /// A node other than the sender and the victim.
+    third: NodeId,
+}
+
+impl<A: Application> World<A> {
+    /// Sends a forged message to a random node, and schedules the next one while the fault lasts.
+    pub(super) fn forge(&mut self, place: usize) {
+        let window = self.scenario.faults[place].clone();
+        let Fault::Forgery { node: forger } = window.fault else { return };
+        if self.now >= window.ends * MILLISECOND {
+            return;
+        }
+        let mut choices = self.choices.stream(Draw::Fault, window.id * 10_000).clone();
+        let victim = choices.between(1, self.scenario.shape.nodes + 1);
+        let pause = choices.between(2, 20);
+        let is_deaf =
+            self.host(victim).process.as_ref().and_then(Process::node).is_some_and(|node| node.lacks_state());
+        if victim != forger && self.host(victim).waiting.is_none() && !is_deaf {
+            let before = self.refused_and_stalled(victim);
+            let told = self.lie(forger, victim, &mut choices);
+            let after = self.refused_and_stalled(victim);
+            if after.0 > before.0 {
+                self.effects.count(window.id, FaultKind::Forgery);
+                reachable!(self.marks, ForgeryRefused);
+            } else if let Some(lie) = told.filter(|_| after == before) {
+                self.checkers.broken(
+                    Rule::Lies,
+                    format!("node {victim} accepts a forged message of node {forger}: {lie:?}"),
+                );
+            }
+        }
+        *self.choices.stream(Draw::Fault, window.id * 10_000) = choices;
+        self.queue.push(self.now + pause * MILLISECOND, Event::Forge { place });
+    }
+
+    /// Returns how many messages a node has rejected as invalid, and how many it has dropped because its disk does
+    /// not answer.
+    fn refused_and_stalled(&mut self, node: u64) -> (u64, u64) {
+        let stats = self.host(node).process.as_ref().and_then(Process::node).map(|node| node.status().stats);
+        stats.map_or((0, 0), |stats| (stats.refused.values().sum(), stats.stalled))
+    }
+
+    /// Sends a forged message to the victim and returns it. Returns `None` if the victim does not run or has no Raft
+    /// state.
+    fn lie(&mut self, forger: u64, victim: u64, choices: &mut Stream) -> Option<Message> {
+        let nodes = self.scenario.shape.nodes;
+        let process = self.host(victim).process.as_ref()?;
+        let (standing, indexes) = (process.standing()?, process.indexes()?);
+        let third = (1..=nodes).find(|node| *node != forger && *node != victim).unwrap_or(STRANGER);
+        let [from, id, third] = [forger, victim, third].map(|host| node_id(self.roster.id(host)));
+        let (from, message) = invent(from, &Victim { id, standing, indexes, third }, choices);
+        let told = message.clone();
+        self.deliver(victim, Input::Message { from, message: NodeMessage::Raft(message) });
+        Some(told)
+    }
+}
+
+/// Builds a random forged message. Returns it with the node ID that it claims to come from.
+fn invent(forger: NodeId, victim: &Victim, choices: &mut Stream) -> (NodeId, Message) {
+    let (to, term) = (victim.id, victim.standing.term);
+    let later = Term::new(term.value() + 1);
+    let say = |term: Term, body: Body| Message { to, term, body };
+    let granted = Verdict { granted: true, commit: Position::default() };
+    let leads = victim.standing.role == Role::Leader;
+    let message = match choices.below(18) {
+        0 => Message { to: victim.third, term, body: Body::VoteResponse(granted) },
+        1 => return (node_id(STRANGER), say(later, Body::VoteResponse(granted))),
+        2 => return (to, say(later, heartbeat(0))),
+        3 => say(Term::new(0), append(Position::default(), vec![])),
+        4 => say(Term::new(u64::MAX - choices.below(3)), heartbeat(0)),
+        5 => say(later, append(Position::default(), vec![entry(1, later), entry(3, later)])),
+        6 => say(later, append(at(victim.indexes.last, term), falling(victim.indexes.last, later))),
+        7 => say(later, append(at(LogIndex::new(u64::MAX - 1), term), vec![entry(u64::MAX, later)])),
+        8 => {
+            let beyond = LogIndex::new(victim.indexes.last.value() + 1 + choices.below(9));
+            say(later, append(at(beyond, Term::new(0)), vec![]))
+        }
+        9 => say(later, contradiction(victim, later)),
+        10 => say(later, heartbeat(victim.indexes.last.value() + 1 + choices.below(5))),
+        11 if leads => {
+            let index = LogIndex::new(victim.indexes.last.value() + 1 + choices.below(5));
+            say(term, Body::AppendAccepted { index, commit: index })
+        }
+        12 if leads => {
+            let hint = at(LogIndex::new(victim.indexes.last.value() + 9), term);
+            let index = LogIndex::new(victim.indexes.last.value() + 9);
+            say(term, Body::AppendRejected { index, hint, commit: LogIndex::default() })
+        }
+        13 if leads => say(term, heartbeat(0)),
+        14 if victim.standing.leader != Some(forger) => say(term, Body::TimeoutNow),
+        15 if !leads && victim.indexes.persisted < victim.indexes.last => {
+            say(term, Body::VoteResponse(granted))
+        }
+        16 => {
+            let (commit, context) = (LogIndex::default(), bytes::Bytes::from_static(b"a read"));
+            say(later, Body::Heartbeat { commit, context })
+        }
+        _ => {
+            let last = at(victim.indexes.last, Term::new(0));
+            let ballot = Ballot { last, commit: Position::default(), transfer: false };
+            say(later, Body::Vote(ballot))
+        }
+    };
+    (forger, message)
+}
+
+fn at(index: LogIndex, term: Term) -> Position {
+    Position { index, term }
+}
+
+fn entry(index: u64, term: Term) -> Entry {
+    Entry::of_command(at(LogIndex::new(index), term), "a lie")
+}
+
+fn heartbeat(commit: u64) -> Body {
+    Body::Heartbeat { commit: LogIndex::new(commit), context: bytes::Bytes::new() }
+}
+
+fn append(previous: Position, entries: Vec<Entry>) -> Body {
+    Body::Append { previous, commit: LogIndex::default(), entries }
+}
+
+/// Returns two entries that follow the log but have decreasing terms.
+fn falling(last: LogIndex, term: Term) -> Vec<Entry> {
+    let earlier = Term::new(term.value() - 1);
+    vec![entry(last.value() + 1, term), entry(last.value() + 2, earlier)]
+}
+
+/// Replaces the last committed entry. Earlier entries may be compacted already.
+fn contradiction(victim: &Victim, term: Term) -> Body {
+    let commit = victim.indexes.commit.value();
+    if commit <= BIRTH.index.value() {
+        return append(at(LogIndex::new(9), Term::new(0)), vec![]);
+    }
+    append(at(LogIndex::new(commit - 1), BIRTH.term), vec![entry(commit, term)])
+}

@@ -1,0 +1,151 @@
+//! The gossip network of the pure world: datagrams that are lost one by one, and questions over streams.
+//!
+//! It has the same faults as the network for messages, but its own random draws. So the fate of a node's messages
+//! does not depend on whether it gossips.
+
+use rivven_cluster::id::PeerName;
+use rivven_cluster::node::Input;
+use rivven_cluster::swim::{self, CallId, Question, Target, WallSeconds};
+
+use super::World;
+use super::addresses::{LOOPBACK, WILDCARD, address, node_of};
+use super::event::Event;
+use crate::cluster::checkers::Rule;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::identities::node_id;
+use crate::cluster::world::names::Address;
+use crate::kit::faults::{Fate, FaultKind, Host};
+pub(super) use crate::kit::quic::clock::WALL;
+use crate::kit::runtime::{MICROSECOND, MILLISECOND, SECOND};
+use crate::kit::trace::Record;
+use crate::reachable;
+
+/// Interval at which a node reads its wall clock, in nanoseconds.
+const WALL_INTERVAL: u64 = 10_000 * MILLISECOND;
+/// Timeout of a question, in nanoseconds.
+const PATIENCE: u64 = 5000 * MILLISECOND;
+
+impl<A: Application> World<A> {
+    /// Passes the wall clock to a node, now and every [`WALL_INTERVAL`].
+    pub(super) fn tell_wall(&mut self, node: u64, process: u64) {
+        let now = self.now;
+        let shape = &self.scenario.shape;
+        let is_of_use = shape.gossip_period > 0 || shape.beat_interval > 0;
+        if !is_of_use || !self.host(node).runs(process) {
+            return;
+        }
+        self.queue.push(now + WALL_INTERVAL, Event::Wall { node, process });
+        let input = self.read_wall_clock(node);
+        self.feed(node, input);
+    }
+
+    fn read_wall_clock(&mut self, node: u64) -> Input {
+        let seconds = i64::try_from(WALL + self.now / SECOND).unwrap_or(i64::MAX);
+        let seconds = seconds.saturating_add(self.host(node).wall_ahead).max(0);
+        Input::WallClock(WallSeconds(u32::try_from(seconds).unwrap_or(u32::MAX)))
+    }
+
+    /// Sets the error of a node's wall clock, and lets the node read the clock.
+    pub(super) fn set_wall_clock(&mut self, node: u64, ahead: i64, fault: u64) {
+        self.host(node).wall_ahead = ahead;
+        self.checkers.misled(self.roster.id(node));
+        let host = self.host(node);
+        if host.process.is_some() && !host.is_paused {
+            let process = host.started;
+            self.effects.count(fault, FaultKind::WallClock);
+            let input = self.read_wall_clock(node);
+            self.dispatch(Event::Input { node, process, input });
+        }
+    }
+
+    /// Carries out a gossip output of a node.
+    pub(super) fn gossip(&mut self, node: u64, output: swim::Output) {
+        match output {
+            swim::Output::Datagram { to, bytes } => self.send_datagram(node, to, bytes),
+            swim::Output::Ask { call, to, question } => self.ask(node, call, to, question),
+            swim::Output::Answer { call, answer } => {
+                let process = self.host(node).process.as_mut();
+                let Some((asker, process, call)) = process.and_then(|process| process.asked.remove(&call))
+                else {
+                    return;
+                };
+                let Some(delay) = self.gossip_fate(node, asker, 0).first().copied() else { return };
+                let input = swim::Input::Answered { call, from: node_id(self.identity(node)), answer };
+                self.tell_later(delay, asker, process, input);
+            }
+            swim::Output::Resolve(name) => self.resolve(node, name),
+            swim::Output::Event(event) => unreachable!("an event of gossip is one of the node: {event:?}"),
+        }
+    }
+
+    fn send_datagram(&mut self, from: u64, to: Target, bytes: Vec<u8>) {
+        if to.address == LOOPBACK {
+            self.checkers.broken(Rule::Gossip, format!("host {from} knows a member at {LOOPBACK}"));
+        }
+        let Some(to) = node_of(to.address) else { return };
+        for delay in self.gossip_fate(from, to, bytes.len()) {
+            let at = self.now + delay * MICROSECOND;
+            self.queue.push(at, Event::Datagram { from, to, bytes: bytes.clone() });
+        }
+    }
+
+    fn ask(&mut self, node: u64, call: CallId, to: Target, question: Question) {
+        let process = self.host(node).started;
+        self.tell_later(PATIENCE / MICROSECOND, node, process, swim::Input::Unanswered { call });
+        let Some(to) = node_of(to.address) else { return };
+        let Some(delay) = self.gossip_fate(node, to, 0).first().copied() else { return };
+        let at = self.now + delay * MICROSECOND;
+        self.queue.push(at, Event::Asked { node: to, asker: (node, process, call), question });
+    }
+
+    fn resolve(&mut self, node: u64, name: PeerName) {
+        let process = self.host(node).started;
+        let is_debian = self.scenario.shape.gossips_at_wildcard && node % 2 == 1;
+        let addresses = if name.as_str().parse() == Ok(WILDCARD) {
+            reachable!(self.marks, OwnAddressFound);
+            vec![address(node)]
+        } else {
+            let named = Address::of(&name).node;
+            vec![if is_debian && named == node { LOOPBACK } else { address(named) }]
+        };
+        self.tell_later(1000, node, process, swim::Input::Resolved { name, addresses });
+    }
+
+    fn tell_later(&mut self, micros: u64, node: u64, process: u64, input: swim::Input) {
+        let at = self.now + micros * MICROSECOND;
+        self.queue.push(at, Event::Input { node, process, input: Input::Gossip(input) });
+    }
+
+    /// Returns the delay of each copy that arrives, in microseconds. It is empty if the message is lost. A stream
+    /// passes the length 0, because QUIC splits it into packets that fit the path.
+    fn gossip_fate(&mut self, from: u64, to: u64, length: usize) -> Vec<u64> {
+        if self.blocks_gossip(from, to) {
+            return Vec::new();
+        }
+        let (from, to) = (Host(from), Host(to));
+        let fate = self.gossip_faults.fate(from, to, length, self.now, &mut self.effects);
+        self.trace.record(self.now, &Record::Message { from, to, fate });
+        match fate {
+            // QUIC drops damaged packets.
+            Fate::Dropped(_) | Fate::Delivered { damage: Some(_), .. } => Vec::new(),
+            Fate::Delivered { delay, again, damage: None, .. } => {
+                [Some(delay), again].into_iter().flatten().collect()
+            }
+        }
+    }
+
+    pub(super) fn datagram_arrives(&mut self, from: u64, to: u64, bytes: Vec<u8>) {
+        let input = swim::Input::Datagram { from: node_id(self.identity(from)), via: address(from), bytes };
+        self.deliver(to, Input::Gossip(input));
+    }
+
+    pub(super) fn question_arrives(&mut self, node: u64, asker: (u64, u64, CallId), question: Question) {
+        let Some(process) = &mut self.host(node).process else {
+            let (asker, process, call) = asker;
+            return self.tell_later(1000, asker, process, swim::Input::Unanswered { call });
+        };
+        let call = process.owe(asker);
+        let input = swim::Input::Asked { call, from: node_id(self.identity(asker.0)), question };
+        self.deliver(node, Input::Gossip(input));
+    }
+}

@@ -1,0 +1,138 @@
+//! The hardware of a node in the pure world: its disk and clocks, which outlive its processes.
+
+use std::collections::BTreeMap;
+
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+use rivven_cluster::state_machine::StateMachine;
+
+use super::event::Event;
+use super::process::Process;
+use crate::cluster::scenario::shape::Store;
+use crate::cluster::storage::block_device::DiskFaults;
+use crate::cluster::storage::content::Content;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::disk::NodeDisk;
+use crate::cluster::world::names::Address;
+use crate::cluster::world::stored::Image;
+use crate::kit::runtime::clock::Skew;
+
+/// The hardware of a node. It outlives the processes of the node.
+pub(super) struct Host<M> {
+    pub(super) process: Option<Process<M>>,
+    /// Number of processes that have started.
+    pub(super) started: u64,
+    /// Feature level that the last process supports.
+    pub(super) features: u16,
+    pub(super) disk: NodeDisk,
+    pub(super) clock: Skew,
+    /// Error of the wall clock in seconds; positive if the clock is ahead.
+    pub(super) wall_ahead: i64,
+    /// Whether a fault of the plan keeps the node from starting.
+    pub(super) is_off: bool,
+    /// Whether a fault has installed the program of another application.
+    pub(super) is_impostor: bool,
+    /// Whether the process is receiving a batch of inputs.
+    pub(super) is_batching: bool,
+    /// Events that wait until the process resumes. `Some` while the process is paused or busy.
+    pub(super) waiting: Option<Vec<Event>>,
+    /// Whether a fault pauses the process.
+    pub(super) is_paused: bool,
+    /// End of the work of the last step, in the world's time.
+    pub(super) works_until: u64,
+    /// Time of the last check of all its partitions, in the world's time.
+    pub(super) looked_at: u64,
+    /// Whether an output since then concerns its partitions.
+    pub(super) has_news: bool,
+    /// Time of the last check of the node.
+    pub(super) judged_at: u64,
+    /// Index in the plan of the fault that cuts the power at the next write.
+    pub(super) pending_crash: Option<usize>,
+    /// Whether the last process may have left data in the page cache that is on no disk. The power then often fails
+    /// soon after the next start.
+    pub(super) is_exposed: bool,
+    /// Disk faults that were active when the write in progress began.
+    pub(super) faults_at_write: DiskFaults,
+    /// Whether a write of this process has failed.
+    pub(super) has_failed: bool,
+    /// Longest extra time of a slow sync in milliseconds, and the index of the fault that causes it.
+    pub(super) slow: Option<(u64, usize)>,
+    /// Index of the fault that makes the clock drift.
+    pub(super) drifting: Option<usize>,
+    /// Old copies of the disk, by the index of the fault that will put them back.
+    pub(super) images: BTreeMap<usize, Image>,
+    /// An old copy of the database.
+    pub(super) old_database: Content,
+}
+
+impl<M: StateMachine> Host<M> {
+    pub(super) fn new(store: Store) -> Host<M> {
+        Host {
+            process: None,
+            started: 0,
+            features: FEATURE_LEVEL,
+            disk: NodeDisk::new(store),
+            clock: Skew::start(0),
+            wall_ahead: 0,
+            is_off: false,
+            is_impostor: false,
+            is_batching: false,
+            waiting: None,
+            is_paused: false,
+            works_until: 0,
+            looked_at: 0,
+            has_news: false,
+            judged_at: 0,
+            pending_crash: None,
+            is_exposed: false,
+            faults_at_write: DiskFaults::default(),
+            has_failed: false,
+            slow: None,
+            drifting: None,
+            images: BTreeMap::new(),
+            old_database: Content::default(),
+        }
+    }
+
+    pub(super) fn fork<A: Application<Machine = M>>(&self, app: &A, is_watched: bool) -> Option<Host<M>> {
+        let process = match &self.process {
+            Some(_) if self.is_impostor => return None,
+            Some(process) => Some(process.fork(app, is_watched)?),
+            None => None,
+        };
+        Some(Host {
+            process,
+            started: self.started,
+            features: self.features,
+            disk: self.disk.fork()?,
+            clock: self.clock,
+            wall_ahead: self.wall_ahead,
+            is_off: self.is_off,
+            is_impostor: self.is_impostor,
+            is_batching: self.is_batching,
+            waiting: self.waiting.clone(),
+            is_paused: self.is_paused,
+            works_until: self.works_until,
+            looked_at: self.looked_at,
+            has_news: self.has_news,
+            judged_at: self.judged_at,
+            pending_crash: self.pending_crash,
+            is_exposed: self.is_exposed,
+            faults_at_write: self.faults_at_write,
+            has_failed: self.has_failed,
+            slow: self.slow,
+            drifting: self.drifting,
+            images: self.images.clone(),
+            old_database: self.old_database.clone(),
+        })
+    }
+
+    /// Returns the addresses at which the process wants to be connected to `peer`.
+    pub(super) fn dials(&self, peer: u64) -> Vec<Address> {
+        let dials = self.process.iter().flat_map(|process| &process.dials);
+        dials.filter(|address| address.node == peer).copied().collect()
+    }
+
+    pub(super) fn runs(&self, process: u64) -> bool {
+        self.process.as_ref().is_some_and(|running| running.number == process)
+    }
+}

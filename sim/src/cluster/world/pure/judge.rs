@@ -1,0 +1,118 @@
+//! Passes the states of the nodes to the checkers, as often as they can show something new.
+
+use rivven_cluster::node::{Event, Message, Output, Reply};
+
+use super::process::Process;
+use super::{World, place};
+use crate::cluster::checkers::Rule;
+use crate::cluster::workload::app::{Application, Executed, Ticket};
+use crate::kit::report::{Kind, Lane, NodeView};
+use crate::kit::runtime::{MILLISECOND, SECOND};
+use crate::reachable;
+
+/// Time after which the state of a node is checked although it had no output.
+const JUDGED_AFTER: u64 = 100 * MILLISECOND;
+
+/// Checks that an output shows the metadata, or the state of a partition.
+#[expect(clippy::wildcard_enum_match_arm, reason = "all others concern the whole node")]
+pub(super) fn concerns_partitions(output: &Output) -> bool {
+    match output {
+        Output::Write(batch) => !batch.logs.is_empty(),
+        Output::Send { message, .. } => {
+            matches!(message, Message::Records(_) | Message::Alterations(_) | Message::Beat(_))
+        }
+        Output::Reply { reply, .. } => {
+            matches!(reply, Reply::Told(_) | Reply::Followed { .. }) || reply.is_exchanged()
+        }
+        Output::Event(event) => matches!(event, Event::Metadata { .. }),
+        _ => false,
+    }
+}
+
+impl<A: Application> World<A> {
+    /// Draws the present state of a node into the report.
+    pub(super) fn draw(&mut self, node: u64) {
+        if let Some(machine) = self.hosts[place(node)].process.as_ref().and_then(Process::node) {
+            self.trace.draw(|picture| picture.settled(self.now, node, NodeView::of(machine)));
+        }
+    }
+
+    /// Checks the state of a node after a step.
+    ///
+    /// Peers and clients see only outputs. So the state after a step without one is checked together with the next steps.
+    pub(super) fn judge_step(&mut self, node: u64, outputs: u64) {
+        let (id, host) = (self.roster.id(node), &self.hosts[place(node)]);
+        let Some(process) = &host.process else { return };
+        self.checkers.stepped(id, process.standing(), process.indexes());
+        if let Some(machine) = process.node() {
+            if let Some(what) = machine.state_machine().end_step() {
+                self.checkers.broken(Rule::Divergence, format!("node {id} {what}"));
+            }
+            if machine.state_machine().has_blocked() {
+                self.checkers
+                    .broken(Rule::Resources, format!("node {id} calls its state machine on its own task"));
+            }
+            self.checkers.ends_step(id, machine, host.clock.local(self.now));
+        }
+        if outputs > 0 || self.now >= host.judged_at + JUDGED_AFTER {
+            self.judge(node, outputs);
+        }
+    }
+
+    /// Passes the present state of a node to the checkers.
+    ///
+    /// Checks that look at all partitions run after steps whose outputs concern any, and otherwise from time to time.
+    pub(super) fn judge(&mut self, node: u64, outputs: u64) {
+        let (id, is_crowded) = (self.roster.id(node), self.scenario.shape.is_crowded());
+        let host = &mut self.hosts[place(node)];
+        let interval = if is_crowded { SECOND } else { JUDGED_AFTER };
+        let is_due = self.now / interval != core::mem::replace(&mut host.judged_at, self.now) / interval;
+        let looks_at_all = (host.has_news && !is_crowded) || self.now >= host.looked_at + interval;
+        if looks_at_all {
+            (host.looked_at, host.has_news) = (self.now, false);
+        }
+        let Some(process) = &mut host.process else { return };
+        let executed = process.take_executed();
+        self.checkers.executed(&self.app, id, &executed);
+        process.node().into_iter().for_each(|machine| self.checkers.restored(id, machine));
+        if let (Some(machine), false) = (process.node(), executed.is_empty()) {
+            self.checkers.holds(&self.app, id, machine.state_machine().machine());
+        }
+        self.trace.draw(|picture| {
+            for Executed { command, answer, .. } in &executed {
+                let command = Ticket::unwrap(command).map_or(&command[..], |(_, command)| command);
+                let Some(text) = self.app.describe_command(command) else { continue };
+                let answer = self.app.describe_answer(command, answer);
+                let answer = answer.map_or_else(String::new, |answer| format!(": {answer}"));
+                picture.event(self.now, Lane::Node(node), Kind::Output, format!("executes {text}{answer}"));
+            }
+        });
+        if self.app.releases() > 1 && executed.iter().any(|executed| executed.version > 1) {
+            reachable!(self.marks, VersionRaised);
+        }
+        self.checkers.sessions_ended(id, &process.take_ended());
+        self.checkers.settled(id, outputs, process.standing(), process.indexes());
+        if let Some(standing) = process.standing().filter(|_| process.has_committed_in_its_term()) {
+            self.checkers.shows_token(id, standing.term);
+        }
+        let Some(machine) = process.node() else {
+            return self.checkers.shows_replicas(id, &process.shown_replicas());
+        };
+        if looks_at_all {
+            machine.assert_invariants();
+        }
+        if machine.commands_waiting() > 0 {
+            reachable!(self.marks, CommandsWaited);
+        }
+        self.checkers.gossips(id, machine.gossip());
+        if looks_at_all {
+            self.checkers.replicates(id, machine.replicas(), machine.metadata());
+        }
+        if looks_at_all && self.checkers.knows(id, machine.metadata()) {
+            self.marks.observe_metadata(machine.metadata());
+        }
+        if is_due || machine.halted().is_some() {
+            self.checkers.examine(id, machine);
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Starts and ends the processes of the pure world.
+
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::node::{Durable, Halt, StartError};
+use rivven_cluster::state_machine::{DatabaseError, OtherRules};
+
+use super::addresses::{WILDCARD, address};
+use super::event::Event;
+use super::process::{Process, Start};
+use super::{World, link_key};
+use crate::cluster::checkers::Rule;
+use crate::cluster::checkers::databases::Contents;
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::scenario::shape::Store;
+use crate::cluster::storage::block_device::{Cut, DiskFaults};
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::identities::owner;
+use crate::cluster::world::listing::has_forgotten;
+use crate::cluster::world::names::Address;
+use crate::cluster::world::stored::Ended;
+use crate::kit::faults::FaultKind;
+use crate::kit::runtime::MILLISECOND;
+use crate::kit::runtime::choice::Draw;
+use crate::kit::trace::Record;
+use crate::reachable;
+
+impl<A: Application> World<A> {
+    /// Returns the IDs of the nodes whose processes run.
+    pub(super) fn running(&self) -> impl Iterator<Item = u64> {
+        (1..)
+            .zip(&self.hosts)
+            .filter(|(_, host)| host.process.is_some())
+            .map(|(host, _)| self.roster.id(host))
+    }
+
+    /// Starts the process of a node on its disk. Does nothing if the process runs, if a fault or an operator keeps the
+    /// node off, or if the node has not arrived yet.
+    pub(super) fn start(&mut self, node: u64) {
+        let may_start = self.now >= self.roster.arrives(node) * MILLISECOND && self.roster.is_enabled(node);
+        let host = self.host(node);
+        if host.process.is_some() || host.is_off || !may_start {
+            return;
+        }
+        host.started += 1;
+        let number = host.started;
+        (host.has_failed, host.faults_at_write, host.has_news) = (false, DiskFaults::default(), true);
+        if let Some(release) = self.release_of(node) {
+            return self.start_released(node, number, &release);
+        }
+        let Some(durable) = self.open_disk(node) else { return };
+        let (at, now, installed) = (self.now / MILLISECOND, self.now, self.original(node));
+        let (features, release) = (self.roster.features(installed, at), self.roster.release(installed, at));
+        self.checkers.understands(self.roster.id(node), features);
+        let gossips_at = if self.scenario.shape.gossips_at_wildcard { WILDCARD } else { address(node) };
+        let config = self.roster.config(installed, features, self.names, gossips_at);
+        let peers = config.peers.iter().map(Address::of).collect();
+        let seed = self.seed.child("node", node * 10_000 + number);
+        let machine = match self.new_machine(node, release) {
+            Ok(machine) => machine,
+            Err(error) => return self.cannot_open_database(node, &error),
+        };
+        let found = Contents::of(&machine)
+            .filter(|_| self.is_watched && !self.host(node).disk.database.may_be_foreign);
+        let host = self.host(node);
+        host.clock.restart(now);
+        host.features = features;
+        let knows_rules =
+            |state: &[u8]| ClusterState::restore(state).is_ok_and(|(state, _)| state.rules().is_some());
+        let is_impostor = host.is_impostor;
+        let may_guess =
+            is_impostor && !durable.snapshot.as_ref().is_some_and(|found| knows_rules(&found.state));
+        let start = Start { config, seed, durable, now: host.clock.local(now), release };
+        match Process::start(number, start, machine) {
+            Ok(mut process) => {
+                // The only survivor of a forced recovery or a restore applies its log while it starts.
+                self.checkers.executed(&self.app, self.roster.id(node), &process.take_executed());
+                process.node().into_iter().for_each(|node| _ = node.state_machine().take_restored());
+                self.host(node).process = Some(process);
+                self.host(node).disk.database.settle();
+                self.note_changes(node);
+                found
+                    .iter()
+                    .for_each(|found| self.checkers.found_database(&self.app, self.roster.id(node), found));
+                self.update_machines();
+                self.has_started(node, peers);
+            }
+            // A snapshot from before the first rules shows only that the program cannot decode it.
+            Err(StartError::Snapshot(_)) if may_guess => self.rejects_impostor(node),
+            Err(StartError::OtherRules(_)) if is_impostor => self.rejects_impostor(node),
+            Err(StartError::OtherRules(error)) => self.lacks_rules(node, &error),
+            Err(
+                error @ (StartError::Database(DatabaseError::Failed(_)) | StartError::StateMachineFailed(_)),
+            ) if self.is_on_disk => {
+                self.cannot_open_database(node, &error.to_string());
+            }
+            Err(StartError::Removed) => self.roster.retire(node),
+            Err(StartError::Outdated(_)) => self.outdated(node),
+            Err(error) => self.refuses_to_start(node, &error.to_string()),
+        }
+    }
+
+    fn cannot_open_database(&mut self, node: u64, error: &str) {
+        self.database_has_failed(node, error);
+        if self.host(node).disk.database.image().is_empty() {
+            self.checkers.database_changed(self.roster.id(node));
+        }
+        self.end_process(node, Cut::Killed);
+        self.start_within(node, 300, 700);
+    }
+
+    /// Opens the disk of a node, and passes the durable state to the checkers.
+    fn open_disk(&mut self, node: u64) -> Option<Durable> {
+        let (id, owner) = (self.roster.id(node), owner(self.identity(node)));
+        let disk = &mut self.host(node).disk;
+        let (disk_faults, opened) = (disk.disk_faults(), disk.open(&owner));
+        self.note_misdirection(node, disk_faults);
+        let durable =
+            opened.map_err(|error| self.disk_refuses(node, disk_faults, &error.to_string())).ok()?;
+        if durable.logs.iter().next().is_none() {
+            // A new machine starts with a correct clock: it holds no record that could prove the clock wrong.
+            self.host(node).wall_ahead = 0;
+        }
+        if self.is_watched {
+            let had_forgiven = self.checkers.has_forgiven();
+            if has_forgotten(&durable) {
+                self.checkers.starts_after_quarantine(id);
+                reachable!(self.marks, StoreSetAside);
+            } else {
+                self.checkers.started(id, &durable);
+            }
+            if self.checkers.has_forgiven() && !had_forgiven {
+                reachable!(self.marks, RolledBack);
+            }
+        }
+        Some(durable)
+    }
+
+    /// Connects a process that has started, and carries out its first outputs.
+    pub(super) fn has_started(&mut self, node: u64, peers: Vec<Address>) {
+        let (now, number) = (self.now, self.host(node).started);
+        self.marks.started(node);
+        self.restarts += u64::from(number > 1);
+        self.trace.record(now, &Record::Start { node, process: number, refused: None });
+        self.connect(node, peers);
+        self.tell_wall(node, number);
+        self.check_room(node, number);
+        self.hasten_scrub(node);
+        self.drain(node);
+        self.expose(node);
+    }
+
+    /// Dials the peers of a node that has started. The peers that want a connection to the node dial it again.
+    fn connect(&mut self, node: u64, peers: Vec<Address>) {
+        for peer in peers {
+            self.plan_dial(node, peer);
+        }
+        for peer in (1..=self.roster.spare()).filter(|peer| *peer != node) {
+            for address in self.host(peer).dials(node) {
+                self.plan_dial(peer, address);
+            }
+        }
+    }
+
+    /// Handles a failure to open the disk. The node retries if a temporary fault explains the failure. Otherwise it
+    /// stays out.
+    fn disk_refuses(&mut self, node: u64, disk_faults: DiskFaults, error: &str) {
+        let is_full = disk_faults.is_full || self.host(node).disk.has_lacked_room();
+        if disk_faults.is_unreadable || is_full || disk_faults.fails_next_sync {
+            if disk_faults.is_unreadable {
+                self.count_effect(node, FaultKind::ReadErrors);
+            }
+            return self.start_within(node, 300, 700);
+        }
+        if self.scenario.shape.store == Store::Segments {
+            // A log that cannot be read is quarantined, whatever is wrong with it.
+            self.checkers.broken(Rule::Invariant, format!("node {node} cannot open its log: {error}"));
+        }
+        self.refuses_to_start(node, error);
+    }
+
+    pub(super) fn refuses_to_start(&mut self, node: u64, error: &str) {
+        let number = self.host(node).started;
+        self.trace.record(self.now, &Record::Start { node, process: number, refused: Some(error) });
+        self.roster.retire(node);
+        self.checkers.refuses_to_start(self.roster.id(node), error);
+    }
+
+    /// Records that the program of a node does not support the rules in force.
+    fn lacks_rules(&mut self, node: u64, error: &OtherRules) {
+        let went_back = self.roster.went_back(self.original(node), self.now / MILLISECOND);
+        self.checkers.lacks_rules(self.roster.id(node), went_back, &error.to_string());
+    }
+
+    /// Keeps a node off that has noticed that it runs the wrong program, until the fault ends.
+    fn rejects_impostor(&mut self, node: u64) {
+        self.host(node).is_off = true;
+        self.count_effect(node, FaultKind::WrongProgram);
+    }
+
+    /// Schedules the start of a node after a pause from a range of milliseconds.
+    pub(super) fn start_within(&mut self, node: u64, least: u64, most: u64) {
+        let delay = self.pause(node, least, most);
+        self.queue.push(self.now + delay, Event::Start { node });
+    }
+
+    /// Restarts a node that has halted, unless it was removed.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a restart is the remedy for all others")]
+    pub(super) fn has_halted(&mut self, node: u64, halt: &Halt) {
+        self.end_process(node, Cut::Killed);
+        match halt {
+            Halt::Removed => self.roster.retire(node),
+            Halt::OtherRules(_) if self.host(node).is_impostor => self.rejects_impostor(node),
+            Halt::OtherRules(error) => self.lacks_rules(node, error),
+            Halt::DatabaseFailed { reason } => self.database_has_failed(node, reason),
+            Halt::StateMachineFailed(failure) => self.machine_has_failed(node, failure),
+            _ => {}
+        }
+        self.start_within(node, 100, 1000);
+    }
+
+    /// Ends the process of a node. Returns what happened to the write in progress.
+    pub(super) fn end_process(&mut self, node: u64, cut: Cut) -> Ended {
+        let now = self.now;
+        let key = node * 10_000 + self.host(node).started;
+        let mut random = self.choices.stream(Draw::PowerLoss, key).clone();
+        let host = self.host(node);
+        host.pending_crash = None;
+        let before = host.disk.disk_faults();
+        let ended = host.disk.cut(cut, &mut random);
+        self.note_misdirection(node, before);
+        let Some(process) = self.host(node).process.take() else { return ended };
+        self.marks.note_all(Mark::ReadByLease, process.reads_by_lease());
+        self.trace.draw(|picture| picture.ended(now, node));
+        self.disconnect(node, &process);
+        let host = self.host(node);
+        host.works_until = 0;
+        let waiting = core::mem::replace(&mut host.waiting, host.is_paused.then(Vec::new));
+        for event in waiting.into_iter().flatten() {
+            if let Event::Request { attempt, .. } = event {
+                self.connection_breaks_soon(attempt);
+            }
+        }
+        let is_lost = process.is_writing && random.chance(1, 2);
+        if let Some(files) = process.into_files(is_lost) {
+            self.host(node).disk.replace_files(files);
+        }
+        match ended {
+            Ended::Kept => reachable!(self.marks, BatchKept),
+            Ended::Lost { .. } => reachable!(self.marks, BatchLost),
+            Ended::Idle => {}
+        }
+        ended
+    }
+
+    /// Lets clients, peers and the operator notice that a process has ended. A graceful shutdown closes its connections.
+    fn disconnect(&mut self, node: u64, ended: &Process<A::Machine>) {
+        ended.callers().for_each(|attempt| self.connection_breaks_soon(attempt));
+        self.clear_links(node);
+        if ended.leaves_by.is_some() {
+            self.stage.has_stopped(node);
+        }
+        for peer in (1..=self.roster.spare()).filter(|peer| *peer != node) {
+            let delay =
+                self.pause(link_key(peer, node), 5, if ended.leaves_by.is_some() { 20 } else { 2000 });
+            let Some(other) = &self.hosts[super::place(peer)].process else { continue };
+            for address in other.links.keys().filter(|address| address.node == node) {
+                self.queue.push(
+                    self.now + delay,
+                    Event::LinkLost { node: peer, process: other.number, peer: *address },
+                );
+            }
+        }
+    }
+}

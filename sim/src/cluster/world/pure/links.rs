@@ -1,0 +1,295 @@
+//! The bandwidth and the send queues of one direction of a connection.
+//!
+//! As in QUIC, a few milliseconds of data are on their way in the order of sending. The rest waits in one queue for each lane,
+//! and a lane with a higher priority interrupts a long message of a lower one. Records and snapshots take turns.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::node::{Lane, Message, Reply, Request, SnapshotMessage};
+use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::partition::replicas::exchange::Question;
+use rivven_cluster::partition::replicas::io::{self, Answer, PartitionRequest, Produce};
+use rivven_cluster::raft::{self, Body};
+use rivven_cluster::wire::codec;
+
+use super::event::Attempt;
+use crate::cluster::observe::questions::{answers, questions};
+use crate::kit::runtime::{MILLISECOND, SECOND};
+
+/// Longest time for which a message waits behind those of other lanes, in nanoseconds.
+const WINDOW: u64 = 8 * MILLISECOND;
+/// Maximum number of messages in the queue of a lane, as in the QUIC transport.
+const MESSAGES_MAX: usize = 1024;
+/// Bytes that framing and packet headers add to a message.
+const OVERHEAD: u64 = 30;
+/// Factor by which the waiting payload may exceed what has to be sent.
+const COPIES_MAX: u64 = 4;
+/// Number of repetitions of a batch for a follower that are too many. One may follow a new leader epoch.
+const REPETITIONS_MAX: u64 = 2;
+
+/// What a link carries.
+#[derive(Clone, Debug)]
+pub(super) enum Parcel {
+    /// A message between two node IDs.
+    Message((u64, u64), Message),
+    /// A request, and the time by which the client needs a connection for it.
+    Request(Attempt, Request, u64),
+    Reply(Attempt, Reply),
+}
+
+/// The identity of a piece of payload.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+enum Piece {
+    Entry(u64, u64),
+    SnapshotPart(u64, u64),
+    /// A batch for a follower.
+    Batch(PartitionId, Offset),
+    /// A batch for a client, by its checksum.
+    Consumed(u64, [u8; 8]),
+    Produced(PartitionId, u64, u64),
+}
+
+fn size(bytes: usize) -> u64 {
+    u64::try_from(bytes).unwrap_or(u64::MAX)
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "the others carry no bulk data")]
+impl Parcel {
+    pub(super) fn length(&self) -> u64 {
+        OVERHEAD
+            + size(match self {
+                Parcel::Message(_, message) => codec::encoded_length(message),
+                Parcel::Request(_, request, _) => codec::encoded_length(request),
+                Parcel::Reply(_, reply) => codec::encoded_length(reply),
+            })
+    }
+
+    fn lane(&self) -> Lane {
+        match self {
+            Parcel::Message(_, message) => message.lane(),
+            Parcel::Request(_, request, _) if request.is_of_records() => Lane::Records,
+            Parcel::Reply(_, reply) if matches!(reply, Reply::Told(_)) || reply.is_exchanged() => {
+                Lane::Records
+            }
+            _ => Lane::Log,
+        }
+    }
+
+    /// Returns the pieces of its payload, with their lengths.
+    fn pieces(&self) -> Vec<(Piece, usize)> {
+        match self {
+            Parcel::Message(_, Message::Raft(raft::Message { body: Body::Append { entries, .. }, .. })) => {
+                entries
+                    .iter()
+                    .map(|entry| {
+                        (Piece::Entry(entry.at.index.value(), entry.at.term.value()), entry.length())
+                    })
+                    .collect()
+            }
+            Parcel::Message(_, Message::Transfer(SnapshotMessage::Part { parcel, offset, bytes })) => {
+                vec![(Piece::SnapshotPart(parcel.at.index.value(), *offset), bytes.len())]
+            }
+            Parcel::Message(_, Message::Records(io::Message::Fetched(all))) => {
+                let each = all.iter().flat_map(|delivery| {
+                    delivery
+                        .records
+                        .iter()
+                        .map(|batch| (Piece::Batch(delivery.partition, batch.first), batch.records.len()))
+                });
+                each.collect()
+            }
+            Parcel::Request(_, request, _) => {
+                let piece = |(_, partition, question): (u64, PartitionId, Question)| {
+                    let PartitionRequest::Produce(Produce { stamp, records, .. }) = question.plain() else {
+                        return None;
+                    };
+                    Some((
+                        Piece::Produced(partition, stamp?.producer.value(), stamp?.sequence),
+                        records.len(),
+                    ))
+                };
+                questions(request).into_iter().filter_map(piece).collect()
+            }
+            Parcel::Reply(Attempt { client, .. }, reply) => {
+                let batches = answers(reply).into_iter().flat_map(|(_, answer)| match answer {
+                    Some(Answer::Consumed { batches, .. }) => batches,
+                    _ => Vec::new(),
+                });
+                let piece = |batch: Batch| {
+                    Some((Piece::Consumed(*client, *batch.records.first_chunk()?), batch.records.len()))
+                };
+                batches.filter_map(piece).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// What happens to a parcel that is handed to a link.
+pub(super) enum Sent {
+    /// Its last byte leaves at this time.
+    Leaves(u64, Parcel),
+    /// It waits. If it is the first one to, [`Link::take`] is due at this time.
+    Waits(Option<u64>),
+    /// Its queue is full.
+    Dropped(Parcel),
+}
+
+/// One direction of a connection. Times are in nanoseconds.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Link {
+    /// Time at which the last byte that is on its way leaves.
+    busy_until: u64,
+    /// The parcels that wait, each with the time that its remaining bytes take.
+    lanes: BTreeMap<Lane, VecDeque<(u64, Parcel)>>,
+    /// Whether [`Link::take`] will be called.
+    is_scheduled: bool,
+    /// Whether snapshots come before records in the present window.
+    prefers_snapshot: bool,
+    /// Number of copies of each piece that waits.
+    copies: BTreeMap<Piece, u64>,
+    /// Bytes of these pieces, with all copies and with one.
+    waiting: u64,
+    distinct: u64,
+    /// A batch that waits for a follower too many times.
+    repeated: Option<(PartitionId, Offset)>,
+}
+
+/// Returns the time that bytes take at a bandwidth in kbit/s.
+fn time_of(bytes: u64, kbits: u64) -> u64 {
+    bytes * 8 * MILLISECOND / kbits
+}
+
+impl Link {
+    pub(super) fn send(&mut self, now: u64, kbits: u64, parcel: Parcel) -> Sent {
+        let takes = time_of(parcel.length(), kbits);
+        self.busy_until = self.busy_until.max(now);
+        if !self.is_scheduled && self.busy_until + takes <= now + WINDOW {
+            self.busy_until += takes;
+            return Sent::Leaves(self.busy_until, parcel);
+        }
+        let lane = self.lanes.entry(parcel.lane()).or_default();
+        if lane.len() >= MESSAGES_MAX {
+            return Sent::Dropped(parcel);
+        }
+        for (piece, length) in parcel.pieces() {
+            let copies = self.copies.entry(piece).or_default();
+            *copies += 1;
+            if let (Piece::Batch(partition, first), true) = (piece, *copies > REPETITIONS_MAX) {
+                self.repeated = Some((partition, first));
+            }
+            self.waiting += size(length);
+            self.distinct += if *copies == 1 { size(length) } else { 0 };
+        }
+        lane.push_back((takes, parcel));
+        Sent::Waits((!core::mem::replace(&mut self.is_scheduled, true)).then_some(self.busy_until))
+    }
+
+    /// Fills the next window. Returns the parcels that end in it, with their times, and when to call it again.
+    pub(super) fn take(&mut self, now: u64) -> (Vec<(u64, Parcel)>, Option<u64>) {
+        let (mut done, mut at, end) = (Vec::new(), now, now + WINDOW);
+        self.prefers_snapshot = !self.prefers_snapshot;
+        let mut lanes: Vec<_> = self.lanes.iter_mut().collect();
+        lanes.sort_by_key(|(lane, _)| **lane == Lane::Records && self.prefers_snapshot);
+        for (_, lane) in lanes {
+            while let Some((takes, parcel)) = lane.pop_front_if(|(takes, _)| at + *takes <= end) {
+                at += takes;
+                done.push((at, parcel));
+            }
+            if let Some((takes, _)) = lane.front_mut() {
+                *takes -= end - at;
+                at = end;
+                break;
+            }
+        }
+        for (piece, length) in done.iter().flat_map(|(_, parcel)| parcel.pieces()) {
+            self.waiting -= size(length);
+            let copies = self.copies.remove(&piece).unwrap_or_default();
+            if copies > 1 {
+                self.copies.insert(piece, copies - 1);
+            } else {
+                self.distinct = self.distinct.saturating_sub(size(length));
+            }
+        }
+        self.busy_until = at;
+        self.is_scheduled = self.lanes.values().any(|lane| !lane.is_empty());
+        (done, self.is_scheduled.then_some(at))
+    }
+
+    /// Removes and returns all parcels that wait.
+    pub(super) fn clear(&mut self) -> Vec<Parcel> {
+        let lanes =
+            core::mem::replace(self, Link { is_scheduled: self.is_scheduled, ..Link::default() }).lanes;
+        lanes.into_values().flatten().map(|(_, parcel)| parcel).collect()
+    }
+
+    /// Describes the waste, if most of the payload that waits is copies, and they take more than a second.
+    pub(super) fn waste(&self, kbits: u64, is_shuffled: bool) -> Option<String> {
+        let when = if is_shuffled { " while messages are out of order" } else { "" };
+        let Link { waiting, distinct, .. } = self;
+        if let Some((partition, first)) = self.repeated {
+            return Some(format!(
+                "the batch at {first} of {partition} waits for a follower {REPETITIONS_MAX} more times{when}"
+            ));
+        }
+        let is_wasteful = *waiting > distinct * COPIES_MAX && time_of(waiting - distinct, kbits) > SECOND;
+        let (piece, _) = is_wasteful.then(|| self.copies.iter().max_by_key(|(_, copies)| **copies))??;
+        let (what, when) = match piece {
+            Piece::Entry(..) => ("log entries", when),
+            Piece::SnapshotPart(..) => ("snapshot parts", ""),
+            Piece::Batch(..) | Piece::Consumed(..) | Piece::Produced(..) => ("records", ""),
+        };
+        Some(format!("{waiting} bytes of {what} wait, of which only {distinct} are distinct{when}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::id::{LogIndex, NodeId, Term};
+    use rivven_cluster::raft::{Entry, Position};
+
+    use super::*;
+
+    fn of_raft(body: Body) -> Parcel {
+        let message = raft::Message { to: NodeId::new(2).unwrap(), term: Term::new(1), body };
+        Parcel::Message((1, 2), Message::Raft(message))
+    }
+
+    /// Returns a message that takes a little more than 400 ms at 1 Mbit/s.
+    fn append(index: u64) -> Parcel {
+        let entries = vec![Entry::of_command(
+            Position { index: LogIndex::new(index), term: Term::new(1) },
+            vec![0; 50_000],
+        )];
+        of_raft(Body::Append { previous: Position::default(), commit: LogIndex::default(), entries })
+    }
+
+    #[test]
+    fn heartbeat_overtakes_a_long_message_which_takes_its_time() {
+        let mut link = Link::default();
+        assert!(matches!(link.send(0, 1000, append(1)), Sent::Waits(Some(0))));
+        let (mut left, mut next) = link.take(0);
+        let heartbeat =
+            of_raft(Body::Heartbeat { commit: LogIndex::default(), context: bytes::Bytes::new() });
+        assert!(matches!(link.send(1, 1000, heartbeat), Sent::Waits(None)));
+        while let Some(now) = next {
+            let done;
+            (done, next) = link.take(now);
+            left.extend(done);
+        }
+        let left: Vec<_> = left.iter().map(|(at, parcel)| (at / MILLISECOND / 10, parcel.lane())).collect();
+        assert_eq!(left, [(0, Lane::Control), (40, Lane::Log)]);
+    }
+
+    #[test]
+    fn copies_are_waste_and_a_long_queue_is_not() {
+        let waste = |indexes: [u64; 5]| {
+            let mut link = Link::default();
+            indexes.into_iter().for_each(|index| drop(link.send(0, 1000, append(index))));
+            link.waste(1000, false)
+        };
+        assert_eq!(waste([1, 2, 3, 4, 5]), None);
+        assert!(waste([1; 5]).is_some_and(|what| what.contains("log entries")));
+    }
+}

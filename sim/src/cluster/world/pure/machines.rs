@@ -1,0 +1,146 @@
+//! The state machines of the pure world: the time that their calls take, and their faults.
+//!
+//! An offloaded state machine is called when its work would have ended, and the node gets the result at once. Until then the
+//! node goes on without it.
+
+use rivven_cluster::kv::Command;
+use rivven_cluster::node::{Halt, StateMachineFailure};
+use rivven_cluster::state_machine::{Context, StateMachine};
+
+use super::World;
+use super::event::Event;
+use super::process::Process;
+use crate::cluster::checkers::Rule;
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::workload::app::{Application, Recorded};
+use crate::cluster::workload::recorded::INJECTED;
+use crate::kit::faults::{Fault, FaultKind, Window};
+use crate::kit::runtime::choice::Draw;
+use crate::kit::runtime::{MICROSECOND, MILLISECOND};
+
+/// Time after which the driver ends a batch, in nanoseconds.
+const SLICE: u64 = 10 * MILLISECOND;
+/// One in this many calls that apply no command is slow, during the fault.
+const SLOW_IN: u64 = 10;
+
+impl<A: Application> World<A> {
+    /// Iterates over the faults that are in effect.
+    fn present_faults(&self) -> impl Iterator<Item = &Window> {
+        let now = self.now / MILLISECOND;
+        self.scenario.faults.iter().filter(move |window| (window.begins..window.ends).contains(&now))
+    }
+
+    /// Returns whether a founder starts with another program or another state, if it starts with either.
+    fn wrong_founder(&self, node: u64) -> Option<bool> {
+        self.present_faults().filter(|_| self.app.coordinates() && self.release.is_none()).find_map(
+            |window| {
+                let Fault::WrongFounder { node: wrong, has_other_program } = window.fault else {
+                    return None;
+                };
+                (wrong == node).then_some(has_other_program)
+            },
+        )
+    }
+
+    /// Creates the state machine with which a node starts.
+    pub(super) fn new_machine(&mut self, node: u64, release: u16) -> Result<Recorded<A::Machine>, String> {
+        let wrong = self.wrong_founder(node);
+        let is_impostor = self.host(node).is_impostor || wrong == Some(true);
+        let machine = if let Some(impostor) = is_impostor.then(|| self.app.impostor()).flatten() {
+            Recorded::new(impostor, false)
+        } else {
+            let mut machine = self.hosts[super::place(node)].disk.database.open(&self.app, release)?;
+            if wrong.is_some() {
+                let import = Command::Put { key: "imported".into(), value: "before the start".into() };
+                machine.apply_in(&Context::default(), &import.encode());
+            }
+            let machine = Recorded::new(machine, self.is_watched).recording_changes(self.is_on_disk);
+            machine.hiding_size(self.scenario.seed.is_multiple_of(3))
+        };
+        machine.update(|condition| condition.is_offloaded = self.scenario.shape.offloads);
+        Ok(machine)
+    }
+
+    /// Sets the faults of all state machines that run.
+    pub(super) fn update_machines(&self) {
+        let is_poisoned = self.present_faults().any(|window| window.fault == Fault::Poison);
+        for (node, host) in (1..).zip(&self.hosts) {
+            let fails = self.present_faults().any(|window| window.fault == Fault::FailingRestore { node });
+            if let Some(running) = host.process.as_ref().and_then(Process::node) {
+                running.state_machine().update(|condition| {
+                    (condition.is_poisoned, condition.fails_to_restore) = (is_poisoned, fails);
+                });
+            }
+        }
+    }
+
+    /// Restarts a wrong founder once, so that its boot number is higher than that of its successor.
+    pub(super) fn restart_wrong_founder(&mut self, node: u64) {
+        if self.wrong_founder(node).is_some() {
+            self.end_process(node, Cut::Killed);
+            self.start(node);
+        }
+    }
+
+    /// Starts a founder with the right program and state on an empty disk. No cluster may have formed with it.
+    pub(super) fn correct_founder(&mut self, node: u64, window: &Window) {
+        if !self.app.coordinates() || self.release.is_some() {
+            return;
+        }
+        if self.checkers.has_formed() {
+            self.checkers.broken(Rule::Formation, format!("a cluster has formed although {}", window.fault));
+        }
+        self.effects.count(window.id, FaultKind::WrongFounder);
+        self.end_process(node, Cut::Killed);
+        self.host(node).disk.empty();
+        self.checkers.disk_emptied(node);
+        self.start(node);
+    }
+
+    /// Checks that only the poison halts a node, and that an operator learns what to do.
+    pub(super) fn machine_has_failed(&mut self, node: u64, failure: &StateMachineFailure) {
+        if self.is_on_disk && failure.message != INJECTED {
+            return self.database_has_failed(node, &failure.to_string());
+        }
+        let is_explained = failure.message == INJECTED && self.checkers.is_poison(failure.index);
+        if !is_explained || !Halt::StateMachineFailed(failure.clone()).needs_correction() {
+            self.checkers
+                .broken(Rule::Application, format!("node {} halts: {failure}", self.roster.id(node)));
+        }
+        self.count_kind(FaultKind::Poison);
+    }
+
+    /// Schedules the end of the order that a node has given to its executor, if it has given a new one.
+    pub(super) fn plan_execution(&mut self, node: u64) {
+        let slow = self.present_faults().find_map(|window| {
+            let Fault::SlowMachine { node: slow, command, query } = window.fault else { return None };
+            (slow == node).then_some((window.id, command * MILLISECOND, query * MILLISECOND, window.ends))
+        });
+        let Some(process) = &mut self.hosts[super::place(node)].process else { return };
+        let Some(backlog) = process.begin_order() else { return };
+        let stream = self.choices.stream(Draw::Execution, node);
+        let (mut takes, mut count) = (stream.between(20, 300) * MICROSECOND, u64::MAX);
+        if let Some((id, command, query, ends)) = slow {
+            self.effects.count(id, FaultKind::SlowMachine);
+            count = backlog.clamp(1, (SLICE / command.max(1)).max(1));
+            let other = if stream.chance(1, SLOW_IN) { stream.below(query) } else { 0 };
+            takes += if backlog > 0 { count * command } else { other }.min(ends * MILLISECOND - self.now);
+        }
+        self.queue.push(self.now + takes, Event::Executed { node, process: process.number, count });
+    }
+
+    /// Passes the calls that a node has made to a state on disk to the checkers.
+    pub(super) fn note_changes(&mut self, node: u64) {
+        if let Some(machine) = self.hosts[super::place(node)].process.as_ref().and_then(Process::node) {
+            self.checkers.changed(self.roster.id(node), machine);
+        }
+    }
+
+    /// Makes the calls of an order, for at most `count` entries or queries, and passes the result to the node.
+    pub(super) fn execute(&mut self, node: u64, count: u64) {
+        if let Some(result) = self.host(node).process.as_mut().and_then(|process| process.execute(count)) {
+            self.note_changes(node);
+            self.deliver(node, result);
+        }
+    }
+}

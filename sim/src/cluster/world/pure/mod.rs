@@ -1,0 +1,443 @@
+//! The pure world, which drives the sans-IO protocols from an event queue, without threads or sockets.
+//!
+//! It runs much faster than real time, and its network is harsher than a real one: individual messages between nodes
+//! are lost, duplicated and reordered. QUIC would hide most of this, but the [`Node`] must tolerate it.
+//!
+//! ```text
+//!            ┌────────────── Queue: (time, event) ──────────────┐
+//!            │                                                  │
+//!   Message ─┤► network:  bandwidth and queue ─► faults ─► fate │
+//!   Datagram ┤► gossip:   same faults, own random draws         │
+//!   Timer ───┤► nodes:    skewed clock ─► Node ─► outputs ──────┤► more events
+//!   WriteDone┤► disks:    batches, or a faulty real store       │
+//!   Answer ──┤► clients:  the client machine, the history       │
+//!   Programs ┤► programs: the async client, on a paused clock   │
+//!   Switch ──┤► play:     the plan of faults                    │
+//!            └──────────────────────────────────────────────────┘
+//!                  every input and output ─► checkers, trace, coverage marks
+//! ```
+//!
+//! Each event happens to one node or client. Time jumps from event to event, so an idle cluster costs only its
+//! heartbeats. A step that needs much work keeps its node busy for as long as the work would take (see `work`).
+//!
+//! [`Node`]: rivven_cluster::node::Node
+
+mod addresses;
+mod ailments;
+mod backups;
+mod claims;
+mod client_state;
+mod clients;
+mod databases;
+mod decay;
+mod disks;
+mod event;
+mod flights;
+mod forge;
+mod gossip;
+mod host;
+mod judge;
+mod lifecycle;
+mod links;
+mod machines;
+mod network;
+mod nodes;
+mod operations;
+mod orders;
+mod phases;
+mod play;
+mod process;
+mod programs;
+mod requests;
+mod versions;
+mod work;
+mod worker;
+
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::flight::{Ring, Tape};
+use rivven_cluster::knobs::Knobs;
+use rivven_cluster::rng::Seed;
+
+use self::client_state::Client;
+use self::event::Event;
+use self::host::Host;
+use self::links::Link;
+use super::names::Names;
+use super::phases::Phases;
+use super::roster::Roster;
+use super::{Options, Report};
+use crate::cluster::checkers::Checkers;
+use crate::cluster::observe::coverage::Coverage;
+use crate::cluster::releases::Release;
+use crate::cluster::scenario::Scenario;
+use crate::cluster::storage::offline::Copy;
+use crate::cluster::workload::app::Application;
+use crate::cluster::workload::history::History;
+use crate::cluster::workload::stage::Stage;
+use crate::cluster::world::database::is_on_disk;
+use crate::kit::faults::{Effects, NetworkFaults};
+use crate::kit::runtime::MILLISECOND;
+use crate::kit::runtime::arrivals::Arrivals;
+use crate::kit::runtime::choice::Choices;
+use crate::kit::runtime::event_queue::Queue;
+use crate::kit::trace::Trace;
+
+/// Returns the index of a host or a client, which are numbered from 1.
+fn place(number: u64) -> usize {
+    usize::try_from(number - 1).unwrap_or_default()
+}
+
+/// Returns the key of the random stream for the pauses of a client. The key of a node is its number.
+fn client_key(client: u64) -> u64 {
+    10_000 + client
+}
+
+/// Returns the key of the random stream for the pauses of the link from one node to another.
+fn link_key(node: u64, peer: u64) -> u64 {
+    if node.max(peer) < 10 { 100 + node * 10 + peer } else { 100_000 + node * 100 + peer }
+}
+
+/// A cluster with its clients and faults, at one point of simulated time.
+pub struct World<A: Application> {
+    scenario: Scenario,
+    /// Release that the nodes run before their upgrade. `None` is the present one with a lower feature level.
+    release: Option<Release>,
+    app: A,
+    roster: Roster,
+    knobs: Knobs,
+    phases: Phases,
+    seed: Seed,
+    /// Simulated time since the start, in nanoseconds.
+    now: u64,
+    queue: Queue<Event>,
+    network_faults: NetworkFaults,
+    /// Faults of the gossip network: the same plan as `network_faults`, with its own random draws.
+    gossip_faults: NetworkFaults,
+    choices: Choices,
+    hosts: Vec<Host<A::Machine>>,
+    clients: Vec<Client<A::Memory>>,
+    /// `None` without programs, and once all have ended.
+    programs: Option<programs::Running>,
+    stage: Stage,
+    /// Clients with the hosts to which they are connected.
+    connected: BTreeSet<(u64, u64)>,
+    /// The link from each host to each other one, if bandwidth is limited.
+    links: BTreeMap<(u64, u64), Link>,
+    /// Place in the plan of the ailment that is in effect.
+    ailment: Option<usize>,
+    /// Time of the last election.
+    elected_at: u64,
+    arrivals: Arrivals,
+    checkers: Checkers,
+    history: History,
+    trace: Trace,
+    effects: Effects,
+    marks: Coverage,
+    /// Forced recoveries that have begun, by the index of the fault in the plan.
+    asked: BTreeSet<usize>,
+    /// Host names that are valid at this time.
+    names: Names,
+    /// The host of which the spare one is a clone.
+    cloned: Option<u64>,
+    /// Backups, by the index of the restore in the plan of faults.
+    backups: BTreeMap<usize, Copy>,
+    events: u64,
+    elections: u64,
+    restarts: u64,
+    /// Number of commands of the backlog that were proposed.
+    flooded: u64,
+    /// Whether the checkers, the trace and the coverage marks are on.
+    is_watched: bool,
+    is_over: bool,
+    /// Whether the application keeps its state on disk.
+    is_on_disk: bool,
+    undecided: bool,
+}
+
+impl<A: Application> World<A> {
+    /// Creates a world at the start of a scenario.
+    pub fn new(mut scenario: Scenario, app: A, options: Options) -> World<A> {
+        let is_on_disk = is_on_disk(&app);
+        scenario.shape.offloads |= is_on_disk;
+        let seed = scenario.root();
+        let shape = &scenario.shape;
+        let (low, high) = shape.message_micros;
+        let network_faults = NetworkFaults::new(seed.child("weather", 0), shape.nodes, low..high);
+        let gossip_faults = NetworkFaults::new(seed.child("gossip weather", 0), shape.nodes, low..high);
+        let hosts = (1..=shape.nodes + 1).map(|_| Host::new(shape.store)).collect();
+        let checkers = Checkers::of(&scenario, &app, options.ignored);
+        let network_faults = network_faults.without_copies_for_clients();
+        let mut world = World {
+            clients: Vec::new(),
+            roster: Roster::new(&scenario, &app),
+            knobs: shape.knobs(),
+            phases: Phases::default(),
+            programs: None,
+            stage: Stage::new(shape, &scenario.faults),
+            connected: BTreeSet::new(),
+            links: BTreeMap::new(),
+            ailment: None,
+            elected_at: 0,
+            app,
+            seed,
+            now: 0,
+            queue: Queue::default(),
+            network_faults,
+            gossip_faults,
+            choices: Choices::new(seed.child("choices", 0)),
+            hosts,
+            arrivals: Arrivals::default(),
+            checkers,
+            history: History::default(),
+            trace: Trace::new(options.trace, options.picture).off_if(options.is_untraced),
+            effects: Effects::default(),
+            marks: Coverage::default(),
+            asked: BTreeSet::new(),
+            names: Names::default(),
+            cloned: None,
+            backups: BTreeMap::new(),
+            events: 0,
+            elections: 0,
+            restarts: 0,
+            flooded: 0,
+            is_watched: true,
+            is_on_disk,
+            is_over: false,
+            undecided: false,
+            release: options.release,
+            scenario,
+        };
+        world.set_the_stage();
+        world
+    }
+
+    /// Switches the checkers, the trace and the coverage marks off, to measure the speed of the world without them.
+    #[must_use]
+    pub fn unwatched(mut self) -> World<A> {
+        self.is_watched = false;
+        self.trace = Trace::off();
+        self
+    }
+
+    /// Returns an equal world that continues independently. Returns `None` if the disks use a production store or if
+    /// programs run, which cannot be copied, or if a node has just halted.
+    #[must_use]
+    pub fn fork(&self) -> Option<World<A>> {
+        if self.programs.is_some() || self.is_on_disk {
+            return None;
+        }
+        let _knobs = self.knobs.enter();
+        let hosts: Option<Vec<_>> =
+            self.hosts.iter().map(|host| host.fork(&self.app, self.is_watched)).collect();
+        Some(World {
+            hosts: hosts?,
+            release: self.release.clone(),
+            scenario: self.scenario.clone(),
+            app: self.app.clone(),
+            roster: self.roster.clone(),
+            knobs: self.knobs,
+            is_on_disk: self.is_on_disk,
+            phases: self.phases,
+            programs: None,
+            stage: self.stage.clone(),
+            connected: self.connected.clone(),
+            links: self.links.clone(),
+            ailment: self.ailment,
+            elected_at: self.elected_at,
+            seed: self.seed,
+            now: self.now,
+            queue: self.queue.clone(),
+            network_faults: self.network_faults.clone(),
+            gossip_faults: self.gossip_faults.clone(),
+            choices: self.choices.clone(),
+            clients: self.clients.clone(),
+            arrivals: self.arrivals.clone(),
+            checkers: self.checkers.clone(),
+            history: self.history.clone(),
+            trace: self.trace.fork(),
+            effects: self.effects.clone(),
+            marks: self.marks.clone(),
+            asked: self.asked.clone(),
+            names: self.names,
+            cloned: self.cloned,
+            backups: self.backups.clone(),
+            events: self.events,
+            elections: self.elections,
+            restarts: self.restarts,
+            flooded: self.flooded,
+            is_watched: self.is_watched,
+            is_over: self.is_over,
+            undecided: self.undecided,
+        })
+    }
+
+    /// Replaces every running node by a copy that is decoded from its encoded image. The copy must behave the same,
+    /// down to each record of the trace. Returns the total length of the images in bytes.
+    pub fn write_nodes_down(&mut self) -> usize {
+        let _knobs = self.knobs.enter();
+        let processes =
+            self.hosts.iter_mut().filter(|host| !host.is_impostor).filter_map(|host| host.process.as_mut());
+        processes.map(|process| process.write_down(&self.app, self.is_watched)).sum()
+    }
+
+    /// Returns what was recorded of each running node since the last call. Starts to record the other nodes in a
+    /// `new` ring.
+    pub fn take_tapes(&mut self, new: impl Fn() -> Ring) -> Vec<Tape> {
+        let _knobs = self.knobs.enter();
+        let processes =
+            self.hosts.iter_mut().filter(|host| !host.is_impostor).filter_map(|host| host.process.as_mut());
+        processes.filter_map(|process| process.take_tape(&new)).collect()
+    }
+
+    /// Runs the world to the end of the scenario, or to the first violation.
+    #[must_use]
+    pub fn run(mut self) -> Report {
+        while self.step() {}
+        self.report()
+    }
+
+    /// Handles all events before `at`. Returns whether more events follow.
+    pub fn play_until(&mut self, at: Duration) -> bool {
+        let at = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
+        while self.queue.next_at().is_some_and(|next| next < at) {
+            if !self.step() {
+                return false;
+            }
+        }
+        !self.is_over && !self.checkers.has_failed()
+    }
+
+    /// Replaces the seed of all later random draws: delays, losses, the calls of clients, the latency of disks, and
+    /// the seeds of processes that start later. The plan of faults stays the same, and so does the random state of
+    /// running processes.
+    pub fn redraw(&mut self, seed: Seed) {
+        self.seed = seed;
+        self.network_faults.redraw(seed.child("weather", 0));
+        self.gossip_faults.redraw(seed.child("gossip weather", 0));
+        self.choices = Choices::new(seed.child("choices", 0));
+        self.redraw_clients();
+        self.stage.redraw(seed.child("programs", 0));
+    }
+
+    /// Handles the next event. Returns `false` if the run is over.
+    pub fn step(&mut self) -> bool {
+        if self.is_over || self.checkers.has_failed() {
+            return false;
+        }
+        let Some((at, event)) = self.queue.pop() else { return false };
+        debug_assert!(at >= self.now, "time goes forward");
+        self.now = at;
+        self.events += 1;
+        self.checkers.note_time(at);
+        let _knobs = self.knobs.enter();
+        self.dispatch(event);
+        true
+    }
+
+    /// Returns the simulated time since the start.
+    #[must_use]
+    pub fn elapsed(&self) -> Duration {
+        Duration::from_nanos(self.now)
+    }
+
+    /// Returns the report of the run so far.
+    #[must_use]
+    pub fn report(self) -> Report {
+        Report {
+            effects: self.effects,
+            marks: self.marks,
+            history: self.history,
+            simulated: Duration::from_nanos(self.now),
+            events: self.events,
+            elections: self.elections,
+            restarts: self.restarts,
+            records: self.trace.records(),
+            hash: self.trace.hash(),
+            undecided: self.undecided,
+            forgiven: self.checkers.has_forgiven(),
+            violation: self.checkers.violation().cloned(),
+        }
+    }
+
+    fn set_the_stage(&mut self) {
+        for node in 1..=self.scenario.shape.nodes {
+            let delay = self.pause(node, 0, 200);
+            let arrives = self.scenario.shape.arrives(node) * MILLISECOND;
+            self.queue.push(arrives + delay, Event::Start { node });
+        }
+        (1..=self.scenario.shape.clients).for_each(|client| self.add_client(client));
+        self.start_programs();
+        if self.scenario.shape.backlog > 0 {
+            self.queue.push(6000 * MILLISECOND, Event::Flood);
+        }
+        if self.scenario.shape.records_flights && self.release.is_none() {
+            self.queue.push(0, Event::Flights);
+        }
+        for (at, node) in self.roster.version_changes() {
+            self.queue.push(at * MILLISECOND, Event::Version { node });
+        }
+        self.plan_switches();
+        self.queue.push(self.scenario.shape.work_until * MILLISECOND, Event::Check);
+        if self.scenario.shape.ends_early {
+            self.queue.push(self.scenario.shape.faults_until * MILLISECOND, Event::Phase);
+        }
+    }
+
+    /// Handles an event. One for a paused or busy node waits, and one for a process that has ended is lost.
+    fn dispatch(&mut self, event: Event) {
+        if let Some((node, process)) = event.receiver() {
+            let host = self.host(node);
+            if process.is_some_and(|process| !host.runs(process)) {
+                return;
+            }
+            if let Some(waiting) = &mut host.waiting {
+                return waiting.push(event);
+            }
+        }
+        match event {
+            Event::Message { ids, to, message } => self.message_arrives(ids, to, message),
+            Event::LinkFree { path } => self.link_is_free(path),
+            Event::Dial { node, process, peer } => self.dial(node, process, peer),
+            Event::LinkLost { node, process, peer } => self.link_is_lost(node, process, peer),
+            Event::WriteDone { node, id, .. } => self.write_is_done(node, id),
+            Event::Input { node, input, .. } => self.input_arrives(node, input),
+            Event::Tidy { node, process } => self.tidy(node, process),
+            Event::UpkeepDone { node, done, .. } => self.end_upkeep(node, *done),
+            Event::Room { node, process } => self.check_room(node, process),
+            Event::Datagram { from, to, bytes } => self.datagram_arrives(from, to, bytes),
+            Event::Asked { node, asker, question } => self.question_arrives(node, asker, question),
+            Event::Wall { node, process } => {
+                self.tell_wall(node, process);
+                self.complete_step(node);
+            }
+            Event::Timer { node, .. } => self.timer_fires(node),
+            Event::Request { node, attempt, request } => self.request_arrives(node, attempt, request),
+            Event::Answer { attempt, outcome } => self.answer_arrives(attempt, outcome),
+            Event::ClientWakes { client } => self.client_wakes(client),
+            Event::Start { node } => self.start(node),
+            Event::Switch { place, begins } => self.switch(place, begins),
+            Event::Copy { place } => self.copy_disk(place),
+            Event::Cut { place } => self.cut_power(place),
+            Event::Outage { node, process } => self.outage(node, process),
+            Event::Forge { place } => self.forge(place),
+            Event::Operation { place } => self.go_on_with_operation(place),
+            Event::Programs => self.run_programs(),
+            Event::Version { node } => self.change_version(node),
+            Event::Worked { node, process } => self.has_worked(node, process),
+            Event::Executed { node, count, .. } => self.execute(node, count),
+            Event::Flood => self.flood(),
+            Event::Flights => self.replay_flights(),
+            Event::Phase => self.end_phase(),
+            Event::Check => self.check(),
+        }
+    }
+
+    /// Draws a pause between `least` and `most` milliseconds, and returns it in nanoseconds. `key` selects the random
+    /// stream of the node, link or client that waits.
+    fn pause(&mut self, key: u64, least: u64, most: u64) -> u64 {
+        let stream = self.choices.stream(crate::kit::runtime::choice::Draw::Pause, key);
+        stream.between(least * MILLISECOND, most * MILLISECOND)
+    }
+}

@@ -1,0 +1,227 @@
+//! The network of the pure world: decides the fate of each message, and connects the nodes.
+
+use rivven_cluster::node::{Input, Lane, LinkState, Message, Peer};
+use rivven_cluster::wire::{self, Decoded, Frame};
+
+use super::event::Event;
+use super::links::{Parcel, Sent};
+use super::{World, link_key};
+use crate::cluster::checkers::{Rule, level_of};
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::identities::node_id;
+use crate::cluster::world::names::Address;
+use crate::kit::faults::{Damage, Fate, Fault, FaultKind, Host, Window};
+use crate::kit::runtime::MICROSECOND;
+use crate::kit::trace::Record;
+use crate::reachable;
+
+impl<A: Application> World<A> {
+    /// Sends a message. Returns the ID of the receiver if the sender is to learn that it is unreachable.
+    pub(super) fn send(&mut self, from: u64, to: &Peer, message: Message) -> Option<u64> {
+        // Followers request records again, and a full queue for records does not mean that the peer is unreachable.
+        let tells = message.lane() != Lane::Records;
+        let sender = self.identity(from);
+        let route = self.host(from).process.as_ref().and_then(|process| process.route(to));
+        let is_sent = route.is_some_and(|(host, id)| {
+            let receiver = self.receiver((host, id), &message);
+            receiver.is_none_or(|host| self.transmit((from, host), Parcel::Message((sender, id), message)))
+        });
+        match to {
+            Peer::Node(id) if tells && !is_sent => Some(id.value()),
+            Peer::Node(_) | Peer::Address(_) => None,
+        }
+    }
+
+    /// Hands a parcel to the link between two hosts. Returns `false` if its queue is full.
+    pub(super) fn transmit(&mut self, path: (u64, u64), parcel: Parcel) -> bool {
+        let kbits = self.scenario.shape.link_kbits;
+        if kbits == 0 {
+            self.leave(path, self.now, parcel);
+            return true;
+        }
+        let link = self.links.entry(path).or_default();
+        match link.send(self.now, kbits, parcel) {
+            Sent::Leaves(at, parcel) => self.leave(path, at, parcel),
+            Sent::Waits(due) => {
+                reachable!(self.marks, LinkQueued);
+                due.into_iter().for_each(|at| self.queue.push(at, Event::LinkFree { path }));
+                let shuffles = |window: &Window| {
+                    matches!(window.fault, Fault::Reordering { .. } | Fault::Duplication { .. })
+                };
+                if let Some(what) = link.waste(kbits, self.network_faults.active().iter().any(shuffles)) {
+                    let to = if path.1 == 0 { "the clients".to_owned() } else { format!("host {}", path.1) };
+                    self.checkers.broken(Rule::Efficiency, format!("from host {} to {to}, {what}", path.0));
+                }
+            }
+            Sent::Dropped(parcel) => {
+                self.discard(&parcel);
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Sends the next parcels that wait for a link.
+    pub(super) fn link_is_free(&mut self, path: (u64, u64)) {
+        let (done, next) = self.links.entry(path).or_default().take(self.now);
+        done.into_iter().for_each(|(at, parcel)| self.leave(path, at, parcel));
+        next.into_iter().for_each(|at| self.queue.push(at, Event::LinkFree { path }));
+    }
+
+    /// Drops the parcels that wait for the links of a host whose process has ended.
+    pub(super) fn clear_links(&mut self, node: u64) {
+        let own = self.links.iter_mut().filter(|((from, to), _)| *from == node || *to == node);
+        let parcels: Vec<Parcel> = own.flat_map(|(_, link)| link.clear()).collect();
+        parcels.iter().for_each(|parcel| self.discard(parcel));
+    }
+
+    fn discard(&mut self, parcel: &Parcel) {
+        if let Parcel::Request(attempt, ..) | Parcel::Reply(attempt, _) = parcel {
+            self.connection_breaks_soon(*attempt);
+        }
+    }
+
+    /// Decides the fate of a parcel whose last byte leaves at a time.
+    fn leave(&mut self, (from, to): (u64, u64), at: u64, parcel: Parcel) {
+        let Parcel::Message(ids, message) = parcel else { return self.carry((from, to), at, parcel) };
+        let fate = self.fate(from, to, || length_of(&message));
+        let Fate::Delivered { delay, overtakes, again, damage, misdelivered_to } = fate else { return };
+        // A wrong receiver of an earlier version drops what it cannot decode. That is no violation.
+        if let Some(Host(to)) = misdelivered_to
+            && level_of(&message) <= self.host(to).features
+        {
+            let ids = (ids.0, self.identity(to));
+            self.queue.push(at + delay * MICROSECOND, Event::Message { ids, to, message: message.clone() });
+        }
+        let Some(message) = damaged(message, damage) else { return };
+        if let Some(again) = again {
+            self.queue.push(at + again * MICROSECOND, Event::Message { ids, to, message: message.clone() });
+        }
+        let at = self.arrivals.schedule((Host(from), Host(to)), at + delay * MICROSECOND, overtakes);
+        self.queue.push(at, Event::Message { ids, to, message });
+    }
+
+    /// Returns the arrival time of a packet of a stream, or `None` if it is lost. It is neither damaged nor repeated, since
+    /// QUIC prevents that.
+    pub(super) fn cross(
+        &mut self,
+        (from, to): (u64, u64),
+        at: u64,
+        length: impl FnOnce() -> usize,
+    ) -> Option<u64> {
+        match self.fate(from, to, length) {
+            Fate::Delivered { delay, overtakes, damage: None, .. } => {
+                Some(self.arrivals.schedule((Host(from), Host(to)), at + delay * MICROSECOND, overtakes))
+            }
+            Fate::Delivered { .. } | Fate::Dropped(_) => None,
+        }
+    }
+
+    fn fate(&mut self, from: u64, to: u64, length: impl FnOnce() -> usize) -> Fate {
+        let weighs = self
+            .network_faults
+            .active()
+            .iter()
+            .any(|window| matches!(window.fault, Fault::MtuBlackHole { .. }));
+        let length = if weighs { length() } else { 0 };
+        let (from, to) = (Host(from), Host(to));
+        let fate = self.network_faults.fate(from, to, length, self.now, &mut self.effects);
+        self.trace.record(self.now, &Record::Message { from, to, fate });
+        fate
+    }
+
+    pub(super) fn message_arrives(&mut self, (sender, receiver): (u64, u64), to: u64, message: Message) {
+        if receiver != self.identity(to) {
+            // The connection was to the node that had this address before.
+            return;
+        }
+        let needed = level_of(&message);
+        let (input, understood) = (Input::Message { from: node_id(sender), message }, self.host(to).features);
+        if needed > understood {
+            // The receiver drops a message that its version cannot decode.
+            if self.host(to).process.is_some() {
+                self.checkers.input(self.roster.id(to), &input);
+            }
+            return;
+        }
+        self.deliver(to, input);
+    }
+
+    /// Dials a peer. If the path works in both directions and the peer runs, the node learns the ID of the peer.
+    /// Otherwise it retries later.
+    pub(super) fn dial(&mut self, node: u64, process: u64, address: Address) {
+        if !self.host(node).process.as_ref().is_some_and(|process| process.dials.contains(&address)) {
+            return;
+        }
+        let (found, now) = (self.host_at(node, address.node), self.now);
+        let peer = found.unwrap_or(address.node);
+        let listens = found.is_some() && self.host(peer).process.is_some() && !self.host(peer).is_paused;
+        let both_ways = self.cross((node, peer), now, || 0).and_then(|_| self.cross((peer, node), now, || 0));
+        if !listens || both_ways.is_none() || !self.names.lead_to(address) {
+            let delay = self.pause(link_key(node, peer), 100, 500);
+            return self.queue.push(now + delay, Event::Dial { node, process, peer: address });
+        }
+        let id = self.identity(peer);
+        let before = self.host(node).process.as_mut().and_then(|process| process.links.insert(address, id));
+        if before.is_some_and(|before| before != id) {
+            self.feed(node, link_down(address));
+        }
+        if address.is_second() {
+            self.count_kind(FaultKind::TwoNames);
+        }
+        self.deliver(node, Input::Link { name: address.name(), state: LinkState::Up { node: node_id(id) } });
+    }
+
+    /// Schedules the first attempt of a node to connect to an address. The node retries until it hangs up.
+    pub(super) fn plan_dial(&mut self, node: u64, address: Address) {
+        let Some(process) = &mut self.host(node).process else { return };
+        process.dials.insert(address);
+        let process = process.number;
+        let delay = self.pause(link_key(node, address.node), 1, 60);
+        self.queue.push(self.now + delay, Event::Dial { node, process, peer: address });
+    }
+
+    /// Closes the connection of a node to an address and stops dialling it.
+    pub(super) fn hang_up(&mut self, node: u64, address: Address) {
+        if let Some(process) = &mut self.host(node).process {
+            process.dials.remove(&address);
+            process.links.remove(&address);
+        }
+    }
+
+    pub(super) fn link_is_lost(&mut self, node: u64, process: u64, address: Address) {
+        let peer = address.node;
+        if self.host(peer).process.is_some() && self.names.lead_to(address) {
+            // The peer has restarted, and the node has dialled it again since.
+            return;
+        }
+        if let Some(process) = &mut self.host(node).process {
+            process.links.remove(&address);
+        }
+        self.deliver(node, link_down(address));
+        let delay = self.pause(link_key(node, peer), 100, 500);
+        self.queue.push(self.now + delay, Event::Dial { node, process, peer: address });
+    }
+}
+
+pub(super) fn link_down(address: Address) -> Input {
+    Input::Link {
+        name: address.name(),
+        state: LinkState::Down { reason: "the connection was lost".to_owned() },
+    }
+}
+
+fn length_of(message: &Message) -> usize {
+    Frame::Message(message.clone()).encode().map_or(usize::MAX, |bytes| bytes.len())
+}
+
+/// Damages the bytes of a message and decodes them again. Usually that fails, and the receiver drops the message.
+fn damaged(message: Message, damage: Option<Damage>) -> Option<Message> {
+    let Some(damage) = damage else { return Some(message) };
+    let mut bytes = Frame::Message(message).encode().ok()?.to_vec();
+    damage.apply(&mut bytes);
+    match wire::decode(&mut bytes::BytesMut::from(&bytes[..])) {
+        Ok(Decoded::Frame(Frame::Message(message))) => Some(message),
+        Ok(Decoded::Frame(_) | Decoded::Skipped { .. } | Decoded::Incomplete { .. }) | Err(_) => None,
+    }
+}

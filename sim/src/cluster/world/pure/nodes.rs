@@ -1,0 +1,210 @@
+//! The steps of the nodes of the pure world: passes inputs to them, and carries out their outputs.
+
+use rivven_cluster::id::Term;
+use rivven_cluster::ledger::ClusterState;
+use rivven_cluster::node::{Event as NodeEvent, Input, Output};
+use rivven_cluster::raft::Role;
+use rivven_cluster::swim;
+
+use super::event::Event;
+use super::host::Host;
+use super::judge::concerns_partitions;
+use super::process::Process;
+use super::{World, place};
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::identities::node_id;
+use crate::cluster::world::names::Address;
+use crate::kit::faults::FaultKind;
+use crate::kit::trace::Record;
+
+impl<A: Application> World<A> {
+    pub(super) fn host(&mut self, node: u64) -> &mut Host<A::Machine> {
+        &mut self.hosts[place(node)]
+    }
+
+    /// Passes an input to a node, and completes its step.
+    pub(super) fn deliver(&mut self, node: u64, input: Input) {
+        self.feed(node, input);
+        self.complete_step(node);
+    }
+
+    /// Fires the timers of a node and carries out its outputs, unless further inputs of a batch follow.
+    pub(super) fn complete_step(&mut self, node: u64) {
+        let host = self.host(node);
+        if !host.is_batching && host.process.is_some() {
+            self.fire_due(node);
+            self.drain(node);
+            self.repeat_queries(node);
+        }
+    }
+
+    /// Passes the queries that wait no longer to their node again, as the production driver does.
+    fn repeat_queries(&mut self, node: u64) {
+        let host = self.host(node);
+        let process = host.process.as_mut().filter(|_| host.waiting.is_none());
+        let due = process.map(Process::take_due_queries).unwrap_or_default();
+        if !due.is_empty() {
+            due.into_iter().for_each(|input| self.feed(node, input));
+            self.drain(node);
+        }
+    }
+
+    /// Passes an input to a node, if it runs.
+    pub(super) fn feed(&mut self, node: u64, input: Input) {
+        let (at, host) = (self.now, &mut self.hosts[place(node)]);
+        let now = host.clock.local(at);
+        let Some(process) = &mut host.process else { return };
+        if self.is_watched {
+            self.checkers.input(self.roster.id(node), &input);
+            self.trace.record(at, &Record::Input { node, now: now.as_nanos(), input: &input });
+        }
+        process.handle(now, input);
+    }
+
+    /// Calls `handle_timeout` if the deadline of the node has passed, as the production driver does.
+    fn fire_due(&mut self, node: u64) {
+        let (at, host) = (self.now, &mut self.hosts[place(node)]);
+        let now = host.clock.local(at);
+        let Some(process) = &mut host.process else { return };
+        if process.deadline().is_none_or(|deadline| deadline > now) {
+            return;
+        }
+        self.trace.record(at, &Record::Timeout { node, now: now.as_nanos() });
+        process.handle_timeout(now);
+        if let Some(place) = host.drifting {
+            let window = &self.scenario.faults[place];
+            self.effects.count(window.id, window.fault.kind());
+        }
+    }
+
+    /// Carries out all outputs of a node.
+    pub(super) fn drain(&mut self, node: u64) {
+        let mut undelivered = Vec::new();
+        let mut outputs = 0;
+        loop {
+            while let Some(output) = self.poll(node) {
+                outputs += 1;
+                self.act(node, output, &mut undelivered);
+            }
+            let Some(peer) = undelivered.pop() else { break };
+            undelivered.retain(|other| *other != peer);
+            self.feed(node, Input::Unreachable(node_id(peer)));
+        }
+        while let Some((result, is_short)) = self.host(node).process.as_mut().and_then(Process::run_job) {
+            if is_short || matches!(result, Input::Read { .. } | Input::SnapshotBuilt(_)) {
+                self.finish_later(node, result);
+            } else {
+                self.tell_result_later(node, result);
+            }
+        }
+        self.begin_upkeep(node);
+        let host = &mut self.hosts[place(node)];
+        let Some(process) = &mut host.process else { return };
+        process.settled(host.clock.local(self.now));
+        let effort = process.take_effort();
+        self.plan_execution(node);
+        self.charge(node, effort);
+        if self.is_watched {
+            self.draw(node);
+            self.judge_step(node, outputs);
+        }
+        self.settle(node);
+    }
+
+    fn poll(&mut self, node: u64) -> Option<Output> {
+        let host = &mut self.hosts[place(node)];
+        let output = host.process.as_mut()?.poll()?;
+        if self.is_watched {
+            host.has_news |= concerns_partitions(&output);
+            self.checkers.output(self.roster.id(node), &output);
+            self.marks.observe(node, &output);
+            self.trace.record(self.now, &Record::Output { node, output: &output });
+        }
+        Some(output)
+    }
+
+    fn act(&mut self, node: u64, output: Output, undelivered: &mut Vec<u64>) {
+        match output {
+            Output::Write(batch) => self.write(node, batch),
+            // A node of an earlier release has its own disk.
+            Output::BuildSnapshot | Output::Read { .. } if self.is_released(node) => {}
+            Output::SaveSnapshot(_) if self.is_released(node) => {
+                self.finish_later(node, Input::SnapshotSaved)
+            }
+            Output::BuildSnapshot => {
+                let state = self.host(node).process.as_mut().and_then(Process::build);
+                self.finish_later(node, Input::SnapshotBuilt(state.unwrap_or_default()));
+            }
+            Output::Read { id, read } => self.read(node, id, &read),
+            Output::SaveSnapshot(snapshot) => {
+                // Nothing stops the wrong program before the entry that names the right one.
+                let is_unnamed =
+                    || ClusterState::restore(&snapshot.state).is_ok_and(|(state, _)| state.rules().is_none());
+                if self.host(node).is_impostor && is_unnamed() {
+                    self.checkers.forgive();
+                }
+                self.save(node, &snapshot);
+            }
+            Output::Send { to, message } => {
+                self.interrupt_transfer(node, &message);
+                undelivered.extend(self.send(node, &to, message));
+            }
+            Output::Reply { id, reply } => self.replies(node, id, reply),
+            Output::Dial(name) => self.plan_dial(node, Address::of(&name)),
+            Output::HangUp(name) => self.hang_up(node, Address::of(&name)),
+            Output::Gossip(output) => self.gossip(node, output),
+            Output::Event(NodeEvent::Standing(standing)) => {
+                if standing.role == Role::Leader {
+                    self.note_election(node, standing.term);
+                }
+            }
+            Output::Event(NodeEvent::Gossip(swim::Event::IdConflict(_) | swim::Event::Fenced)) => {
+                self.count_kind(FaultKind::Clone);
+            }
+            Output::Event(NodeEvent::SnapshotUnreadable { .. }) => {
+                self.count_effect(node, FaultKind::FailingRestore)
+            }
+            Output::Event(_) => {}
+        }
+    }
+
+    /// Counts the election of `node`, and passes the leases of the other nodes to the checkers.
+    fn note_election(&mut self, node: u64, term: Term) {
+        (self.elections, self.elected_at) = (self.elections + 1, self.now);
+        if self.is_watched {
+            let with_a_lease = |(holder, host): (u64, &Host<A::Machine>)| {
+                let process = host.process.as_ref()?;
+                Some((self.roster.id(holder), process.node()?.read_lease(host.clock.local(self.now))?))
+            };
+            let leases: Vec<_> = (1..).zip(&self.hosts).filter_map(with_a_lease).collect();
+            self.checkers.elected(self.roster.id(node), term, &leases);
+        }
+    }
+
+    /// Sets the timer for the next deadline of a node, unless it has halted or left.
+    fn settle(&mut self, node: u64) {
+        if let Some(halt) = self.host(node).process.as_ref().and_then(Process::halted).cloned() {
+            return self.has_halted(node, &halt);
+        }
+        if self.finish_leaving(node) {
+            return;
+        }
+        let host = &mut self.hosts[place(node)];
+        let Some(process) = &mut host.process else { return };
+        let Some(deadline) = process.wakes_at() else { return };
+        let at = host.clock.world(deadline).max(self.now);
+        if process.timer_at.is_none_or(|timer| timer > at) {
+            process.timer_at = Some(at);
+            self.queue.push(at, Event::Timer { node, process: process.number });
+        }
+    }
+
+    pub(super) fn timer_fires(&mut self, node: u64) {
+        let now = self.now;
+        if let Some(process) = &mut self.host(node).process {
+            // This timer has fired. A later one stays set.
+            process.timer_at = process.timer_at.filter(|timer| *timer > now);
+        }
+        self.complete_step(node);
+    }
+}

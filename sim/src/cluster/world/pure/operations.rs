@@ -1,0 +1,263 @@
+//! Operator actions on the whole cluster in the pure world: forced recovery, restore, relocation and replaced disks.
+
+use core::time::Duration;
+
+use rivven_cluster::driver::backup::BackupError;
+use rivven_cluster::node::Input;
+use rivven_cluster::raft::Membership;
+use rivven_cluster::time::WallSeconds;
+
+use super::World;
+use super::event::Event;
+use super::gossip::WALL;
+use crate::cluster::checkers::Rule;
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::offline::Held;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::identities::{node_id, owner};
+use crate::kit::faults::{Fault, FaultKind, Window};
+use crate::kit::runtime::MILLISECOND;
+use crate::kit::runtime::choice::Draw;
+
+/// Interval at which an operator checks whether the cluster can tolerate the action, in nanoseconds.
+const INTERVAL: u64 = 150 * MILLISECOND;
+/// Time that a node gets to leave before it is stopped, in nanoseconds.
+const LEAVING: u64 = 200 * MILLISECOND;
+/// Time before the end of a split brain in which only one cluster may acknowledge writes, in milliseconds.
+const RESOLVED: u64 = 3000;
+
+impl<A: Application> World<A> {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
+    pub(super) fn begin_operation(&mut self, place: usize, fault: &Fault) {
+        match fault {
+            Fault::Recovery { node } if self.is_member(*node) => {
+                self.asked.insert(place);
+                for other in (1..=self.scenario.shape.nodes).filter(|other| other != node) {
+                    self.lose(other);
+                }
+            }
+            Fault::Restore { node } if self.is_member(*node) => {
+                let is_in_order = self.choices.choose(Draw::Fault, self.scenario.faults[place].id, 2) == 1;
+                if is_in_order {
+                    let process = self.host(*node).started;
+                    self.dispatch(Event::Input { node: *node, process, input: Input::Leave });
+                }
+                let delay = if is_in_order { LEAVING } else { 0 };
+                self.queue.push(self.now + delay, Event::Operation { place });
+            }
+            Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } | Fault::Decay => {
+                self.queue.push(self.now, Event::Operation { place });
+            }
+            Fault::SplitBrain { node } if self.can_spare(*node) => {
+                let window = self.scenario.faults[place].clone();
+                self.checkers.splits(Duration::from_millis(window.ends.saturating_sub(RESOLVED)));
+                self.replace_disk(*node, &window);
+            }
+            Fault::WrongFounder { .. } => {
+                let half = self.scenario.faults[place].ends / 2;
+                self.queue.push(self.now.max(half * MILLISECOND), Event::Operation { place });
+            }
+            Fault::Clone { node } => self.clone_machine(*node),
+            Fault::WrongDatabase { node, .. } => {
+                self.host(*node).old_database = self.host(*node).disk.database.image()
+            }
+            Fault::TwoNames => self.names.are_two = true,
+            Fault::Relocation => {
+                for node in 1..=self.scenario.shape.nodes {
+                    self.host(node).is_off = true;
+                    self.end_process(node, Cut::Killed);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
+    pub(super) fn end_operation(&mut self, place: usize, window: &Window) {
+        match &window.fault {
+            Fault::Recovery { node } if self.asked.contains(&place) => {
+                self.end_process(*node, Cut::Killed);
+                let (wall, release) = (self.wall(), self.installed_release(*node));
+                if !self.hosts[super::place(*node)].disk.has_state((&self.app, release), &owner(*node)) {
+                    self.is_over = true;
+                    return;
+                }
+                let held = self.host(*node).disk.recover(&owner(*node), wall);
+                self.go_on_alone(*node, window, held);
+            }
+            Fault::Restore { node } => {
+                let Some(copy) = self.backups.remove(&place) else { return };
+                for other in (1..=self.scenario.shape.nodes).filter(|other| other != node) {
+                    self.lose(other);
+                }
+                self.end_process(*node, Cut::Killed);
+                let (wall, binary) = (self.wall(), (&self.app, self.installed_release(*node)));
+                let held =
+                    self.hosts[super::place(*node)].disk.restore_as(binary, (&owner(*node), &copy), wall);
+                self.go_on_alone(*node, window, held);
+            }
+            Fault::Clone { .. } => {
+                self.end_process(self.roster.spare(), Cut::Killed);
+                self.roster.stop(self.roster.spare());
+            }
+            Fault::WrongDatabase { node, by } => self.replace_database(*node, *by, window),
+            Fault::WrongFounder { node, .. } => self.correct_founder(*node, window),
+            Fault::SplitBrain { .. } => self.is_over = self.effects.had(window.id),
+            Fault::TwoNames => self.names.are_two = false,
+            Fault::Relocation => {
+                self.names.have_moved = true;
+                self.effects.count(window.id, FaultKind::Relocation);
+                for node in 1..=self.scenario.shape.nodes {
+                    self.host(node).is_off = false;
+                    self.start_soon(node);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Carries out the next step of an operation that has several steps.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults have one step")]
+    pub(super) fn go_on_with_operation(&mut self, place: usize) {
+        let window = self.scenario.faults[place].clone();
+        if self.now >= window.ends * MILLISECOND {
+            return;
+        }
+        match &window.fault {
+            Fault::Restore { node } => {
+                self.end_process(*node, Cut::Killed);
+                let binary = (&self.app, self.installed_release(*node));
+                match self.hosts[super::place(*node)].disk.back_up_as(binary, &owner(*node)) {
+                    Some(Ok(copy)) => _ = self.backups.insert(place, copy),
+                    Some(Err(error)) => self.is_refused(*node, &error),
+                    None => {}
+                }
+                self.start_soon(*node);
+            }
+            Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
+                if self.can_spare(*node) {
+                    self.replace_disk(*node, &window);
+                } else {
+                    self.queue.push(self.now + INTERVAL, Event::Operation { place });
+                }
+            }
+            Fault::Decay => self.decay(place),
+            Fault::WrongFounder { node, .. } => self.restart_wrong_founder(*node),
+            _ => {}
+        }
+    }
+
+    fn installed_release(&self, node: u64) -> u16 {
+        self.roster.release(node, self.now / MILLISECOND)
+    }
+
+    pub(super) fn wall(&self) -> WallSeconds {
+        let seconds = WALL + self.now / (1000 * MILLISECOND);
+        WallSeconds(u32::try_from(seconds).unwrap_or(u32::MAX))
+    }
+
+    fn members_of(&self, node: u64) -> Option<&Membership> {
+        self.hosts[super::place(node)].process.as_ref()?.membership()
+    }
+
+    fn is_member(&self, node: u64) -> bool {
+        self.members_of(node).is_some_and(|members| members.contains(node_id(node)))
+    }
+
+    /// Stops a node for good. Nodes that join the survivor later have not arrived yet and are spared.
+    fn lose(&mut self, node: u64) {
+        if self.scenario.shape.succeeds(node) {
+            return;
+        }
+        self.end_process(node, Cut::Killed);
+        self.roster.retire(node);
+        let host = self.host(node);
+        (host.is_paused, host.waiting) = (false, None);
+    }
+
+    fn start_soon(&mut self, node: u64) {
+        self.start_within(node, 10, 300);
+    }
+
+    fn is_refused(&mut self, node: u64, error: &BackupError) {
+        let what = format!("an operator can do nothing with the sound disk of node {node}: {error}");
+        self.checkers.broken(Rule::Invariant, what);
+    }
+
+    /// Continues the cluster with one node, which starts on its recovered or restored disk.
+    fn go_on_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
+        let read = held.and_then(|held| Ok((held, self.host(node).disk.read_all(&owner(node))?)));
+        match read {
+            Ok((held, durable)) => {
+                self.effects.count(window.id, window.fault.kind());
+                self.checkers.goes_on_alone(node, &held, &durable);
+                self.start_soon(node);
+            }
+            Err(error) => self.is_refused(node, &error),
+        }
+    }
+
+    /// Checks that all other nodes run and that each of them counts all nodes as voters, so that a majority remains
+    /// without this node.
+    pub(super) fn can_spare(&self, node: u64) -> bool {
+        let members = (1..=self.scenario.shape.nodes).filter(|other| *other != node);
+        let all: Option<Vec<_>> = members.map(|other| self.members_of(other)).collect();
+        all.is_some_and(|all| {
+            let nodes = usize::try_from(self.scenario.shape.nodes).unwrap_or(usize::MAX);
+            all.iter().all(|members| !members.is_joint() && members.voters().len() == nodes)
+        })
+    }
+
+    /// Replaces the disk of a node by an empty or a damaged one, and restarts the node.
+    fn replace_disk(&mut self, node: u64, window: &Window) {
+        self.end_process(node, Cut::Killed);
+        if window.fault.kind() != FaultKind::FounderDamaged {
+            self.host(node).disk.empty();
+            self.checkers.disk_emptied(node);
+        } else {
+            self.checkers.suspect(node);
+            if let Err(error) = self.host(node).disk.set_aside() {
+                self.is_refused(node, &error.into());
+            }
+        }
+        self.effects.count(window.id, window.fault.kind());
+        self.start_soon(node);
+    }
+
+    /// Returns the host whose software a host runs: itself, unless it is a clone.
+    pub(super) fn original(&self, host: u64) -> u64 {
+        self.cloned.filter(|_| host == self.roster.spare()).unwrap_or(host)
+    }
+
+    /// Returns the node ID that a host uses. The checkers know a clone by the number of its host instead.
+    pub(super) fn identity(&self, host: u64) -> u64 {
+        self.roster.id(self.original(host))
+    }
+
+    /// Clones the machine of a stopped node and starts both copies. Both vote under one ID, which Raft does not
+    /// tolerate. The only requirement is that one of them reports the conflict.
+    fn clone_machine(&mut self, node: u64) {
+        self.end_process(node, Cut::Killed);
+        let copy = self.roster.spare();
+        let (image, started) = (self.host(node).disk.image(), self.host(node).started);
+        let database = self.host(node).disk.database.image();
+        let host = self.host(copy);
+        host.disk.replace(image);
+        host.disk.database.replace(database);
+        host.started = started;
+        self.roster.start(copy);
+        self.cloned = Some(node);
+        self.checkers.ignore(copy);
+        self.checkers.forgive();
+        self.start_soon(node);
+        self.start_soon(copy);
+    }
+
+    /// Counts an effect of the fault of this kind. A plan has at most one of each such kind.
+    pub(super) fn count_kind(&mut self, kind: FaultKind) {
+        let found = self.scenario.faults.iter().find(|window| window.fault.kind() == kind);
+        if let Some(id) = found.map(|window| window.id) {
+            self.effects.count(id, kind);
+        }
+    }
+}

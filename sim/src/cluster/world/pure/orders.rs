@@ -1,0 +1,88 @@
+//! Carries out what an operator does to a host of the pure world.
+
+use rivven_cluster::node::Input;
+use rivven_cluster::raft::Role;
+
+use super::World;
+use super::event::Event;
+use crate::cluster::checkers::Rule;
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::workload::app::Application;
+use crate::cluster::workload::stage::Order;
+use crate::cluster::world::phases::Phases;
+use crate::kit::runtime::MILLISECOND;
+use crate::reachable;
+
+/// Time for which the driver waits for a graceful shutdown, in nanoseconds.
+const LEAVE_TIMEOUT: u64 = 2000 * MILLISECOND;
+
+impl<A: Application> World<A> {
+    pub(super) fn carry_out(&mut self, node: u64, order: Order) {
+        let id = self.roster.id(node);
+        if matches!(order, Order::Stop | Order::Wipe(true)) && self.is_calm() {
+            self.checkers.operator_stops(id, self.running().collect::<Vec<u64>>());
+        }
+        match order {
+            Order::Stop => self.stop(node),
+            Order::Start => {
+                self.roster.start(node);
+                self.start(node);
+            }
+            Order::Upgrade => self.roster.upgrade(node),
+            Order::Wipe(is_planned) => {
+                self.roster.stop(node);
+                self.end_process(node, Cut::Killed);
+                self.host(node).disk.empty();
+                self.checkers.operator_wipes(id, is_planned);
+            }
+            Order::Join(id, peers) => {
+                self.roster.join(node, id, peers, &mut self.checkers);
+                reachable!(self.marks, Joined);
+            }
+        }
+    }
+
+    fn is_calm(&self) -> bool {
+        Phases::is_calm(&self.scenario, self.now / MILLISECOND)
+    }
+
+    fn stop(&mut self, node: u64) {
+        self.roster.stop(node);
+        let until = self.now + LEAVE_TIMEOUT;
+        let Some(process) = &mut self.host(node).process else { return self.stage.has_stopped(node) };
+        process.leaves_by = Some(until);
+        let process = process.number;
+        self.queue.push(self.now, Event::Input { node, process, input: Input::Leave });
+        self.queue.push(until, Event::Timer { node, process });
+    }
+
+    /// Ends a process whose graceful shutdown is complete or overdue. Returns whether it has.
+    pub(super) fn finish_leaving(&mut self, node: u64) -> bool {
+        let (now, is_calm) = (self.now, self.is_calm());
+        let Some(process) =
+            self.hosts[super::place(node)].process.as_ref().filter(|process| process.leaves_by.is_some())
+        else {
+            return false;
+        };
+        let has_left = process.node().is_some_and(|machine| machine.has_left());
+        if !has_left && process.leaves_by > Some(now) {
+            return false;
+        }
+        let led = process.standing().filter(|standing| is_calm && standing.role == Role::Leader);
+        // A transfer that has begun may take longer than the driver waits, and a slow disk may keep it from beginning.
+        let is_fast = self.scenario.shape.slow_write <= 100;
+        if led.is_some_and(|standing| has_left || (is_fast && !self.checkers.has_transferred(standing.term)))
+        {
+            self.checkers.broken(
+                Rule::Procedures,
+                format!("the node on host {node} has shut down without a successor"),
+            );
+        }
+        if has_left {
+            reachable!(self.marks, LeftGracefully);
+        }
+        self.host(node).disk.close();
+        self.end_process(node, Cut::Killed);
+        true
+    }
+}

@@ -1,0 +1,121 @@
+//! The quiet phases of a run in the pure world, and its end.
+
+use rivven_cluster::state_machine::StateMachine as _;
+
+use super::World;
+use super::client_state::Client;
+use super::event::Event;
+use super::process::Process;
+use crate::cluster::checkers::databases::Contents;
+use crate::cluster::observe::coverage::Mark;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::phases::{INTERVAL, Service};
+use crate::kit::runtime::MILLISECOND;
+
+/// One run in this many also searches for a linearization of each register.
+const SAMPLE: u64 = 8;
+
+impl<A: Application> World<A> {
+    /// Ends the present quiet phase if its work is done. Looks again later if not.
+    pub(super) fn end_phase(&mut self) {
+        let (now, shape) = (self.now / MILLISECOND, &mut self.scenario.shape);
+        if now >= shape.work_until {
+            return;
+        }
+        let (planned, served) = (shape.quorum_until, self.clients.iter().map(Client::served).min());
+        let service =
+            Service { has_elected: self.elections > 0, since: served.unwrap_or(u64::MAX) / MILLISECOND };
+        self.phases.advance(shape, now, &service, &self.stage, &mut self.checkers);
+        if shape.work_until == now {
+            self.wake_clients();
+            return self.check();
+        }
+        if shape.quorum_until != planned {
+            self.heal_minority(planned);
+        }
+        self.queue.push(self.now + INTERVAL * MILLISECOND, Event::Phase);
+    }
+
+    /// Ends the faults that only a minority still has. They were planned to end at `until`.
+    fn heal_minority(&mut self, until: u64) {
+        for place in 0..self.scenario.faults.len() {
+            let window = &mut self.scenario.faults[place];
+            if window.ends == until {
+                window.ends = self.now / MILLISECOND;
+                self.switch(place, false);
+            }
+        }
+    }
+
+    /// Ends the run when every client has its answer and every node that is not lost has caught up.
+    pub(super) fn check(&mut self) {
+        let (now, shape) = (self.now / MILLISECOND, &self.scenario.shape);
+        let is_idle = self.clients.iter().all(Client::is_idle);
+        let can_end = if self.is_watched { self.has_settled(is_idle) } else { is_idle || now >= shape.ends };
+        if can_end {
+            self.finish();
+        } else {
+            self.queue.push(self.now + INTERVAL * MILLISECOND, Event::Check);
+        }
+    }
+
+    fn has_settled(&mut self, is_idle: bool) -> bool {
+        for node in 1..=self.roster.spare() {
+            self.host(node).has_news = true;
+            self.judge(node, 0);
+        }
+        let present = self.roster.present(&self.scenario, &self.effects, &self.checkers);
+        let is_idle = is_idle && self.programs.is_none() && present.is_subset(&self.running().collect());
+        let mut nodes = self.hosts.iter().filter_map(|host| host.process.as_ref()?.node());
+        let is_idle =
+            is_idle && !nodes.any(|node| node.lacks_state() && present.contains(&node.status().node.value()));
+        self.checkers.awaits_repair(self.unrepaired(&present));
+        self.phases.can_end(
+            &self.scenario.shape,
+            self.now / MILLISECOND,
+            &present,
+            is_idle,
+            &mut self.checkers,
+        )
+    }
+
+    fn finish(&mut self) {
+        self.is_over = true;
+        if !self.is_watched {
+            return;
+        }
+        self.compare_states();
+        let is_sampled = self.scenario.seed.is_multiple_of(SAMPLE);
+        let (shape, history) = (&self.scenario.shape, &self.history);
+        self.undecided = self.checkers.finish(&self.app, shape, history, is_sampled).is_err();
+        for (mark, count) in self.checkers.coordination_marks() {
+            self.marks.note_all(mark, count);
+        }
+        let processes = self.hosts.iter().filter_map(|host| host.process.as_ref());
+        self.marks.note_all(Mark::ReadByLease, processes.map(Process::reads_by_lease).sum());
+    }
+
+    fn compare_states(&mut self) {
+        let present = self.roster.present(&self.scenario, &self.effects, &self.checkers);
+        let nodes = (1..)
+            .map(|host| self.roster.id(host))
+            .zip(&self.hosts)
+            .filter(|(node, _)| present.contains(node));
+        let states = nodes.filter_map(|(node, host)| {
+            let process = host.process.as_ref()?;
+            let machine = process.node()?;
+            Some((
+                node,
+                (
+                    process.indexes()?.applied,
+                    (
+                        machine.state_machine().snapshot(),
+                        Contents::of(machine.state_machine()),
+                        machine.cluster_state(),
+                    ),
+                ),
+            ))
+        });
+        self.checkers.compare_states(&states.collect());
+    }
+}

@@ -1,0 +1,451 @@
+//! One process of a node: the state machines, its connections, and the requests that it has not answered yet.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rivven_cluster::access::Sender;
+use rivven_cluster::driver::HeldQueries;
+use rivven_cluster::effort;
+use rivven_cluster::flight::{Reason, Ring, Tape};
+use rivven_cluster::id::{PartitionId, RequestId};
+use rivven_cluster::machine::Machine;
+use rivven_cluster::node::{
+    BackgroundJob, Config, Durable, Halt, Image, Input, Node, Output, Peer, Request, StartError,
+};
+use rivven_cluster::partition::upkeep::Upkeep;
+use rivven_cluster::raft::{Indexes, Membership, SoftState};
+use rivven_cluster::rng::Seed;
+use rivven_cluster::state_machine::{Frozen, StateMachine};
+use rivven_cluster::swim::CallId;
+use rivven_cluster::time::Instant;
+use rivven_cluster::wire::codec;
+
+use super::claims::Claims;
+use super::event::Attempt;
+use crate::cluster::checkers::ReplicaState;
+use crate::cluster::releases::ReleasedNode;
+use crate::cluster::releases::protocol::{self, Files, Turn};
+use crate::cluster::workload::app::{Application, Executed, Recorded, SessionEnd};
+use crate::cluster::world::names::Address;
+
+/// What a process runs.
+enum Program<M> {
+    Present(Box<Node<Recorded<M>>>),
+    /// A node of an earlier release, with its last turn.
+    Released(Box<(ReleasedNode, Turn)>),
+}
+
+/// A running process.
+pub(super) struct Process<M> {
+    /// Number of the process on its node, from 1.
+    pub(super) number: u64,
+    program: Program<M>,
+    /// Release of the user's program.
+    release: u16,
+    /// Recording of the latest inputs and outputs, if it was requested.
+    ring: Option<Ring>,
+    /// Clients that wait for an answer, by request.
+    pub(super) requests: BTreeMap<RequestId, Attempt>,
+    pub(super) claims: Claims,
+    /// The last sender that was announced to the node.
+    pub(super) announced: Option<Sender>,
+    /// Watches that the driver holds back.
+    held: HeldQueries,
+    /// Whether the state machine runs off the node's task, and whether the end of its order is scheduled.
+    is_offloaded: bool,
+    is_executing: bool,
+    /// End of a graceful shutdown at the latest, in the world's time.
+    pub(super) leaves_by: Option<u64>,
+    /// Time at which the store does its maintenance, unless another write comes first.
+    pub(super) tidies_at: Option<u64>,
+    last_request: RequestId,
+    /// Gossip questions without an answer: the node that asked, its process, and the number of the call there.
+    pub(super) asked: BTreeMap<CallId, (u64, u64, CallId)>,
+    last_call: u64,
+    /// Addresses that the process wants to be connected to.
+    pub(super) dials: BTreeSet<Address>,
+    /// Addresses that the process is connected to, with the ID of the node there.
+    pub(super) links: BTreeMap<Address, u64>,
+    /// Time of the next timer, in the world's time.
+    pub(super) timer_at: Option<u64>,
+    /// Whether a node of an earlier release waits for a write.
+    pub(super) is_writing: bool,
+    /// Work of the present step, in units of [`effort::UNIT`].
+    effort: u64,
+}
+
+/// Arguments of the start of a node.
+pub(super) struct Start {
+    pub(super) config: Config,
+    pub(super) seed: Seed,
+    pub(super) durable: Durable,
+    pub(super) now: Instant,
+    /// Release of the user's program.
+    pub(super) release: u16,
+}
+
+impl<M: StateMachine> Process<M> {
+    /// Starts a process.
+    pub(super) fn start(number: u64, start: Start, machine: Recorded<M>) -> Result<Process<M>, StartError> {
+        let is_offloaded = !machine.runs_inline();
+        let mut node = Node::start(start.config, start.seed, start.durable, machine, start.now)?;
+        HeldQueries::default().attach(&mut node);
+        if is_offloaded {
+            node.defer_calls();
+        }
+        Ok(Process {
+            release: start.release,
+            is_offloaded,
+            ..Process::new(number, Program::Present(Box::new(node)))
+        })
+    }
+
+    /// Takes over a process that runs an earlier release.
+    pub(super) fn released(number: u64, node: ReleasedNode, turn: Turn) -> Process<M> {
+        Process::new(number, Program::Released(Box::new((node, turn))))
+    }
+
+    fn new(number: u64, program: Program<M>) -> Process<M> {
+        Process {
+            effort: 0,
+            release: 1,
+            number,
+            program,
+            ring: None,
+            requests: BTreeMap::new(),
+            claims: Claims::default(),
+            announced: None,
+            held: HeldQueries::default(),
+            is_offloaded: false,
+            is_executing: false,
+            leaves_by: None,
+            tidies_at: None,
+            last_request: RequestId::default(),
+            asked: BTreeMap::new(),
+            last_call: 0,
+            dials: BTreeSet::new(),
+            links: BTreeMap::new(),
+            timer_at: None,
+            is_writing: false,
+        }
+    }
+
+    /// Returns an equal process. Returns `None` if its node has halted, or runs an earlier release.
+    pub(super) fn fork<A: Application<Machine = M>>(&self, app: &A, is_watched: bool) -> Option<Process<M>> {
+        let node = self.node()?;
+        let mut node = node.image()?.restore(same_machine(node, app.machine_of(self.release), is_watched)?);
+        self.held.attach(&mut node);
+        Some(Process {
+            release: self.release,
+            effort: self.effort,
+            number: self.number,
+            program: Program::Present(Box::new(node)),
+            ring: None,
+            requests: self.requests.clone(),
+            claims: self.claims.clone(),
+            announced: self.announced,
+            held: self.held.clone(),
+            is_offloaded: self.is_offloaded,
+            is_executing: self.is_executing,
+            leaves_by: self.leaves_by,
+            tidies_at: self.tidies_at,
+            last_request: self.last_request,
+            asked: self.asked.clone(),
+            last_call: self.last_call,
+            dials: self.dials.clone(),
+            links: self.links.clone(),
+            timer_at: self.timer_at,
+            is_writing: self.is_writing,
+        })
+    }
+
+    /// Replaces the node by a copy that is decoded from its encoded image, unless it has halted. Returns the length
+    /// of the image in bytes.
+    pub(super) fn write_down<A: Application<Machine = M>>(&mut self, app: &A, is_watched: bool) -> usize {
+        let Program::Present(node) = &mut self.program else { return 0 };
+        let Some(image) = node.image() else { return 0 };
+        let Some(machine) = same_machine(node, app.machine_of(self.release), is_watched) else { return 0 };
+        let written = codec::encode(&image);
+        let image: Image = codec::decode_state(&written).expect("what was written can be read");
+        **node = image.restore(machine);
+        self.held.attach(node);
+        let again = node.image().expect("a restored node has nothing to say");
+        assert_eq!(codec::encode(&again), written, "a restored node has the same image");
+        written.len()
+    }
+
+    /// Returns the node, unless it runs an earlier release.
+    pub(super) fn node(&self) -> Option<&Node<Recorded<M>>> {
+        match &self.program {
+            Program::Present(node) => Some(node),
+            Program::Released(_) => None,
+        }
+    }
+
+    /// Ends the process. Returns the files of a node that runs an earlier release, without the last write if it `is_lost`.
+    pub(super) fn into_files(self, is_lost: bool) -> Option<Files> {
+        match self.program {
+            Program::Present(_) => None,
+            Program::Released(released) => {
+                // A batch that the world has not taken yet was never written.
+                let is_write = |output: &Output| matches!(output, Output::Write(_));
+                Some(released.0.stop(is_lost || released.1.outputs.iter().any(is_write)))
+            }
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        match &self.program {
+            Program::Present(node) => node.deadline(),
+            Program::Released(released) => released.1.deadline,
+        }
+    }
+
+    /// Returns the next deadline of the node or of a watch.
+    pub(super) fn wakes_at(&self) -> Option<Instant> {
+        self.deadline().into_iter().chain(self.held.deadline()).min()
+    }
+
+    pub(super) fn halted(&self) -> Option<&Halt> {
+        match &self.program {
+            Program::Present(node) => node.halted(),
+            Program::Released(released) => released.1.halted.as_ref(),
+        }
+    }
+
+    pub(super) fn standing(&self) -> Option<SoftState> {
+        match &self.program {
+            Program::Present(node) => node.standing(),
+            Program::Released(released) => {
+                released.1.standing.map(|(role, term, leader)| SoftState { role, term, leader })
+            }
+        }
+    }
+
+    pub(super) fn indexes(&self) -> Option<Indexes> {
+        match &self.program {
+            Program::Present(node) => node.indexes(),
+            Program::Released(released) => released.1.indexes,
+        }
+    }
+
+    pub(super) fn membership(&self) -> Option<&Membership> {
+        match &self.program {
+            Program::Present(node) => node.membership(),
+            Program::Released(released) => released.1.membership.as_ref(),
+        }
+    }
+
+    pub(super) fn has_committed_in_its_term(&self) -> bool {
+        match &self.program {
+            Program::Present(node) => node.has_committed_in_its_term(),
+            Program::Released(released) => released.1.has_committed_in_its_term,
+        }
+    }
+
+    /// Returns the replicas of a node that runs an earlier release.
+    pub(super) fn shown_replicas(&self) -> Vec<(PartitionId, ReplicaState)> {
+        let Program::Released(released) = &self.program else { return Vec::new() };
+        let state = |replica: &protocol::Replica| {
+            let protocol::Replica { id, leads, high_watermark, durable, start, min_in_sync } = *replica;
+            let min_in_sync = usize::try_from(min_in_sync).unwrap_or(usize::MAX);
+            (id, ReplicaState { leads, high_watermark, durable, start, min_in_sync })
+        };
+        released.1.replicas.iter().map(state).collect()
+    }
+
+    /// Returns the commands that were executed since the last call.
+    pub(super) fn take_executed(&mut self) -> Vec<Executed> {
+        match &mut self.program {
+            Program::Present(node) => node.state_machine().take_executed(),
+            Program::Released(released) => {
+                let executed = core::mem::take(&mut released.1.executed).into_iter();
+                let executed = executed.map(|protocol::Executed { index, command, answer }| Executed {
+                    index,
+                    version: 1,
+                    command: command.into(),
+                    answer: answer.into(),
+                });
+                executed.collect()
+            }
+        }
+    }
+
+    /// Returns the sessions that have ended since the last call.
+    pub(super) fn take_ended(&mut self) -> Vec<SessionEnd> {
+        match &mut self.program {
+            Program::Present(node) => node.state_machine().take_ended(),
+            Program::Released(released) => {
+                let ended = core::mem::take(&mut released.1.ended).into_iter();
+                ended.map(|(session, index)| SessionEnd { session, index }).collect()
+            }
+        }
+    }
+
+    /// Returns the number of reads that the node has confirmed by a lease.
+    pub(super) fn reads_by_lease(&self) -> u64 {
+        self.node().map_or(0, |node| node.status().stats.reads_by_lease)
+    }
+
+    /// Returns the host and the ID of a peer, if the process is connected to it.
+    pub(super) fn route(&self, to: &Peer) -> Option<(u64, u64)> {
+        let mut links = self.links.iter().map(|(address, id)| (address.node, *id));
+        match to {
+            Peer::Node(node) => links.find(|(_, id)| *id == node.value()),
+            Peer::Address(name) => links.find(|(host, _)| *host == Address::of(name).node),
+        }
+    }
+
+    pub(super) fn handle(&mut self, now: Instant, input: Input) {
+        if let Some(ring) = &mut self.ring {
+            ring.input(now, &input);
+        }
+        match &mut self.program {
+            Program::Present(_) => self.work(|node| node.handle(now, input)),
+            Program::Released(released) => {
+                let turn = released.0.handle(now, input);
+                released.1.follow(turn);
+            }
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant) {
+        if let Some(ring) = &mut self.ring {
+            ring.timeout(now);
+        }
+        match &mut self.program {
+            Program::Present(_) => self.work(|node| node.handle_timeout(now)),
+            Program::Released(released) => {
+                let turn = released.0.handle_timeout(now);
+                released.1.follow(turn);
+            }
+        }
+    }
+
+    pub(super) fn poll(&mut self) -> Option<Output> {
+        let output = match &mut self.program {
+            Program::Present(_) => self.work(Node::poll),
+            Program::Released(released) => released.1.outputs.pop_front(),
+        };
+        if let (Some(ring), Some(output)) = (&mut self.ring, &output) {
+            ring.output(output);
+        }
+        output
+    }
+
+    /// Records that the node has no further output.
+    pub(super) fn settled(&mut self, now: Instant) {
+        let Program::Present(node) = &mut self.program else { return };
+        if let Some(ring) = &mut self.ring {
+            ring.settled(node);
+        }
+        self.held.settle(node, now);
+    }
+
+    /// Returns whether a reply is only a placeholder for that to a query that waits.
+    pub(super) fn holds(&mut self, id: RequestId, now: Instant) -> bool {
+        let Program::Present(node) = &mut self.program else { return false };
+        self.held.holds(id, node, now)
+    }
+
+    /// Returns the inputs that repeat the queries which wait no longer.
+    pub(super) fn take_due_queries(&mut self) -> Vec<Input> {
+        self.held.take_due()
+    }
+
+    /// Begins the node's new order for its executor, if it has one. Returns the number of entries that wait for it.
+    pub(super) fn begin_order(&mut self) -> Option<u64> {
+        let node = self.node().filter(|_| self.is_offloaded && !self.is_executing)?;
+        let backlog = |indexes: Indexes| indexes.commit.value().saturating_sub(indexes.applied.value());
+        let backlog = if node.pending_order()? { node.indexes().map_or(0, backlog) } else { 0 };
+        self.is_executing = true;
+        Some(backlog)
+    }
+
+    /// Carries that order out, for at most `count` entries or queries. Returns the result for the node.
+    pub(super) fn execute(&mut self, count: u64) -> Option<Input> {
+        let Program::Present(node) = &mut self.program else { return None };
+        self.is_executing = false;
+        let mut further = 1..count;
+        node.execute(|| further.next().is_some())
+    }
+
+    /// Returns all clients that wait for a reply.
+    pub(super) fn callers(&self) -> impl Iterator<Item = Attempt> {
+        self.requests.values().copied()
+    }
+
+    /// Returns the recording of the latest inputs and outputs. Starts to record if the process was not recorded
+    /// before.
+    pub(super) fn take_tape(&mut self, new: impl FnOnce() -> Ring) -> Option<Tape> {
+        let Program::Present(node) = &self.program else { return None };
+        let ring = self.ring.get_or_insert_with(new);
+        let tape = ring.take(Reason::Asked);
+        ring.settled(node);
+        tape
+    }
+
+    /// Serializes the state that the node wants to put into a snapshot.
+    pub(super) fn build(&mut self) -> Option<Bytes> {
+        self.work(Node::take_job).map(Frozen::write)
+    }
+
+    /// Runs the next background job of the node. Returns its result, which the node receives later, and whether that is soon.
+    pub(super) fn run_job(&mut self) -> Option<(Input, bool)> {
+        let run = |job: BackgroundJob| (job.uses_copy(), job.run());
+        match &mut self.program {
+            Program::Present(_) => {
+                self.work(Node::take_background_job).map(run).map(|(is_short, result)| (result, is_short))
+            }
+            Program::Released(released) => released.1.results.pop_front().map(|result| (result, false)),
+        }
+    }
+
+    /// Takes the next task for the store.
+    pub(super) fn poll_upkeep(&mut self) -> Option<Upkeep> {
+        self.work(Node::poll_upkeep)
+    }
+
+    /// Calls the node and counts its work. Does nothing if it runs an earlier release.
+    fn work<T: Default>(&mut self, work: impl FnOnce(&mut Node<Recorded<M>>) -> T) -> T {
+        let Program::Present(node) = &mut self.program else { return T::default() };
+        // Discard the work that other nodes have counted on this thread.
+        let _ = effort::take();
+        node.state_machine().update(|condition| condition.is_on_task = true);
+        let done = work(node);
+        node.state_machine().update(|condition| condition.is_on_task = false);
+        self.effort += effort::take();
+        done
+    }
+
+    /// Returns the work of the node since the last call.
+    pub(super) fn take_effort(&mut self) -> u64 {
+        core::mem::take(&mut self.effort)
+    }
+
+    /// Assigns an ID to the request of a client and records who waits for the answer.
+    pub(super) fn admit(&mut self, attempt: Attempt, request: &Request) -> RequestId {
+        self.last_request = self.last_request.next();
+        self.requests.insert(self.last_request, attempt);
+        self.claims.note(self.last_request, request);
+        self.last_request
+    }
+
+    /// Assigns an ID to a gossip question and records who asked.
+    pub(super) fn owe(&mut self, asker: (u64, u64, CallId)) -> CallId {
+        self.last_call += 1;
+        self.asked.insert(CallId(self.last_call), asker);
+        CallId(self.last_call)
+    }
+}
+
+/// Brings a new state machine into the state of the one in `node`, unless that is on disk or of another application.
+fn same_machine<M: StateMachine>(node: &Node<Recorded<M>>, new: M, is_watched: bool) -> Option<Recorded<M>> {
+    let is_in_memory = node.state_machine().stored().is_none();
+    let mut machine = (is_in_memory && new.rules() == node.state_machine().rules())
+        .then(|| Recorded::new(new, is_watched))?;
+    let state = node.state_machine().snapshot();
+    let version = node.rules_in_force().map_or(1, |rules| rules.version);
+    machine.restore_as(version, &state).expect("a state machine reads what it has written");
+    Some(machine.with_records_of(node.state_machine()))
+}

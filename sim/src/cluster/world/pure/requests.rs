@@ -1,0 +1,138 @@
+//! Carries the requests of clients to the nodes, and the replies back.
+//!
+//! Lost packets are sent again, as QUIC does. A connection breaks if nothing arrives for some time.
+
+use rivven_cluster::client::Failure;
+use rivven_cluster::id::RequestId;
+use rivven_cluster::node::{Input, Reply, Request};
+
+use super::event::{Attempt, Event};
+use super::links::Parcel;
+use super::{World, client_key};
+use crate::cluster::workload::app::Application;
+use crate::kit::runtime::choice::Draw;
+use crate::kit::runtime::{MICROSECOND, MILLISECOND};
+
+/// Time after which a connection without contact breaks, in nanoseconds.
+pub(super) const IDLE: u64 = 2000 * MILLISECOND;
+/// Delays after which a lost packet is sent again, in milliseconds.
+const RETRANSMISSIONS: [u64; 4] = [0, 100, 300, 700];
+
+/// While the network has a fault, the stream of one in this many commands stalls.
+const STALL_IN: u64 = 16;
+
+impl<A: Application> World<A> {
+    /// Sends a request. The client gives up at `connected_by` if it has no connection by then.
+    pub(super) fn send_request(&mut self, attempt: Attempt, request: Request, connected_by: u64) {
+        let (now, node) = (self.now, attempt.node);
+        self.trace.draw(|picture| picture.client_sends(now, attempt.lane(), node, attempt.tells(), &request));
+        if attempt.is_local {
+            self.queue.push(now + MICROSECOND, Event::Request { node, attempt, request });
+        } else {
+            self.transmit((0, node), Parcel::Request(attempt, request, connected_by));
+        }
+    }
+
+    /// Decides the fate of a request or a reply whose last byte leaves at a time.
+    pub(super) fn carry(&mut self, path: (u64, u64), at: u64, parcel: Parcel) {
+        let length = || usize::try_from(parcel.length()).unwrap_or(usize::MAX);
+        let arrival = RETRANSMISSIONS
+            .iter()
+            .find_map(|delay| Some(self.cross(path, at, length)? + delay * MILLISECOND));
+        let stall = self.stall(&parcel);
+        match (parcel, arrival) {
+            (Parcel::Reply(attempt, _), Some(_)) if stall > 0 => self.connection_breaks(attempt, stall),
+            (Parcel::Request(attempt, request, _), Some(at)) => {
+                self.queue.push(at + stall, Event::Request { node: attempt.node, attempt, request })
+            }
+            (Parcel::Reply(attempt, reply), Some(at)) => {
+                self.queue.push(at, Event::Answer { attempt, outcome: Ok(reply) })
+            }
+            (Parcel::Request(attempt, _, by), None)
+                if !self.connected.contains(&(attempt.client, attempt.node)) =>
+            {
+                let outcome = Err(Failure::NotSent("no connection in time".to_owned()));
+                self.queue.push(by.clamp(self.now, self.now + IDLE), Event::Answer { attempt, outcome });
+            }
+            (Parcel::Request(attempt, ..) | Parcel::Reply(attempt, _), None) => {
+                self.connection_breaks(attempt, IDLE)
+            }
+            (Parcel::Message(..), _) => unreachable!("messages between nodes are not sent again"),
+        }
+    }
+
+    /// Returns the time for which the stream of a command or an exchange stalls while others overtake it, which is 0 for most. An answer on
+    /// such a stream is lost.
+    fn stall(&mut self, parcel: &Parcel) -> u64 {
+        let attempt = match parcel {
+            Parcel::Request(attempt, request, _)
+                if matches!(request, Request::Propose(_)) || request.is_of_records() =>
+            {
+                attempt
+            }
+            Parcel::Reply(attempt, reply) if matches!(reply, Reply::Done { .. }) || reply.is_exchanged() => {
+                attempt
+            }
+            Parcel::Request(..) | Parcel::Reply(..) | Parcel::Message(..) => return 0,
+        };
+        let key = client_key(attempt.client);
+        let stalls = self.now < self.scenario.shape.faults_until * MILLISECOND
+            && !self.network_faults.active().is_empty()
+            && self.choices.stream(Draw::Stall, key).chance(1, STALL_IN);
+        if stalls { self.pause(key, 20, 500) } else { 0 }
+    }
+
+    /// Lets a client learn after some time that the connection of its request is lost.
+    fn connection_breaks(&mut self, attempt: Attempt, after: u64) {
+        self.connected.remove(&(attempt.client, attempt.node));
+        let outcome = Err(Failure::Lost("the connection broke".to_owned()));
+        self.queue.push(self.now + after, Event::Answer { attempt, outcome });
+    }
+
+    /// Lets a client learn that the node of its request has closed the connection.
+    pub(super) fn connection_breaks_soon(&mut self, attempt: Attempt) {
+        let delay = self.pause(client_key(attempt.client), 1, 80);
+        self.connection_breaks(attempt, delay);
+    }
+
+    pub(super) fn request_arrives(&mut self, node: u64, attempt: Attempt, request: Request) {
+        let Some(process) = &mut self.host(node).process else {
+            let delay = self.pause(client_key(attempt.client), 1, 100);
+            let outcome = Err(Failure::NotSent("no process listens there".to_owned()));
+            return self.queue.push(self.now + delay, Event::Answer { attempt, outcome });
+        };
+        let (id, from) = (process.admit(attempt, &request), attempt.sender.principal.role());
+        let is_announced = process.announced.unwrap_or_else(|| from.into()) == attempt.sender;
+        let announcement = (!is_announced).then(|| Input::sender(*process.announced.insert(attempt.sender)));
+        self.connected.insert((attempt.client, node));
+        self.marks.observe_request(&request);
+        self.trace.draw(|picture| picture.client_reaches(attempt.lane(), node, attempt.tells()));
+        announcement.into_iter().for_each(|input| self.deliver(node, input));
+        self.deliver(node, Input::Request { id, from, request });
+    }
+
+    /// Handles the reply of a node, which the driver may hold back until a key changes.
+    pub(super) fn replies(&mut self, node: u64, id: RequestId, reply: Reply) {
+        let (at, key) = (self.now, self.roster.id(node));
+        let host = &mut self.hosts[super::place(node)];
+        let Some(process) = &mut host.process else { return };
+        if process.holds(id, host.clock.local(at)) {
+            return;
+        }
+        let Some(attempt) = process.requests.remove(&id) else { return };
+        for answer in process.claims.of_reply(id, &reply).into_iter().filter(|_| self.is_watched) {
+            self.checkers.told(key, answer);
+        }
+        self.answer(attempt, reply);
+    }
+
+    /// Sends a reply to the client that waits for it.
+    pub(super) fn answer(&mut self, attempt: Attempt, reply: Reply) {
+        self.trace.draw(|picture| picture.client_is_answered(attempt.lane(), attempt.tells()));
+        if attempt.is_local {
+            self.queue.push(self.now + MICROSECOND, Event::Answer { attempt, outcome: Ok(reply) });
+        } else {
+            self.transmit((attempt.node, 0), Parcel::Reply(attempt, reply));
+        }
+    }
+}

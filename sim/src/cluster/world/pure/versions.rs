@@ -1,0 +1,87 @@
+//! Upgrades and downgrades: nodes that are too old to start, and nodes that restart with another version.
+//!
+//! The other version is the present program with a lower feature level, or the [program of a release](crate::cluster::releases).
+
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+
+use super::World;
+use super::addresses::address;
+use super::process::Process;
+use crate::cluster::releases::Release;
+use crate::cluster::releases::protocol::Refusal;
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::decay::SEGMENT_BYTES;
+use crate::cluster::world::identities::owner;
+use crate::cluster::world::names::Address;
+use crate::kit::faults::{Fault, Window};
+use crate::kit::runtime::MILLISECOND;
+use crate::reachable;
+
+impl<A: Application> World<A> {
+    /// Returns the release that a node runs if it starts now. `None` is the present one.
+    pub(super) fn release_of(&self, node: u64) -> Option<Release> {
+        let is_old = self.roster.features(node, self.now / MILLISECOND) < FEATURE_LEVEL;
+        self.release.clone().filter(|_| is_old)
+    }
+
+    /// Checks whether a node runs an earlier release.
+    pub(super) fn is_released(&self, node: u64) -> bool {
+        let host = &self.hosts[super::place(node)];
+        host.process.as_ref().is_some_and(|process| process.node().is_none())
+    }
+
+    /// Starts a process of an earlier release on the disk of a node.
+    pub(super) fn start_released(&mut self, node: u64, number: u64, release: &Release) {
+        let now = self.now;
+        let config = self.roster.config(node, release.feature_level, self.names, address(node));
+        let peers: Vec<Address> = config.peers.iter().map(Address::of).collect();
+        let seed = self.seed.child("node", node * 10_000 + number).stream("release", 0).draw();
+        let host = self.host(node);
+        host.clock.restart(now);
+        host.features = release.feature_level;
+        let (local, files) = (host.clock.local(now), host.disk.files());
+        // It gets only what is durable, as after a reboot. If it refuses to start, the next process must not find more.
+        host.disk.replace_files(files.clone());
+        // The present release must be able to read whatever the earlier one has written.
+        let found = match host.disk.look(&owner(node)) {
+            Ok(found) => found,
+            Err(error) => return self.refuses_to_start(node, &error.to_string()),
+        };
+        self.checkers.started(node, &found);
+        self.checkers.understands(node, release.feature_level);
+        match release.start(config, (seed, local), files, SEGMENT_BYTES) {
+            Ok((released, turn)) => {
+                self.host(node).process = Some(Process::released(number, released, turn));
+                self.has_started(node, peers);
+            }
+            Err(Refusal::Removed) => self.roster.retire(node),
+            Err(Refusal::Outdated) => self.outdated(node),
+            // It may find a state that it cannot read before it finds the feature level.
+            Err(Refusal::Other(_)) if self.checkers.feature_level() > release.feature_level => {
+                self.outdated(node);
+            }
+            Err(Refusal::Other(error)) => self.refuses_to_start(node, &error),
+        }
+    }
+
+    /// Records that a node is too old to start. It starts again after its upgrade.
+    pub(super) fn outdated(&mut self, node: u64) {
+        reachable!(self.marks, Outdated);
+        self.checkers.outdated(self.roster.id(node));
+    }
+
+    /// Restarts a node with the other version, on the same disk.
+    pub(super) fn change_version(&mut self, node: u64) {
+        // A restart lets the younger of two clusters accept writes again.
+        let is_split =
+            |window: &Window| window.fault == Fault::SplitBrain { node } && self.effects.had(window.id);
+        if !self.scenario.faults.iter().any(is_split)
+            && self.roster.is_enabled(node)
+            && !self.host(node).is_off
+        {
+            self.end_process(node, Cut::Killed);
+            self.start_within(node, 100, 500);
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The cost of work in the pure world, and a backlog of commands that causes much work in a few runs.
+//!
+//! Code takes no simulated time. A node that is busy for a second would therefore send its heartbeats as if nothing
+//! had happened. To prevent that, the work of each step is counted ([`effort`]), and the node handles no other event
+//! for as long as the work would take. Now and then it is also descheduled. Whatever arrives meanwhile is passed to it as
+//! one batch, as the production driver does.
+
+use rivven_cluster::effort;
+use rivven_cluster::id::{RequestId, TopicId};
+use rivven_cluster::node::{Caller, Input, Request};
+use rivven_cluster::partition::metadata::Command;
+use rivven_cluster::session::Proposal;
+
+use super::World;
+use super::event::Event;
+use super::process::Process;
+use crate::cluster::workload::app::Application;
+use crate::kit::runtime::choice::Draw;
+use crate::kit::runtime::{MICROSECOND, MILLISECOND};
+use crate::reachable;
+
+/// Shortest work that keeps a node busy, in nanoseconds. Shorter steps take no time.
+const SHORT: u64 = MILLISECOND;
+/// A node is descheduled after one in this many steps.
+const STALL_IN: u64 = 8;
+/// Maximum number of inputs in a batch, as in the driver.
+const BATCH_MAX: usize = 1024;
+/// Number of commands that are proposed together. The next ones follow after [`BURST_INTERVAL`] nanoseconds.
+const BURST: u64 = 500;
+const BURST_INTERVAL: u64 = 30 * MILLISECOND;
+/// First request ID of the backlog. No client waits for the answers.
+const REQUESTS: u64 = 1 << 59;
+
+impl<A: Application> World<A> {
+    /// Keeps a node busy for as long as the work of its last step takes.
+    pub(super) fn charge(&mut self, node: u64, effort: u64) {
+        if self.is_watched {
+            self.checkers.works(self.roster.id(node), effort);
+        }
+        let unit = u64::try_from(effort::UNIT.as_nanos()).unwrap_or(u64::MAX);
+        let mut cost = Some(effort.saturating_mul(unit)).filter(|cost| *cost >= SHORT).unwrap_or_default();
+        let most = self.scenario.shape.stall_micros;
+        if most > 0 && self.choices.stream(Draw::Stall, node).chance(1, STALL_IN) {
+            cost += self.choices.choose(Draw::Stall, node, most * MICROSECOND);
+        }
+        // A stall in the middle of a backlog lets other inputs overtake the entries that wait to be applied.
+        let indexes = self.host(node).process.as_ref().and_then(Process::indexes);
+        let lags = indexes.is_some_and(|indexes| indexes.applied < indexes.commit.min(indexes.persisted));
+        if lags && most > 0 && self.now < self.scenario.shape.faults_until * MILLISECOND && !self.leads(node)
+        {
+            cost += self.choices.choose(Draw::Stall, node, most * MICROSECOND * 2);
+        }
+        if cost == 0 {
+            return;
+        }
+        let until = self.now + cost;
+        let host = self.host(node);
+        let Some(process) = host.process.as_ref().map(|process| process.number) else { return };
+        host.works_until = until;
+        host.waiting.get_or_insert_default();
+        self.queue.push(until, Event::Worked { node, process });
+    }
+
+    /// Resumes a node after its work, unless it has started more work since.
+    pub(super) fn has_worked(&mut self, node: u64, process: u64) {
+        if self.host(node).runs(process) {
+            self.resume(node);
+        }
+    }
+
+    /// Delivers all events that arrived while a process was paused or busy.
+    pub(super) fn resume(&mut self, node: u64) {
+        let now = self.now;
+        let host = self.host(node);
+        if host.is_paused || host.works_until > now {
+            return;
+        }
+        let mut batch = host.waiting.take().unwrap_or_default();
+        if batch.is_empty() {
+            return;
+        }
+        let rest = batch.split_off(batch.len().min(BATCH_MAX));
+        host.is_batching = true;
+        if batch.len() > 1 {
+            reachable!(self.marks, InputsBatched);
+        }
+        batch.into_iter().for_each(|event| self.dispatch(event));
+        self.host(node).is_batching = false;
+        self.complete_step(node);
+        rest.into_iter().for_each(|event| self.dispatch(event));
+    }
+
+    /// Sends the leader hundreds of commands that change nothing. A follower that is away for a moment then lacks
+    /// thousands of entries.
+    pub(super) fn flood(&mut self) {
+        if self.flooded >= self.scenario.shape.backlog {
+            return;
+        }
+        self.queue.push(self.now + BURST_INTERVAL, Event::Flood);
+        let Some(node) = (1..=self.scenario.shape.nodes).find(|node| self.leads(*node)) else { return };
+        for number in self.flooded..self.flooded + BURST {
+            let command = Command::DeleteTopic { topic: TopicId::new(u64::MAX) };
+            let request = Request::Propose(Proposal::Metadata(Box::new(command)));
+            let id = RequestId::new(REQUESTS + number);
+            self.feed(node, Input::Request { id, from: Caller::Client, request });
+        }
+        self.flooded += BURST;
+        self.complete_step(node);
+    }
+
+    fn leads(&mut self, node: u64) -> bool {
+        let host = self.host(node);
+        let process = host.process.as_ref().filter(|_| host.waiting.is_none());
+        process.is_some_and(|process| process.has_committed_in_its_term())
+    }
+}

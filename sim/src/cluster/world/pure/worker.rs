@@ -1,0 +1,190 @@
+//! Programs of the pure world that send the calls of the application, one after the other.
+//!
+//! Every other program sends its commands in a session. Some sessions expire while it waits for a leader, or between two
+//! attempts of one command. Without a session, a command whose answer is lost has an unknown outcome.
+
+use core::time::Duration;
+
+use bytes::Bytes;
+use rivven_cluster::client::{ClientError, ClientInput};
+use rivven_cluster::machine::Machine as _;
+use rivven_cluster::node::{Reply, Request};
+use rivven_cluster::rng::Stream;
+use rivven_cluster::session::Proposal;
+
+use super::World;
+use super::client_state::{UnderWay, Worker};
+use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::workload::app::{Application, Call, Ticket};
+use crate::cluster::workload::history::Outcome;
+use crate::kit::runtime::MILLISECOND;
+use crate::kit::trace::Record;
+use crate::reachable;
+
+/// Lifetime of most sessions, and of the others.
+const SESSION_LIFETIMES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(1)];
+
+/// Longest time for which a program waits for an answer.
+const PATIENCE_MAX: Duration = Duration::from_secs(3);
+
+impl<M: Default> Worker<M> {
+    pub(super) fn new(number: u64, choices: Stream) -> Worker<M> {
+        let ticket = Ticket { client: number, operation: 0 };
+        let memory = M::default();
+        Worker { ticket, memory, choices, under_way: None, session: None, rests_until: 0, served: 0 }
+    }
+}
+
+impl<M> Worker<M> {
+    pub(super) fn is_idle(&self) -> bool {
+        self.under_way.is_none()
+    }
+
+    /// Returns the client's number of the request that is under way.
+    fn request(&self) -> u64 {
+        let is_opening = self.under_way.as_ref().is_some_and(|under_way| under_way.is_opening);
+        self.ticket.operation << 1 | u64::from(is_opening)
+    }
+
+    /// Checks whether the program mostly reads, with short pauses. It notices a deposed leader that still answers.
+    fn is_reader(&self) -> bool {
+        self.ticket.client.is_multiple_of(3)
+    }
+
+    /// Returns the request that sends a command, or opens or renews a session for it.
+    fn command(&mut self, has_session: bool, has_faults: bool) -> ClientInput {
+        let renews = has_faults && self.choices.chance(1, 8);
+        let Some(UnderWay { call, is_opening, until, .. }) = &mut self.under_way else {
+            unreachable!("a command is under way")
+        };
+        let (command, until) = (self.ticket.wrap(call.bytes()), *until);
+        let session = self.session.filter(|_| has_session);
+        *is_opening = (session.is_none() || renews) && self.ticket.client.is_multiple_of(2);
+        let id = self.request();
+        match session {
+            Some(session) if renews => ClientInput::Execute { id, session, command: Bytes::new(), until },
+            Some(session) => ClientInput::Execute { id, session, command, until },
+            None if self.ticket.client.is_multiple_of(2) => {
+                let lifetime =
+                    SESSION_LIFETIMES[usize::from(has_faults && self.ticket.client.is_multiple_of(4))];
+                ClientInput::Ask { id, request: Request::Propose(Proposal::Open { lifetime }), until }
+            }
+            None => ClientInput::Ask { id, request: Request::Propose(Proposal::Command(command)), until },
+        }
+    }
+}
+
+impl<A: Application> World<A> {
+    /// Lets a program send its next call, or cancel the present one. Returns when it wants to be woken.
+    pub(super) fn work(&mut self, place: usize, has_faults: bool, is_over: bool) -> u64 {
+        let (now, at) = (self.now, self.instant());
+        let client = &mut self.clients[place];
+        let worker = &mut client.worker;
+        if let Some(under_way) = &worker.under_way {
+            if now < under_way.cancels_at {
+                return under_way.cancels_at;
+            }
+            client.machine.handle(at, ClientInput::Cancel { id: worker.request() });
+            client.attempts.abandon(at);
+            let is_command = matches!(under_way.call, Call::Command(_)) && !under_way.is_opening;
+            let why = || Outcome::Failed { reason: "the program did not want to wait".to_owned() };
+            self.conclude(place, if is_command { Outcome::Unknown } else { why() });
+            return self.work(place, has_faults, is_over);
+        }
+        if let Some(until) = self.scenario.shape.rests_until(Traffic::Log, now / MILLISECOND) {
+            worker.rests_until = until * MILLISECOND;
+        }
+        if now < worker.rests_until || is_over {
+            return if is_over { u64::MAX } else { worker.rests_until };
+        }
+        worker.ticket.operation += 1;
+        // After the faults, each call must succeed. Before, some programs have little patience.
+        let is_hasty = has_faults && worker.choices.chance(1, 8);
+        let patience = if is_hasty { worker.choices.between(5, 200) } else { self.scenario.shape.patience };
+        let call = self.app.call(&mut worker.memory, worker.ticket, &mut worker.choices);
+        self.history.call(worker.ticket, call.clone(), now);
+        let cancels = has_faults && worker.choices.chance(1, 50);
+        let cancels_at = if cancels { now + worker.choices.between(1, 300) * MILLISECOND } else { u64::MAX };
+        let until = at + Duration::from_millis(patience);
+        worker.under_way = Some(UnderWay { call: call.clone(), is_opening: false, until, cancels_at });
+        let input = match call {
+            Call::Query(query) => {
+                ClientInput::Ask { id: worker.request(), request: Request::Query { query }, until }
+            }
+            Call::Command(_) => {
+                // After the faults, the program does not use a session that may end while it waits.
+                let numbers = worker.session.and_then(|session| client.machine.session(session));
+                let until = numbers.and_then(|numbers| numbers.time().until());
+                let lasts = until.is_some_and(|until| at + PATIENCE_MAX < until);
+                worker.command(lasts || has_faults, has_faults)
+            }
+        };
+        client.machine.handle(at, input);
+        cancels_at
+    }
+
+    /// Handles the end of a request of a program.
+    pub(super) fn call_is_done(&mut self, place: usize, id: u64, result: Result<Reply, ClientError>) {
+        let at = self.instant();
+        let client = &mut self.clients[place];
+        let worker = &mut client.worker;
+        if worker.is_idle() || id != worker.request() {
+            return;
+        }
+        let is_opening = id & 1 == 1;
+        let outcome = match result {
+            Ok(reply) if is_opening => {
+                if let Reply::Opened { session } = reply {
+                    worker.session = Some(session);
+                }
+                let input = worker.command(true, false);
+                return client.machine.handle(at, input);
+            }
+            Ok(Reply::Done { at, answer }) => Outcome::Done { index: at.index, answer },
+            Ok(Reply::Answer { applied, answer }) => Outcome::Done { index: applied, answer },
+            Ok(other) => unreachable!("a call is not answered with {other:?}"),
+            Err(error) => {
+                let is_expired = error == ClientError::SessionExpired;
+                if is_expired {
+                    worker.session = None;
+                }
+                if !is_opening && (is_expired || matches!(error, ClientError::Unknown(_))) {
+                    Outcome::Unknown
+                } else {
+                    Outcome::Failed { reason: error.to_string() }
+                }
+            }
+        };
+        self.conclude(place, outcome);
+    }
+
+    /// Records the outcome of a call, which may be unknown, and schedules the next one.
+    fn conclude(&mut self, place: usize, outcome: Outcome) {
+        let now = self.now;
+        let worker = &mut self.clients[place].worker;
+        let Some(UnderWay { call, .. }) = worker.under_way.take() else { return };
+        let ticket = worker.ticket;
+        let told = match &outcome {
+            Outcome::Done { answer, .. } => {
+                self.app.told(&mut worker.memory, &call, answer);
+                "done"
+            }
+            Outcome::Failed { .. } => "failed",
+            Outcome::Unknown => "unknown",
+        };
+        let record = Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: told };
+        self.trace.record(now, &record);
+        let (least, most) = self.scenario.shape.think;
+        let (least, most) = if worker.is_reader() { (least / 4, most / 4 + 1) } else { (least, most) };
+        worker.rests_until = now + worker.choices.between(least * MILLISECOND, most * MILLISECOND);
+        if let Outcome::Done { .. } = outcome {
+            worker.served = self.history.find(ticket).map_or(now, |operation| operation.called);
+            let shape = &self.scenario.shape;
+            let phase = shape.faults_until * MILLISECOND..shape.quorum_until * MILLISECOND;
+            if phase.contains(&now) && !self.network_faults.active().is_empty() {
+                reachable!(self.marks, ServedByQuorum);
+            }
+        }
+        self.history.end(ticket, now, outcome);
+    }
+}

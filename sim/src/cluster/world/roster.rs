@@ -1,0 +1,148 @@
+//! What is installed on each host: a node ID, a configuration, and versions of the library and of the application.
+//!
+//! Faults, addresses and traces refer to hosts. Messages and checkers refer to node IDs. The two are equal until an operator
+//! joins a host with a token. One spare host follows those of the shape.
+
+use core::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::node::{Config, Limits};
+use rivven_cluster::partition::metadata::FEATURE_LEVEL;
+
+use super::identities::node_id;
+use super::names::Names;
+use crate::cluster::checkers::Checkers;
+use crate::cluster::faults::lost_nodes;
+use crate::cluster::scenario::Scenario;
+use crate::cluster::scenario::shape::Shape;
+use crate::cluster::workload::app::Application;
+use crate::cluster::workload::upgrades::Upgrades;
+use crate::kit::faults::Effects;
+
+/// The software on all hosts. Times are in milliseconds.
+#[derive(Clone)]
+pub(super) struct Roster {
+    shape: Shape,
+    upgrades: Upgrades,
+    /// Latest release of the application.
+    latest: u16,
+    /// ID and peers of each host that has joined with a token.
+    joined: BTreeMap<u64, (NodeId, Vec<PeerName>)>,
+    /// Hosts on which an operator has installed the latest versions.
+    upgraded: BTreeSet<u64>,
+    /// Hosts whose nodes do not start until an operator starts them.
+    stopped: BTreeSet<u64>,
+    /// Nodes that never start again.
+    retired: BTreeSet<u64>,
+}
+
+impl Roster {
+    pub(super) fn new(scenario: &Scenario, app: &impl Application) -> Roster {
+        let (shape, latest) = (scenario.shape.clone(), app.releases());
+        let upgrades = Upgrades::draw(scenario.root().child("upgrades", 0), &shape, latest);
+        let (stopped, (joined, upgraded, retired)) = ([shape.nodes + 1].into(), Default::default());
+        Roster { shape, upgrades, latest, joined, upgraded, stopped, retired }
+    }
+
+    pub(super) fn spare(&self) -> u64 {
+        self.shape.nodes + 1
+    }
+
+    /// Returns the ID of the node on a host.
+    pub(super) fn id(&self, host: u64) -> u64 {
+        self.joined.get(&host).map_or(host, |(id, _)| id.value())
+    }
+
+    /// Returns the time before which a host has no node.
+    pub(super) fn arrives(&self, host: u64) -> u64 {
+        if host == self.spare() { 0 } else { self.shape.arrives(host) }
+    }
+
+    /// Checks that the supervisor of a host starts its node.
+    pub(super) fn is_enabled(&self, host: u64) -> bool {
+        !self.stopped.contains(&host) && !self.retired.contains(&self.id(host))
+    }
+
+    pub(super) fn stop(&mut self, host: u64) {
+        self.stopped.insert(host);
+    }
+
+    pub(super) fn start(&mut self, host: u64) {
+        self.stopped.remove(&host);
+    }
+
+    /// Records that the node of a host is out for good: it was removed or lost, or it refuses to start on its disk.
+    pub(super) fn retire(&mut self, host: u64) {
+        self.retired.insert(self.id(host));
+    }
+
+    pub(super) fn upgrade(&mut self, host: u64) {
+        self.upgraded.insert(host);
+    }
+
+    /// Installs a new node on a host.
+    pub(super) fn join(&mut self, host: u64, id: NodeId, peers: Vec<PeerName>, checkers: &mut Checkers) {
+        if host != self.spare() {
+            checkers.replaces(id, self.id(host));
+        }
+        self.joined.insert(host, (id, peers));
+        self.upgrade(host);
+    }
+
+    /// Returns the times at which the scenario restarts a host with another version, each with its host.
+    pub(super) fn version_changes(&self) -> Vec<(u64, u64)> {
+        self.shape.changes_version().into_iter().chain(self.upgrades.steps()).collect()
+    }
+
+    /// Returns the highest feature level of a process that starts at this time.
+    pub(super) fn features(&self, host: u64, at: u64) -> u16 {
+        if self.upgraded.contains(&host) { FEATURE_LEVEL } else { self.shape.features(host, at) }
+    }
+
+    /// Returns the release of the application in a process that starts at this time.
+    pub(super) fn release(&self, host: u64, at: u64) -> u16 {
+        if self.upgraded.contains(&host) { self.latest } else { self.upgrades.release(host, at) }
+    }
+
+    /// Checks whether a host has run a later release of the application before.
+    pub(super) fn went_back(&self, host: u64, at: u64) -> bool {
+        !self.upgraded.contains(&host) && self.upgrades.went_back(host, at)
+    }
+
+    /// Returns the configuration of a process with this feature level.
+    pub(super) fn config(&self, host: u64, features: u16, names: Names, gossips_at: SocketAddr) -> Config {
+        let (shape, id, address) = (&self.shape, self.id(host), names.own(host).name());
+        let peers = match self.joined.get(&host) {
+            Some((_, peers)) => peers.iter().filter(|peer| **peer != address).cloned().collect(),
+            None => shape.peers(host).into_iter().map(|peer| names.listed(host, peer).name()).collect(),
+        };
+        Config {
+            id: node_id(id),
+            address,
+            peers,
+            timing: shape.timing(),
+            limits: Limits { feature_level_max: features, ..shape.limits() },
+            flow: shape.flow(),
+            votes: shape.votes(id),
+            gossip: shape.gossip(host, gossips_at),
+            partitioning: shape.partitioning(host, features),
+        }
+    }
+
+    /// Returns the nodes that must catch up in the end. The others never serve again under their IDs: they were removed or
+    /// refused to start, or their disks were emptied or rolled back.
+    pub(super) fn present(
+        &self,
+        scenario: &Scenario,
+        effects: &Effects,
+        checkers: &Checkers,
+    ) -> BTreeSet<u64> {
+        let affected = scenario.faults.iter().filter(|window| effects.had(window.id));
+        let lost =
+            lost_nodes(affected).into_iter().chain(self.retired.iter().copied()).chain(checkers.removed());
+        let lost = checkers.with_stranded(&scenario.shape, lost.collect());
+        let hosts = (1..=self.shape.nodes).chain(self.joined.keys().copied());
+        hosts.map(|host| self.id(host)).filter(|id| !lost.contains(id)).collect()
+    }
+}

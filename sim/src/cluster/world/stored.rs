@@ -1,0 +1,532 @@
+//! A production store on a simulated medium, used as the disk of a node.
+
+use bytes::Bytes;
+use rivven_cluster::driver::backup::{Backup, BackupError, Contents};
+use rivven_cluster::driver::{
+    Owner, ReadOnly, RedbStorage, SegmentStorage, Storage, StorageError, open_or_quarantine, quarantine_store,
+};
+use rivven_cluster::formation::FormationState;
+use rivven_cluster::id::{Offset, PartitionId};
+use rivven_cluster::node::{Durable, WriteBatch};
+use rivven_cluster::partition::log::{Logs, Read};
+use rivven_cluster::partition::replica::io::Batch;
+use rivven_cluster::partition::upkeep::{Upkeep, UpkeepResult};
+use rivven_cluster::raft::Snapshot;
+use rivven_cluster::rng::Stream;
+use rivven_cluster::state_machine::{self, StateMachine};
+use rivven_cluster::time::WallSeconds;
+
+use super::decay::{Decay, SEGMENT_BYTES, close_fatal_holes};
+use super::listing::{Listing, has_forgotten};
+use crate::cluster::storage::block_device::{Cut, Device, DiskFaults, Loss};
+use crate::cluster::storage::content::Content;
+use crate::cluster::storage::folder::{self, SimFolder};
+use crate::cluster::storage::offline::{self, Copy, Held};
+use crate::cluster::storage::resumed::with_batches;
+
+/// The simulated medium that holds a store: a block device or a folder.
+pub(super) trait Medium: Default + Send {
+    type Store: Storage;
+
+    /// Opens the store for a process and reads the durable state. The folder sets a damaged store aside.
+    fn open(&self, owner: &Owner, listing: &Listing) -> Result<(Self::Store, Durable), StorageError>;
+    /// Returns the medium if it is a folder.
+    fn folder(&self) -> Option<&SimFolder> {
+        None
+    }
+    /// Opens the store as the command of an operator does, without reading it.
+    fn open_offline(&self, owner: &Owner) -> Result<Self::Store, StorageError>;
+    /// Restores a backup to the empty medium, as the command of an operator does.
+    fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError>;
+    fn set_aside(&self) -> Result<(), StorageError>;
+    fn settle(&self);
+    fn is_renaming(&self) -> bool;
+    fn cut(&self, cut: Cut, random: &mut Stream) -> Loss;
+    fn image(&self) -> Image;
+    fn replace(&self, image: Image);
+    fn rot(&self, random: &mut Stream) -> u64;
+    fn disk_faults(&self) -> DiskFaults;
+    fn set_disk_faults(&self, disk_faults: DiskFaults);
+}
+
+/// A store on its medium, without their types.
+pub(super) trait Stored: Send {
+    /// Does the same as [`offline::recover`].
+    fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError>;
+    /// Does the same as [`offline::copy`].
+    fn back_up(&mut self, owner: &Owner, machine: &mut dyn StateMachine) -> Result<Copy, BackupError>;
+    /// Does the same as [`offline::restore`].
+    fn restore(
+        &mut self,
+        owner: &Owner,
+        copy: (&Copy, Option<&state_machine::Stored>),
+        wall: WallSeconds,
+    ) -> Result<Held, BackupError>;
+    /// Reads the durable state while no process runs.
+    fn read_all(&mut self, owner: &Owner) -> Result<Durable, StorageError>;
+    fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError>;
+    fn set_aside(&mut self) -> Result<(), StorageError>;
+    /// Starts to write a batch. If the disk `is_late`, it begins only when the result is due, so that a snapshot that is saved
+    /// meanwhile comes first.
+    fn submit(&mut self, batch: WriteBatch, is_late: bool);
+    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError>;
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError>;
+    fn settle(&mut self);
+    fn tidy(&mut self) -> bool;
+    fn regains_room(&mut self) -> bool;
+    fn upkeep(&mut self, task: &Upkeep) -> UpkeepResult;
+    /// Completes a task of a store that has decayed, and looks whether it is sound again.
+    fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult);
+    fn close(&mut self);
+    fn folder(&self) -> Option<&SimFolder>;
+    fn listing(&self) -> &Listing;
+    fn aim(&mut self, owner: &Owner, batch: (PartitionId, Offset), is_hole: bool) -> Option<Decay>;
+    fn decay(&mut self, decay: Decay);
+    fn complete(&mut self) -> Result<(), StorageError>;
+    fn is_busy(&self) -> bool;
+    fn is_renaming(&self) -> bool;
+    fn cut(&mut self, cut: Cut, random: &mut Stream) -> Ended;
+    fn image(&self) -> Image;
+    fn replace(&mut self, image: Image);
+    fn rot(&mut self, random: &mut Stream) -> u64;
+    fn disk_faults(&self) -> DiskFaults;
+    fn set_disk_faults(&mut self, disk_faults: DiskFaults);
+}
+
+pub(super) struct StoredDisk<M: Medium> {
+    medium: M,
+    store: Option<M::Store>,
+    in_flight: Option<Result<(), StorageError>>,
+    /// A batch that the disk has not begun to write.
+    late: Option<WriteBatch>,
+    /// Whether a damaged store was set aside. A folder records this itself.
+    is_set_aside: bool,
+    /// First error of a write or of maintenance in this process. No write follows it.
+    failure: Option<StorageError>,
+    listing: Listing,
+}
+
+impl<M: Medium> StoredDisk<M> {
+    pub(super) fn empty() -> StoredDisk<M> {
+        let (medium, listing) = Default::default();
+        StoredDisk {
+            medium,
+            store: None,
+            in_flight: None,
+            late: None,
+            is_set_aside: false,
+            failure: None,
+            listing,
+        }
+    }
+
+    /// Cuts the power right after the command of an operator. All that the command did must be durable.
+    fn end_command(&self) {
+        self.medium.settle();
+        let (cut, mut random) = offline::power_loss();
+        self.medium.cut(cut, &mut random);
+    }
+
+    /// Writes the batch that is late.
+    fn catch_up(&mut self) {
+        if let Some(batch) = self.late.take() {
+            self.listing.begin(&batch);
+            self.in_flight = Some(self.change(|store| store.write(&batch)));
+        }
+    }
+
+    /// Changes the store, unless an earlier change has failed.
+    fn change<T>(
+        &mut self,
+        change: impl FnOnce(&mut M::Store) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let result = self.failure.clone().map_or_else(|| change(self.store()), Err);
+        result.inspect_err(|error| self.failure = Some(error.clone()))
+    }
+
+    fn store(&mut self) -> &mut M::Store {
+        self.store.as_mut().expect("a running process has opened its store")
+    }
+}
+
+impl<M: Medium> Stored for StoredDisk<M> {
+    fn recover(&mut self, owner: &Owner, wall: WallSeconds) -> Result<Held, BackupError> {
+        let held = offline::recover(&mut self.medium.open_offline(owner)?, owner, wall);
+        self.end_command();
+        held
+    }
+
+    fn back_up(&mut self, owner: &Owner, machine: &mut dyn StateMachine) -> Result<Copy, BackupError> {
+        let durable = self.read_all(owner)?;
+        let copy = offline::copy((&mut self.medium.open_offline(owner)?, machine), owner, durable);
+        self.end_command();
+        copy
+    }
+
+    fn restore(
+        &mut self,
+        owner: &Owner,
+        copy: (&Copy, Option<&state_machine::Stored>),
+        wall: WallSeconds,
+    ) -> Result<Held, BackupError> {
+        let held = offline::restore(owner, copy, wall, |backup| self.medium.restore(owner, backup));
+        self.end_command();
+        held
+    }
+
+    fn read_all(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+        let durable = self.medium.open_offline(owner)?.recover();
+        self.medium.settle();
+        durable
+    }
+
+    fn open(&mut self, owner: &Owner) -> Result<Durable, StorageError> {
+        self.medium
+            .folder()
+            .into_iter()
+            .for_each(|folder| close_fatal_holes(folder, &mut self.listing, owner));
+        let disk_faults = self.medium.disk_faults();
+        let is_troubled = disk_faults.is_unreadable || disk_faults.is_full || disk_faults.fails_next_sync;
+        let opened = match self.medium.open(owner, &self.listing) {
+            Err(StorageError::Damaged { .. } | StorageError::Open { .. }) if !is_troubled => {
+                self.set_aside()?;
+                self.medium.open(owner, &self.listing)
+            }
+            opened => opened,
+        };
+        let (store, mut durable) = opened?;
+        self.medium.settle();
+        if self.is_set_aside && durable.standing == FormationState::Fresh {
+            durable = Durable { standing: FormationState::Damaged, ..Durable::default() };
+        }
+        self.listing.opened(&durable);
+        (self.store, self.failure) = (Some(store), None);
+        Ok(durable)
+    }
+
+    fn set_aside(&mut self) -> Result<(), StorageError> {
+        (self.store, self.is_set_aside) = (None, true);
+        self.medium.set_aside()?;
+        self.medium.settle();
+        Ok(())
+    }
+
+    fn submit(&mut self, batch: WriteBatch, is_late: bool) {
+        self.late = Some(batch);
+        if !is_late {
+            self.catch_up();
+        }
+    }
+
+    fn read(&mut self, read: &Read) -> Result<Vec<Batch>, StorageError> {
+        self.catch_up();
+        self.store().read(read)
+    }
+
+    fn save(&mut self, snapshot: &Snapshot) -> Result<(), StorageError> {
+        self.store().save(snapshot)
+    }
+
+    fn settle(&mut self) {
+        self.medium.settle();
+    }
+
+    fn complete(&mut self) -> Result<(), StorageError> {
+        self.catch_up();
+        self.medium.settle();
+        self.in_flight.take().unwrap_or(Ok(()))
+    }
+
+    fn tidy(&mut self) -> bool {
+        self.change(Storage::tidy).unwrap_or(false)
+    }
+
+    fn regains_room(&mut self) -> bool {
+        self.catch_up();
+        self.failure.is_none() && self.store().regains_room()
+    }
+
+    fn upkeep(&mut self, task: &Upkeep) -> UpkeepResult {
+        // A fault that hits once is meant for a write of the node.
+        if (DiskFaults { drops_pages: false, ..self.medium.disk_faults() }) != DiskFaults::default() {
+            return UpkeepResult::Declined;
+        }
+        self.catch_up();
+        self.change(|store| store.upkeep(task)).unwrap_or(UpkeepResult::Declined)
+    }
+
+    fn end_upkeep(&mut self, owner: &Owner, task: &Upkeep, result: &UpkeepResult) {
+        let Some(folder) = self.medium.folder().filter(|_| self.listing.has_decayed()) else { return };
+        folder.settle();
+        if let (Upkeep::Repair { partition, batches }, UpkeepResult::Repaired(_)) = (task, result) {
+            batches.iter().for_each(|batch| self.listing.repaired((*partition, batch.first)));
+        }
+        if matches!(result, UpkeepResult::Scrubbed(found) if found.ends_pass) && self.failure.is_none() {
+            let verified = SegmentStorage::open(ReadOnly(folder.attach()), owner, 0);
+            verified
+                .and_then(|mut store| store.recover())
+                .iter()
+                .for_each(|found| self.listing.verified(found));
+        }
+    }
+
+    fn close(&mut self) {
+        if self.store.is_some() && self.complete().is_ok() && self.change(Storage::finish).is_ok() {
+            self.medium.settle();
+        }
+    }
+
+    fn folder(&self) -> Option<&SimFolder> {
+        self.medium.folder()
+    }
+
+    fn listing(&self) -> &Listing {
+        &self.listing
+    }
+
+    fn aim(
+        &mut self,
+        owner: &Owner,
+        (partition, from): (PartitionId, Offset),
+        is_hole: bool,
+    ) -> Option<Decay> {
+        let batches = self.read(&Read { partition, from, until: from.next(), bytes: 0 }).ok()?;
+        Decay::aim((self.medium.folder()?, &self.listing, owner), (partition, batches.first()?), is_hole)
+    }
+
+    fn decay(&mut self, decay: Decay) {
+        for &(partition, from) in &decay.lost {
+            let batches =
+                self.read(&Read { partition, from, until: from.next(), bytes: 0 }).unwrap_or_default();
+            self.listing.originals.extend(batches.into_iter().map(|batch| ((partition, batch.first), batch)));
+        }
+        if let Some(folder) = self.medium.folder() {
+            decay.strike(folder, &mut self.listing);
+        }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.in_flight.is_some() || self.late.is_some()
+    }
+
+    fn is_renaming(&self) -> bool {
+        self.medium.is_renaming()
+    }
+
+    fn cut(&mut self, cut: Cut, random: &mut Stream) -> Ended {
+        if self.store.is_some() {
+            self.catch_up();
+        }
+        let was_busy = self.in_flight.take().is_some();
+        // Cut the medium first: writes that the store makes while it is dropped must not be saved.
+        let lost = self.medium.cut(cut, random);
+        self.store = None;
+        match was_busy {
+            _ if lost.is_any() => Ended::Lost { shows: lost.shows(cut) },
+            true => Ended::Kept,
+            false => Ended::Idle,
+        }
+    }
+
+    fn image(&self) -> Image {
+        self.medium.image()
+    }
+
+    fn replace(&mut self, image: Image) {
+        self.is_set_aside &= !image.is_empty();
+        self.listing = Listing::new(!image.is_empty());
+        self.medium.replace(image);
+    }
+
+    fn rot(&mut self, random: &mut Stream) -> u64 {
+        self.medium.rot(random)
+    }
+
+    fn disk_faults(&self) -> DiskFaults {
+        self.medium.disk_faults()
+    }
+
+    fn set_disk_faults(&mut self, disk_faults: DiskFaults) {
+        self.medium.set_disk_faults(disk_faults);
+    }
+}
+
+impl Medium for Device {
+    type Store = RedbStorage;
+
+    fn open(&self, owner: &Owner, _: &Listing) -> Result<(RedbStorage, Durable), StorageError> {
+        let mut store = self.open_offline(owner)?;
+        let durable = store.recover()?;
+        Ok((store, durable))
+    }
+
+    fn open_offline(&self, owner: &Owner) -> Result<RedbStorage, StorageError> {
+        let device = self.attach();
+        let place = format!("the disk of node {}", owner.node);
+        device.make(&place, owner)?;
+        RedbStorage::open_backend(device, &place, owner)
+    }
+
+    fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError> {
+        backup.restore(&mut self.open_offline(owner)?)
+    }
+
+    fn set_aside(&self) -> Result<(), StorageError> {
+        Device::replace(self, Content::default());
+        Ok(())
+    }
+
+    fn settle(&self) {
+        Device::settle(self);
+    }
+
+    fn is_renaming(&self) -> bool {
+        false
+    }
+
+    fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
+        Device::cut(self, cut, random)
+    }
+
+    fn image(&self) -> Image {
+        Image::Blocks(Device::image(self))
+    }
+
+    fn replace(&self, image: Image) {
+        match image {
+            Image::Blocks(blocks) => Device::replace(self, blocks),
+            Image::Durable(_) | Image::Files(_) => unreachable!("an image goes back where it was taken"),
+        }
+    }
+
+    fn rot(&self, random: &mut Stream) -> u64 {
+        Device::rot(self, random)
+    }
+
+    fn disk_faults(&self) -> DiskFaults {
+        Device::disk_faults(self)
+    }
+
+    fn set_disk_faults(&self, disk_faults: DiskFaults) {
+        Device::set_disk_faults(self, disk_faults);
+    }
+}
+
+impl Medium for SimFolder {
+    type Store = SegmentStorage<SimFolder>;
+
+    fn folder(&self) -> Option<&SimFolder> {
+        Some(self)
+    }
+
+    fn open(
+        &self,
+        owner: &Owner,
+        listing: &Listing,
+    ) -> Result<(SegmentStorage<SimFolder>, Durable), StorageError> {
+        self.forget_lack_of_room();
+        let salt = owner.node.value();
+        let open = |folder| SegmentStorage::resume_sized(folder, owner, salt, SEGMENT_BYTES, |_| {});
+        let (mut store, resumed) = open_or_quarantine(&self.attach(), open)?;
+        if listing.has_decayed() && !has_forgotten(&resumed) {
+            return Ok((store, listing.complete(resumed)));
+        }
+        match with_batches(resumed, self.attach(), owner) {
+            // Bit rot may have hit an only copy. The checkers expect such a node to start empty.
+            Err(StorageError::Damaged { .. }) => {
+                store.verify_at_next_start();
+                drop(store);
+                let (store, resumed) = open_or_quarantine(&self.attach(), open)?;
+                Ok((store, with_batches(resumed, self.attach(), owner)?))
+            }
+            durable => Ok((store, durable?)),
+        }
+    }
+
+    fn open_offline(&self, owner: &Owner) -> Result<SegmentStorage<SimFolder>, StorageError> {
+        SegmentStorage::open_sized(self.attach(), owner, owner.node.value(), SEGMENT_BYTES)
+    }
+
+    fn restore(&self, owner: &Owner, backup: Backup<&[u8]>) -> Result<Contents, BackupError> {
+        let open = |folder| SegmentStorage::open_sized(folder, owner, owner.node.value(), SEGMENT_BYTES);
+        backup.restore_to(&self.attach(), open)
+    }
+
+    fn set_aside(&self) -> Result<(), StorageError> {
+        quarantine_store(&self.attach())
+    }
+
+    fn settle(&self) {
+        SimFolder::settle(self);
+    }
+
+    fn is_renaming(&self) -> bool {
+        SimFolder::is_renaming(self)
+    }
+
+    fn cut(&self, cut: Cut, random: &mut Stream) -> Loss {
+        SimFolder::cut(self, cut, random)
+    }
+
+    fn image(&self) -> Image {
+        Image::Files(SimFolder::image(self))
+    }
+
+    fn replace(&self, image: Image) {
+        match image {
+            Image::Files(files) => SimFolder::replace(self, files),
+            Image::Durable(_) | Image::Blocks(_) => unreachable!("an image goes back where it was taken"),
+        }
+    }
+
+    fn rot(&self, random: &mut Stream) -> u64 {
+        SimFolder::rot(self, random)
+    }
+
+    fn disk_faults(&self) -> DiskFaults {
+        SimFolder::disk_faults(self)
+    }
+
+    fn set_disk_faults(&self, disk_faults: DiskFaults) {
+        SimFolder::set_disk_faults(self, disk_faults);
+    }
+}
+
+/// A copy of the content of a disk.
+#[derive(Clone, PartialEq)]
+pub(super) enum Image {
+    Durable(Box<(Durable, Logs<Bytes>)>),
+    Blocks(Content),
+    Files(folder::Image),
+}
+
+impl Image {
+    pub(super) fn is_empty(&self) -> bool {
+        match self {
+            Image::Durable(durable) => durable.0 == Durable::default(),
+            Image::Blocks(blocks) => blocks.is_empty(),
+            Image::Files(files) => files.is_empty(),
+        }
+    }
+
+    /// Returns the image of an empty disk of the same kind.
+    pub(super) fn emptied(&self) -> Image {
+        match self {
+            Image::Durable(_) => Image::Durable(Box::default()),
+            Image::Blocks(_) => Image::Blocks(Content::default()),
+            Image::Files(_) => Image::Files(folder::Image::default()),
+        }
+    }
+}
+
+/// What happened to the write in progress when the process ended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum Ended {
+    /// No write was in progress.
+    Idle,
+    /// The write is durable, but the node was not notified.
+    Kept,
+    /// The write is lost, whole or in part. `shows` is set if the loss is typical for this way to end the process
+    /// (see [`Loss::shows`](crate::cluster::storage::block_device::Loss::shows)).
+    Lost { shows: bool },
+}

@@ -1,0 +1,90 @@
+//! The host of all clients in the turmoil world: those of the application, and those of the programs.
+
+use core::time::Duration;
+use std::error::Error;
+use std::sync::Arc;
+
+use rivven_cluster::id::PeerName;
+use rivven_cluster::node::Caller;
+use rivven_cluster::quic::{BoxFuture, Client, ClientConfig, JoinConfig, JoinError, Welcome};
+use rivven_cluster::rng::Seed;
+use tokio::task::JoinSet;
+
+use super::net::Wires;
+use super::pause::Turnstile;
+use super::renewal::Renewals;
+use super::shared::{Enrolled, Shared};
+use super::worker::Worker;
+use crate::cluster::scenario::Scenario;
+use crate::cluster::workload::app::Application;
+use crate::cluster::workload::programs::Programs;
+use crate::cluster::workload::stage::Site;
+use crate::cluster::world::identities::{Holder, cluster};
+use crate::cluster::world::names::Names;
+use crate::kit::faults::{Fault, Host};
+use crate::kit::quic::tls::key_pair;
+use crate::kit::runtime::lock::lock;
+
+/// Opens clients on the host of the clients.
+struct ClientHost {
+    wires: Wires,
+    renewals: Renewals,
+    /// Addresses at which clients look for nodes.
+    addresses: Vec<PeerName>,
+    enrolled: Enrolled,
+}
+
+impl Site for ClientHost {
+    fn client_of(&self, only: Option<PeerName>, holder: Holder, timeout: Duration, seed: Seed) -> Client {
+        let environment =
+            self.wires.environment(Host::CLIENTS, 0, seed, Turnstile::default()).expect("a port is free");
+        let config = ClientConfig {
+            addresses: only.map_or_else(|| self.addresses.clone(), |only| vec![only]),
+            timeout,
+        };
+        let client = Client::open(&environment, &self.renewals.credentials(holder), config)
+            .expect("the credentials are valid");
+        if self.renewals.steps.is_some() {
+            tokio::spawn(self.renewals.follow(holder, client.certificate_reloader().clone(), seed));
+        }
+        client
+    }
+
+    fn join(&self, config: JoinConfig, seed: Seed) -> BoxFuture<Result<Welcome, JoinError>> {
+        let environment = self.wires.environment(Host::CLIENTS, 0, seed, Turnstile::default());
+        let enrolled = Arc::clone(&self.enrolled);
+        Box::pin(async move {
+            let (pair, key) = key_pair(seed)?;
+            let welcome = config.enroll(&environment?, &pair.serialize_pem()).await?;
+            lock(&enrolled).insert(welcome.node, welcome.credentials(cluster(), key.into()));
+            Ok(welcome)
+        })
+    }
+}
+
+/// Runs all clients until their work is done.
+pub(super) async fn run_clients<A>(shared: Shared<A>, scenario: Scenario) -> Result<(), Box<dyn Error>>
+where
+    A: Application + Send + 'static,
+    A::Memory: Send,
+{
+    let Shared { seed, shape, app, wires, renewals, enrolled, stage, history, trace, .. } = shared;
+    let relocates = scenario.faults.iter().any(|window| window.fault == Fault::Relocation);
+    let moved = Names { have_moved: true, ..Names::default() };
+    let all = |names: Names| (1..=shape.nodes).map(move |node| names.own(node).name());
+    let addresses = all(Names::default()).chain(all(moved).filter(|_| relocates)).collect();
+    let site: Arc<dyn Site> = Arc::new(ClientHost { wires, renewals, addresses, enrolled });
+    let mut tasks = JoinSet::new();
+    tasks.spawn(Programs::of(&scenario, &app, &stage, &site).run());
+    for number in 1..=shape.clients {
+        let seed = seed.child("client", number);
+        let client = site.client(Caller::Client, Duration::from_millis(shape.patience), seed);
+        let (app, history, trace, actor) =
+            (app.clone(), Arc::clone(&history), Arc::clone(&trace), stage.actor(&site, seed));
+        tasks.spawn(Worker { number, app, client, history, trace, actor }.run(seed));
+    }
+    while let Some(ended) = tasks.join_next().await {
+        ended?;
+    }
+    Ok(())
+}

@@ -1,0 +1,45 @@
+//! The clock of a simulated host: the time of turmoil with a skew.
+
+use core::time::Duration;
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::driver::Clock;
+use rivven_cluster::time::{Instant, WallSeconds};
+
+pub(super) use crate::kit::quic::clock::{SimWall, WALL, sim_nanos};
+use crate::kit::runtime::clock::Skew;
+use crate::kit::runtime::lock::lock;
+
+/// A clock that faults can set ahead or make drift. All processes of a host share its skew.
+#[derive(Clone)]
+pub(super) struct SkewedClock(Arc<Mutex<Skew>>);
+
+impl SkewedClock {
+    pub(super) fn start() -> SkewedClock {
+        SkewedClock(Arc::new(Mutex::new(Skew::start(0))))
+    }
+
+    pub(super) fn jump(&self, now: u64, ahead: u64) {
+        lock(&self.0).jump(now, ahead);
+    }
+
+    pub(super) fn drift(&self, now: u64, ppm: i64) {
+        lock(&self.0).drift(now, ppm);
+    }
+}
+
+impl Clock for SkewedClock {
+    fn now(&self) -> Instant {
+        lock(&self.0).local(sim_nanos())
+    }
+
+    fn wake_at(&self, instant: Instant) -> tokio::time::Instant {
+        let at = lock(&self.0).world(instant);
+        tokio::time::Instant::now() + Duration::from_nanos(at.saturating_sub(sim_nanos()))
+    }
+
+    fn wall(&self) -> WallSeconds {
+        let seconds = WALL + self.now().as_nanos() / 1_000_000_000;
+        WallSeconds(u32::try_from(seconds).unwrap_or(u32::MAX))
+    }
+}

@@ -1,0 +1,251 @@
+//! One simulated host: a [`RaftNode`] over the simulated socket, disk and clock.
+//!
+//! A supervisor restarts the process when it halts, as an operator's supervisor would.
+
+use core::time::Duration;
+use std::error::Error;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::driver::{Clock, DriverError, StorageError, Watched};
+use rivven_cluster::formation::LISTENING_TIME;
+use rivven_cluster::node::{Caller, Config, Durable, Halt, StartError};
+use rivven_cluster::quic::{LaunchError, NodeBuilder, Parts, RaftNode, RaftNodeError};
+use tokio::sync::Notify;
+
+use super::clock::sim_nanos;
+use super::disk::SimDisk;
+use super::net::host_name;
+use super::probe::Probe;
+use super::shared::{Hardware, Shared};
+use crate::cluster::checkers::databases::Contents;
+use crate::cluster::checkers::{Checkers, Rule};
+use crate::cluster::observe::recording::Recording;
+use crate::cluster::scenario::shape::GOSSIP_PORT;
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::workload::app::{Application, Recorded};
+use crate::cluster::world::identities::{Holder, owner};
+use crate::cluster::world::listing::has_forgotten;
+use crate::kit::faults::{FaultKind, Host};
+use crate::kit::runtime::lock::lock;
+use crate::reachable;
+
+/// Port on which nodes listen.
+const PORT: u16 = 9093;
+/// Time within which a node stops after its owner has dropped it. A pause may delay that.
+const STOPS_WITHIN: Duration = Duration::from_secs(10);
+
+/// Why a process has ended.
+enum Exit {
+    /// A restart may help.
+    Failed(String),
+    /// It refuses to start on its disk.
+    Refused(String),
+    Removed,
+    ShutDown,
+}
+
+/// Runs the processes of a node, one after the other, while the host is on.
+pub(super) async fn run_node<A>(
+    shared: Shared<A>,
+    host: u64,
+    hardware: Hardware,
+) -> Result<(), Box<dyn Error>>
+where
+    A: Application + Send + 'static,
+    A::Machine: Send,
+{
+    let arrives = lock(&shared.roster).arrives(host).saturating_sub(sim_nanos() / 1_000_000);
+    tokio::time::sleep(Duration::from_millis(arrives)).await;
+    let mut pauses = shared.seed.stream("supervisor", host);
+    while lock(&shared.roster).is_enabled(host) {
+        let disk_faults = lock(&hardware.disk).disk_faults();
+        let exit = hardware.turnstile.guard(run_process(shared.clone(), host, hardware.clone())).await;
+        let disk_faults = disk_faults.or(lock(&hardware.disk).disk_faults());
+        let is_troubled = disk_faults.is_full || disk_faults.is_unreadable || disk_faults.fails_next_sync;
+        match exit.unwrap_or_else(|exit| exit) {
+            Exit::ShutDown => reachable!(lock(&shared.marks), LeftGracefully),
+            Exit::Removed => lock(&shared.roster).retire(host),
+            Exit::Refused(refusal) if !is_troubled => {
+                let mut roster = lock(&shared.roster);
+                roster.retire(host);
+                lock(&shared.checkers).refuses_to_start(roster.id(host), &refusal);
+            }
+            Exit::Failed(failure) | Exit::Refused(failure) => {
+                tracing::debug!(host, failure, "the process ended")
+            }
+        }
+        if disk_faults.is_unreadable {
+            lock(&shared.node_faults).count_effect(host, FaultKind::ReadErrors);
+        }
+        let mut random = shared.seed.stream("halt", host * 10_000 + *lock(&hardware.started));
+        lock(&hardware.disk).cut(Cut::Killed, &mut random);
+        tokio::time::sleep(Duration::from_millis(pauses.between(100, 1000))).await;
+    }
+    core::future::pending().await
+}
+
+/// Returns the configuration with which a node starts at this time.
+fn config_of<A>(shared: &Shared<A>, host: u64) -> Config {
+    let (roster, names) = (lock(&shared.roster), *lock(&shared.wires.names));
+    let features = roster.features(host, sim_nanos() / 1_000_000);
+    lock(&shared.checkers).understands(roster.id(host), features);
+    let mut config =
+        roster.config(host, features, names, SocketAddr::new(turmoil::lookup(host_name(host)), GOSSIP_PORT));
+    // Reconnecting takes longer here than in the pure world.
+    config.limits.founding_delay = LISTENING_TIME;
+    // All hosts have the same DNS server, without caches of their own.
+    config.limits.address_cache_time = LISTENING_TIME;
+    config
+}
+
+/// Runs one process until it ends. Fails if it does not start.
+async fn run_process<A>(shared: Shared<A>, host: u64, hardware: Hardware) -> Result<Exit, Exit>
+where
+    A: Application + Send + 'static,
+    A::Machine: Send,
+{
+    *lock(&hardware.started) += 1;
+    let started = *lock(&hardware.started);
+    let durable = open_disk(&shared, host, &hardware).map_err(|error| Exit::Refused(error.to_string()))?;
+    lock(&shared.counts).1 += u64::from(started > 1);
+    let (seed, config) = (shared.seed.child("node", host * 10_000 + started), config_of(&shared, host));
+    let listen = |port, seed| {
+        let environment = shared.wires.environment(Host(host), port, seed, hardware.turnstile.clone());
+        environment.map_err(|error| Exit::Failed(error.to_string()))
+    };
+    let gossip =
+        config.gossip.as_ref().map(|_| listen(GOSSIP_PORT, seed.child("gossip endpoint", 0))).transpose()?;
+    let (seams, own_client) = (listen(PORT, seed)?, listen(0, seed.child("client", 0))?);
+    let recording = shared.recordings.is_some().then(|| {
+        let (config, durable, started) = (config.clone(), durable.clone(), hardware.clock.now());
+        Recording {
+            config,
+            seed: seed.child("node", 0),
+            durable,
+            started,
+            is_offloaded: shared.shape.offloads,
+            steps: Vec::new(),
+        }
+    });
+    let storage = SimDisk::new(host, &shared, &hardware, seed.stream("disk latency", 0));
+    let parts = Parts { seams, gossip, storage, durable, clock: hardware.clock.clone() };
+    let holder =
+        Holder { principal: Caller::Node(config.id).into(), certificate: *lock(&hardware.certificate) };
+    let enrolled = lock(&shared.enrolled).get(&config.id).cloned();
+    let credentials = enrolled.unwrap_or_else(|| shared.renewals.credentials(holder));
+    let bind = SocketAddr::new(turmoil::lookup(host_name(host)), PORT);
+    let builder = NodeBuilder::new(config, bind, PathBuf::new(), credentials);
+    let release = lock(&shared.roster).release(host, sim_nanos() / 1_000_000);
+    let machine = open_machine(&shared, &hardware, (host, release))?;
+    let probe = Probe::new(host, shared.clone(), recording);
+    let turnstile = hardware.turnstile.clone();
+    let spawn = move |driver| tokio::spawn(turnstile.guard(driver));
+    let node = RaftNode::start_simulated(builder, (parts, own_client), spawn, machine, probe).await;
+    lock(&hardware.disk).database.settle();
+    let mut node = node.map_err(|error| exit_of(&shared, (host, &hardware), error))?;
+    let (stop, renewal) =
+        (Arc::new(Notify::new()), shared.renewals.follow(holder, node.certificate_reloader().clone(), seed));
+    *lock(&hardware.stop) = Arc::downgrade(&stop);
+    let (watched, is_dropped) = (node.watched(), seed.stream("shutdown", 0).chance(1, 4));
+    let ended = tokio::select! {
+        biased;
+        ended = node.stopped() => Some(ended),
+        () = stop.notified() => None,
+        () = renewal => unreachable!("it waits for ever"),
+    };
+    let ended = match ended {
+        None if !is_dropped => Some(node.shutdown().await),
+        ended => {
+            drop(node);
+            ended
+        }
+    };
+    check_end(&shared.checkers, host, watched).await;
+    Ok(match ended {
+        Some(ended) => {
+            ended.map_or_else(|error| exit_of(&shared, (host, &hardware), error), |()| Exit::ShutDown)
+        }
+        None => Exit::Failed("its owner has dropped it".to_owned()),
+    })
+}
+
+/// Opens the state machine of a release on the disk of a host.
+fn open_machine<A: Application>(
+    shared: &Shared<A>,
+    hardware: &Hardware,
+    (host, release): (u64, u16),
+) -> Result<Recorded<A::Machine>, Exit> {
+    let database = &mut lock(&hardware.disk).database;
+    let opened = database.open(&shared.app, release);
+    let (node, mut checkers) = (lock(&shared.roster).id(host), lock(&shared.checkers));
+    if opened.is_err() && database.image().is_empty() {
+        checkers.database_changed(node);
+    }
+    let machine = opened.map_err(if database.may_fail { Exit::Failed } else { Exit::Refused })?;
+    // The survivor of a forced recovery has yet to repeat its calls.
+    if let Some(found) = Contents::of(&machine).filter(|_| !checkers.has_gone_on_alone()) {
+        checkers.found_database(&shared.app, node, &found);
+    }
+    let machine = Recorded::new(machine, true).recording_changes(shared.is_on_disk);
+    machine.update(|condition| condition.is_offloaded = shared.shape.offloads);
+    Ok(machine)
+}
+
+/// Checks that a node without an owner stops, and no longer shows a fencing token.
+async fn check_end(checkers: &Mutex<Checkers>, host: u64, Watched { mut leadership, .. }: Watched) {
+    let ends = async { while leadership.changed().await.is_ok() {} };
+    let what = if tokio::time::timeout(STOPS_WITHIN, ends).await.is_err() {
+        "still runs"
+    } else if leadership.borrow().fencing_token().is_some() {
+        "still shows a fencing token"
+    } else {
+        return;
+    };
+    lock(checkers).broken(Rule::Invariant, format!("the node on host {host} {what} after its end"));
+}
+
+/// Passes the error that has ended a process, or kept it from starting, to the checkers.
+#[expect(clippy::wildcard_enum_match_arm, reason = "no fault explains any other error")]
+fn exit_of<A>(shared: &Shared<A>, (host, hardware): (u64, &Hardware), error: RaftNodeError) -> Exit {
+    let database_may_fail = shared.is_on_disk && lock(&hardware.disk).database.may_fail;
+    let (roster, mut checkers, text) = (lock(&shared.roster), lock(&shared.checkers), error.to_string());
+    match error {
+        RaftNodeError::Launch(LaunchError::Start(error)) => match error {
+            StartError::Removed => return Exit::Removed,
+            // The supervisor restarts the node until it starts with the later version.
+            StartError::Outdated(_) => checkers.outdated(roster.id(host)),
+            StartError::OtherRules(_) => {
+                checkers.lacks_rules(roster.id(host), roster.went_back(host, sim_nanos() / 1_000_000), &text)
+            }
+            StartError::Database(_) | StartError::StateMachineFailed(_) if database_may_fail => {}
+            _ => return Exit::Refused(text),
+        },
+        RaftNodeError::Driver(DriverError::Halted(Halt::Removed)) => return Exit::Removed,
+        RaftNodeError::Driver(DriverError::Halted(halt))
+            if database_may_fail
+                || !matches!(halt, Halt::StateMachineFailed(_) | Halt::DatabaseFailed { .. }) => {}
+        _ => checkers.broken(Rule::Invariant, format!("node {}: {text}", roster.id(host))),
+    }
+    Exit::Failed(text)
+}
+
+/// Opens the disk of a node and passes the durable state to the checkers.
+fn open_disk<A>(shared: &Shared<A>, host: u64, hardware: &Hardware) -> Result<Durable, StorageError> {
+    let (mut disk, node) = (lock(&hardware.disk), lock(&shared.roster).id(host));
+    let was_aiming = disk.disk_faults().misdirects_by.is_some();
+    let opened = disk.open(&owner(node));
+    if was_aiming && disk.disk_faults().misdirects_by.is_none() {
+        lock(&shared.node_faults).count_effect(host, FaultKind::Misdirection);
+        lock(&shared.checkers).suspect(node);
+    }
+    let durable = opened?;
+    if has_forgotten(&durable) {
+        lock(&shared.checkers).starts_after_quarantine(node);
+        reachable!(lock(&shared.marks), StoreSetAside);
+    } else {
+        lock(&shared.checkers).started(node, &durable);
+    }
+    Ok(durable)
+}

@@ -1,0 +1,114 @@
+//! The network of the turmoil world: the datagrams of its hosts, and the resolver of their names.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use rivven_cluster::id::PeerName;
+use rivven_cluster::quic::{BoxFuture, Environment, Resolver};
+use rivven_cluster::rng::Seed;
+use tokio::time::sleep;
+
+use super::clock::{SimWall, sim_nanos};
+use super::pause::{PausableRuntime, Turnstile};
+use super::plan::NodeFaults;
+use crate::cluster::scenario::shape::SLOW_LOOKUP;
+use crate::cluster::world::names::{Address, Names};
+use crate::kit::faults::{FaultKind, Host, NetworkFaults};
+use crate::kit::quic::entropy::provider;
+use crate::kit::quic::socket::{Datagrams, SimSocket};
+use crate::kit::runtime::lock::lock;
+use crate::kit::trace::Trace;
+
+/// State that all sockets of a run share.
+#[derive(Clone)]
+pub(super) struct Wires {
+    pub(super) datagrams: Datagrams,
+    node_faults: Arc<Mutex<NodeFaults>>,
+    /// Host names that are valid at this time.
+    pub(super) names: Arc<Mutex<Names>>,
+    /// Time until which the name of a node leads only to its earlier address, in milliseconds.
+    outdated: Arc<Mutex<BTreeMap<u64, u64>>>,
+}
+
+impl Wires {
+    pub(super) fn new(
+        network_faults: Arc<Mutex<NetworkFaults>>,
+        node_faults: Arc<Mutex<NodeFaults>>,
+        trace: Arc<Mutex<Trace>>,
+    ) -> Wires {
+        let effects = Arc::clone(&lock(&node_faults).effects);
+        let datagrams = Datagrams::new(network_faults, effects, trace);
+        Wires { datagrams, node_faults, names: Arc::default(), outdated: Arc::default() }
+    }
+
+    /// Makes the name service keep the earlier address of a node until this time, if the run has such a service.
+    pub(super) fn outdate(&self, node: u64, until: u64) {
+        if lock(&self.names).are_stale {
+            lock(&self.outdated).insert(node, until);
+        }
+    }
+
+    /// Opens a socket on a host, with all else that an endpoint needs.
+    pub(super) fn environment(
+        &self,
+        host: Host,
+        port: u16,
+        entropy: Seed,
+        turnstile: Turnstile,
+    ) -> io::Result<Environment> {
+        Ok(Environment {
+            socket: Arc::new(SimSocket::bind(host, port, self.datagrams.clone())?),
+            runtime: Arc::new(PausableRuntime(turnstile)),
+            resolver: Arc::new(SimResolver(self.clone())),
+            crypto: provider(),
+            wall: Arc::new(SimWall),
+            entropy,
+        })
+    }
+
+    /// Sets the IP address of a host.
+    pub(super) fn place(&self, address: IpAddr, host: Host) {
+        self.datagrams.place(address, host);
+    }
+}
+
+/// Returns the time in milliseconds.
+fn now() -> u64 {
+    sim_nanos() / 1_000_000
+}
+
+/// Resolves the names of simulated hosts.
+struct SimResolver(Wires);
+
+impl Resolver for SimResolver {
+    fn resolve(&self, name: &PeerName) -> BoxFuture<io::Result<Vec<SocketAddr>>> {
+        let (named, names) = (Address::of(name), *lock(&self.0.names));
+        if !names.lead_to(named) {
+            return Box::pin(async { Err(io::Error::new(io::ErrorKind::NotFound, "no such host")) });
+        }
+        if named.is_second() {
+            lock(&self.0.node_faults).count_operation(FaultKind::TwoNames);
+        }
+        let mut addresses = vec![SocketAddr::new(turmoil::lookup(host_name(named.node)), name.port())];
+        if names.are_stale {
+            let is_outdated = lock(&self.0.outdated).get(&named.node).is_some_and(|until| now() < *until);
+            let earlier = Ipv4Addr::new(10, 0, 0, u8::try_from(named.node).unwrap_or(u8::MAX));
+            addresses.insert(0, SocketAddr::new(earlier.into(), name.port()));
+            addresses.truncate(if is_outdated { 1 } else { 2 });
+        }
+        Box::pin(async move {
+            if names.are_slow {
+                sleep(Duration::from_millis(SLOW_LOOKUP)).await;
+            }
+            Ok(addresses)
+        })
+    }
+}
+
+/// Returns the host name of a node.
+pub(super) fn host_name(node: u64) -> String {
+    format!("node{node}")
+}

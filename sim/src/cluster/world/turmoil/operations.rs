@@ -1,0 +1,176 @@
+//! Operator actions on the whole cluster in the turmoil world, which affect hosts and disks.
+
+use rivven_cluster::driver::backup::BackupError;
+use rivven_cluster::time::WallSeconds;
+use turmoil::Sim;
+
+use super::clock::WALL;
+use super::run::Run;
+use crate::cluster::checkers::Rule;
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::storage::offline::Held;
+use crate::cluster::workload::app::Application;
+use crate::cluster::world::identities::owner;
+use crate::kit::faults::{Fault, FaultKind, Window};
+use crate::kit::runtime::lock::lock;
+
+/// Time after the last fault in which a cluster should have formed, in milliseconds.
+const FORMING_TIME: u64 = 5000;
+
+impl<A> Run<A>
+where
+    A: Application + Send + Sync + 'static,
+    A::Machine: Send,
+    A::Memory: Send,
+{
+    /// Helps a cluster that cannot form because the disk of a founder was damaged before: empties the data folder of
+    /// that founder, as its refusal advises.
+    pub(super) fn help_to_form(&mut self, sim: &mut Sim<'_>) {
+        let is_late = self.now >= self.scenario.shape.faults_until + FORMING_TIME;
+        if !is_late || core::mem::replace(&mut self.operation.has_checked, true) {
+            return;
+        }
+        if lock(&self.shared.checkers).is_formed() {
+            return;
+        }
+        for node in 1..=self.scenario.shape.founders() {
+            if lock(&self.shared.checkers).has_set_aside(node) {
+                self.crash(sim, node, Cut::Killed);
+                lock(&self.hardware(node).disk).empty();
+                lock(&self.shared.checkers).disk_emptied(node);
+                self.return_soon(node);
+            }
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
+    pub(super) fn begin_operation(&mut self, sim: &mut Sim<'_>, place: usize, fault: &Fault) {
+        match fault {
+            Fault::Recovery { node } if lock(&self.shared.checkers).is_member(*node) => {
+                self.operation.has_begun = true;
+                self.lose_all_but(sim, *node);
+            }
+            Fault::Restore { node } if lock(&self.shared.checkers).is_member(*node) => {
+                self.crash(sim, *node, Cut::Killed);
+                let copy = lock(&self.hardware(*node).disk).back_up_as(self.binary(*node), &owner(*node));
+                match copy {
+                    Some(Ok(copy)) => self.operation.backup = Some(copy),
+                    Some(Err(error)) => self.is_refused(*node, &error),
+                    None => {}
+                }
+                self.return_soon(*node);
+            }
+            Fault::FounderEmptied { .. } | Fault::FounderDamaged { .. } => {
+                self.operation.founder = Some(place);
+            }
+            Fault::TwoNames => lock(&self.shared.wires.names).are_two = true,
+            Fault::Relocation => {
+                for node in 1..=self.scenario.shape.nodes {
+                    self.crash(sim, node, Cut::Killed);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other faults are no operations")]
+    pub(super) fn end_operation(&mut self, sim: &mut Sim<'_>, window: &Window) {
+        match &window.fault {
+            Fault::Recovery { node } if self.operation.has_begun => {
+                self.crash(sim, *node, Cut::Killed);
+                if !lock(&self.hardware(*node).disk).has_state(self.binary(*node), &owner(*node)) {
+                    return lock(&self.shared.checkers).forgive();
+                }
+                let held = lock(&self.hardware(*node).disk).recover(&owner(*node), self.wall());
+                self.go_on_alone(*node, window, held);
+            }
+            Fault::Restore { node } => {
+                let Some(copy) = self.operation.backup.take() else { return };
+                self.lose_all_but(sim, *node);
+                self.crash(sim, *node, Cut::Killed);
+                let held = lock(&self.hardware(*node).disk).restore_as(
+                    self.binary(*node),
+                    (&owner(*node), &copy),
+                    self.wall(),
+                );
+                self.go_on_alone(*node, window, held);
+            }
+            Fault::FounderEmptied { node } | Fault::FounderDamaged { node } => {
+                self.operation.founder = None;
+                lock(&self.shared.checkers).founder_was_reachable(*node);
+            }
+            Fault::TwoNames => lock(&self.shared.wires.names).are_two = false,
+            Fault::Relocation => {
+                lock(&self.shared.wires.names).have_moved = true;
+                lock(&self.shared.node_faults).count_operation(FaultKind::Relocation);
+                (1..=self.scenario.shape.nodes).for_each(|node| self.return_soon(node));
+            }
+            _ => {}
+        }
+    }
+
+    /// Replaces the disk of the founder once all nodes are voters, so that a majority remains without it.
+    pub(super) fn go_on_with_operation(&mut self, sim: &mut Sim<'_>) {
+        let Some(window) = self.operation.founder.map(|place| self.scenario.faults[place].clone()) else {
+            return;
+        };
+        let all = usize::try_from(self.scenario.shape.nodes).unwrap_or(usize::MAX);
+        let can_spare = {
+            let checkers = lock(&self.shared.checkers);
+            !checkers.members().is_joint() && checkers.members().voters().len() == all
+        };
+        let Some(node) = window.fault.target().filter(|_| can_spare) else { return };
+        self.operation.founder = None;
+        self.crash(sim, node, Cut::Killed);
+        if window.fault.kind() == FaultKind::FounderDamaged {
+            lock(&self.shared.checkers).suspect(node);
+            let set_aside = lock(&self.hardware(node).disk).set_aside();
+            if let Err(error) = set_aside {
+                self.is_refused(node, &error.into());
+            }
+        } else {
+            lock(&self.hardware(node).disk).empty();
+            lock(&self.shared.checkers).disk_emptied(node);
+        }
+        lock(&self.shared.node_faults).count_operation(window.fault.kind());
+        // This is the worst case: with a new key, the founder cannot reset the connections that its peers still use.
+        *lock(&self.hardware(node).certificate) += 1;
+        self.returning.insert(node, self.now + 1);
+    }
+
+    /// Returns the application, and the release that is installed on a host.
+    fn binary(&self, host: u64) -> (&A, u16) {
+        (&self.shared.app, lock(&self.shared.roster).release(host, self.now))
+    }
+
+    fn wall(&self) -> WallSeconds {
+        WallSeconds(u32::try_from(WALL + self.now / 1000).unwrap_or(u32::MAX))
+    }
+
+    /// Stops all nodes but one for good. Nodes that join the survivor later have not arrived yet and are spared.
+    fn lose_all_but(&mut self, sim: &mut Sim<'_>, node: u64) {
+        let shape = self.scenario.shape.clone();
+        for other in (1..=shape.nodes).filter(|other| *other != node && !shape.succeeds(*other)) {
+            self.crash(sim, other, Cut::Killed);
+            lock(&self.shared.roster).retire(other);
+        }
+    }
+
+    fn is_refused(&self, node: u64, error: &BackupError) {
+        let what = format!("an operator can do nothing with the sound disk of node {node}: {error}");
+        lock(&self.shared.checkers).broken(Rule::Invariant, what);
+    }
+
+    /// Continues the cluster with one node, which starts on its recovered or restored disk.
+    fn go_on_alone(&mut self, node: u64, window: &Window, held: Result<Held, BackupError>) {
+        let read = held.and_then(|held| Ok((held, lock(&self.hardware(node).disk).read_all(&owner(node))?)));
+        match read {
+            Ok((held, durable)) => {
+                lock(&self.shared.node_faults).count_operation(window.fault.kind());
+                lock(&self.shared.checkers).goes_on_alone(node, &held, &durable);
+                self.return_soon(node);
+            }
+            Err(error) => self.is_refused(node, &error),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Connects the programs of the turmoil world to its checkers, and carries out what an operator does to a host.
+
+use turmoil::Sim;
+
+use super::net::host_name;
+use super::run::Run;
+use crate::cluster::storage::block_device::Cut;
+use crate::cluster::workload::app::Application;
+use crate::cluster::workload::stage::Order;
+use crate::cluster::world::phases::Phases;
+use crate::kit::faults::Fault;
+use crate::kit::runtime::lock::lock;
+use crate::reachable;
+
+impl<A> Run<A>
+where
+    A: Application + Send + Sync + 'static,
+    A::Machine: Send,
+    A::Memory: Send,
+{
+    /// Takes what the programs have reported in the last tick, and shows them the next one.
+    pub(super) fn serve_programs(&mut self, sim: &mut Sim<'_>) {
+        lock(&self.shared.checkers).note_time_of_leases(self.now * 1_000_000);
+        for act in self.shared.stage.take_acts() {
+            let effects = lock(&self.shared.node_faults).effects.clone();
+            let order = act.record(
+                &mut lock(&self.shared.checkers),
+                &mut lock(&effects),
+                &mut lock(&self.shared.marks),
+            );
+            order.into_iter().for_each(|(host, order)| self.carry_out(sim, host, order));
+        }
+        if let Some(host) = self.stopping.filter(|host| !self.runs(*host)) {
+            self.stopping = None;
+            self.shared.stage.has_stopped(host);
+        }
+        let phase = self.phases.at(&self.scenario.shape, self.now);
+        self.shared.stage.show(self.now * 1_000_000, &lock(&self.shared.checkers), phase);
+    }
+
+    /// Restarts the hosts that are to run another version from now on. One that is down gets it at its next start.
+    pub(super) fn change_versions(&mut self, sim: &mut Sim<'_>) {
+        let (now, faults) = (self.now, &self.scenario.faults);
+        let is_paused = |node| {
+            faults.iter().any(|window| {
+                window.fault == Fault::Pause { node } && (window.begins..=window.ends).contains(&now)
+            })
+        };
+        let due: Vec<_> =
+            self.version_changes.extract_if(.., |(at, host)| *at <= now && !is_paused(*host)).collect();
+        for (_, host) in due {
+            if self.runs(host) && self.stopping != Some(host) {
+                self.crash(sim, host, Cut::Killed);
+                sim.bounce(host_name(host));
+            }
+        }
+    }
+
+    fn runs(&self, host: u64) -> bool {
+        lock(&self.hardware(host).stop).strong_count() > 0
+    }
+
+    fn carry_out(&mut self, sim: &mut Sim<'_>, host: u64, order: Order) {
+        let roster = self.shared.roster.clone();
+        let id = lock(&roster).id(host);
+        if matches!(order, Order::Stop | Order::Wipe(true)) && Phases::is_calm(&self.scenario, self.now) {
+            let running = (1..=self.scenario.shape.nodes + 1).filter(|host| self.runs(*host));
+            lock(&self.shared.checkers).operator_stops(id, running.map(|host| lock(&roster).id(host)));
+        }
+        match order {
+            Order::Stop => {
+                lock(&roster).stop(host);
+                lock(&self.hardware(host).stop).upgrade().into_iter().for_each(|stop| stop.notify_one());
+                self.stopping = Some(host);
+            }
+            Order::Start => {
+                lock(&roster).start(host);
+                // A fault that keeps the host off starts it when it ends.
+                if sim.is_host_running(host_name(host)) {
+                    self.crash(sim, host, Cut::Killed);
+                    sim.bounce(host_name(host));
+                }
+            }
+            Order::Upgrade => lock(&roster).upgrade(host),
+            Order::Wipe(is_planned) => {
+                lock(&roster).stop(host);
+                self.crash(sim, host, Cut::Killed);
+                lock(&self.hardware(host).disk).empty();
+                lock(&self.shared.checkers).operator_wipes(id, is_planned);
+                sim.bounce(host_name(host));
+            }
+            Order::Join(id, peers) => {
+                lock(&roster).join(host, id, peers, &mut lock(&self.shared.checkers));
+                reachable!(lock(&self.shared.marks), Joined);
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Pauses a process: its tasks do not run while the rest of the world continues.
+//!
+//! The task of the node and all tasks of quinn are wrapped. The other tasks, those of the links, need no wrapper:
+//! they cannot reach the network without quinn, nor the node without its task.
+#![expect(clippy::disallowed_types, reason = "quinn's runtime trait names the system's types")]
+
+use core::fmt;
+use core::pin::Pin;
+use core::task::{Context, Poll, Waker};
+use std::io;
+use std::net::UdpSocket;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
+
+use crate::kit::runtime::lock::lock;
+
+/// A switch that pauses and resumes the tasks of one host.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Turnstile(Arc<Mutex<State>>);
+
+#[derive(Debug, Default)]
+struct State {
+    is_closed: bool,
+    /// Whether the thread of the process waits for its disk.
+    is_blocked: bool,
+    waiting: Vec<Waker>,
+}
+
+impl Turnstile {
+    pub(super) fn close(&self) {
+        lock(&self.0).is_closed = true;
+    }
+
+    pub(super) fn open(&self) {
+        let mut state = lock(&self.0);
+        state.is_closed = false;
+        state.waiting.drain(..).for_each(Waker::wake);
+    }
+
+    /// Pauses the tasks until the result is dropped, whether or not the turnstile is open.
+    pub(super) fn block(self) -> Blocked {
+        lock(&self.0).is_blocked = true;
+        Blocked(self)
+    }
+
+    /// Wraps a task so that it only runs while the turnstile is open.
+    pub(super) fn guard<T>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Pin<Box<dyn Future<Output = T> + Send>> {
+        let (turnstile, mut task) = (self.clone(), Box::pin(task));
+        Box::pin(core::future::poll_fn(move |cx: &mut Context<'_>| {
+            let mut state = lock(&turnstile.0);
+            if state.is_closed || state.is_blocked {
+                state.waiting.push(cx.waker().clone());
+                return Poll::Pending;
+            }
+            drop(state);
+            task.as_mut().poll(cx)
+        }))
+    }
+}
+
+/// A blocking system call in progress.
+pub(super) struct Blocked(Turnstile);
+
+impl Drop for Blocked {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0.0);
+        state.is_blocked = false;
+        state.waiting.drain(..).for_each(Waker::wake);
+    }
+}
+
+/// The runtime of quinn, with every task wrapped by [`Turnstile::guard`].
+pub(super) struct PausableRuntime(pub(super) Turnstile);
+
+impl Runtime for PausableRuntime {
+    fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
+        TokioRuntime.new_timer(at)
+    }
+
+    fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
+        TokioRuntime.spawn(self.0.guard(task));
+    }
+
+    fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        TokioRuntime.wrap_udp_socket(socket)
+    }
+
+    fn now(&self) -> Instant {
+        TokioRuntime.now()
+    }
+}
+
+impl fmt::Debug for PausableRuntime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PausableRuntime")
+    }
+}

@@ -1,0 +1,470 @@
+//! One run of the turmoil world: advances the hosts, the clients and the plan of faults tick by tick.
+
+use core::cmp::Reverse;
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::UNIX_EPOCH;
+
+use turmoil::Sim;
+
+use super::super::{Options, Report};
+use super::clients::run_clients;
+use super::clock::SkewedClock;
+use super::host::run_node;
+use super::net::{Wires, host_name};
+use super::pause::Turnstile;
+use super::plan::NodeFaults;
+use super::renewal::Renewals;
+use super::shared::{Hardware, Shared};
+use crate::cluster::checkers::{Checkers, Rule};
+use crate::cluster::observe::coverage::Coverage;
+use crate::cluster::scenario::Scenario;
+use crate::cluster::scenario::shape::{Shape, Store};
+use crate::cluster::storage::block_device::{Cut, DiskFaults};
+use crate::cluster::storage::offline::Copy;
+use crate::cluster::workload::app::Application;
+use crate::cluster::workload::default_app::DefaultApp;
+use crate::cluster::workload::history::{History, Outcome};
+use crate::cluster::workload::stage::Stage;
+use crate::cluster::world::database::is_on_disk;
+use crate::cluster::world::disk::NodeDisk;
+use crate::cluster::world::phases::Phases;
+use crate::cluster::world::roster::Roster;
+use crate::cluster::world::stored::{Ended, Image};
+use crate::kit::faults::{Fault, FaultKind, Host, NetworkFaults, Window};
+use crate::kit::quic::entropy;
+use crate::kit::runtime::lock::lock;
+use crate::kit::trace::{Record, Trace};
+use crate::reachable;
+
+/// Longest time that a power loss waits for the next write, in milliseconds.
+const PATIENCE: u64 = 200;
+/// One run in this many also searches for a linearization of each register.
+const SAMPLE: u64 = 8;
+
+/// Runs a scenario with a tick of one millisecond.
+pub fn run(scenario: &Scenario, options: Options, report: &mut Report) {
+    run_with_tick(scenario, options, report, Duration::from_millis(1));
+}
+
+/// Runs a scenario with a tick of any length. A longer tick is faster but less exact.
+pub fn run_with_tick(scenario: &Scenario, options: Options, report: &mut Report, tick: Duration) {
+    let _knobs = scenario.shape.knobs().enter();
+    let mut run = Run::prepare(scenario, DefaultApp::new(&scenario.shape), options);
+    run.play(tick);
+    run.report(report);
+}
+
+/// A scheduled step of the plan of faults.
+struct Switch {
+    at: u64,
+    place: usize,
+    change: Change,
+}
+
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum Change {
+    Copies,
+    Begins,
+    Ends,
+}
+
+pub(super) struct Run<A> {
+    pub(super) scenario: Scenario,
+    pub(super) shared: Shared<A>,
+    network_faults: Arc<Mutex<NetworkFaults>>,
+    hardware: Vec<Hardware>,
+    /// Steps of the plan that are still due, in reverse order.
+    switches: Vec<Switch>,
+    /// Nodes that are about to lose power, with the index of the fault and the time at which it began.
+    pending_crash: BTreeMap<u64, (usize, u64)>,
+    /// Nodes that restart soon, with the time of the restart.
+    pub(super) returning: BTreeMap<u64, u64>,
+    images: BTreeMap<usize, Image>,
+    pub(super) operation: Operation,
+    pub(super) phases: Phases,
+    /// Restarts with another version that are still to come, each with its time and its host.
+    pub(super) version_changes: Vec<(u64, u64)>,
+    /// Host whose node is shutting down on an operator's order.
+    pub(super) stopping: Option<u64>,
+    pub(super) now: u64,
+    undecided: bool,
+}
+
+impl<A> Run<A>
+where
+    A: Application + Send + Sync + 'static,
+    A::Machine: Send,
+    A::Memory: Send,
+{
+    fn prepare(scenario: &Scenario, app: A, options: Options) -> Run<A> {
+        let (seed, shape) = (scenario.root(), scenario.shape.clone());
+        let (low, high) = shape.message_micros;
+        let network_faults = NetworkFaults::new(seed.child("weather", 0), shape.nodes, low..high);
+        let network_faults = Arc::new(Mutex::new(network_faults));
+        let node_faults = Arc::new(Mutex::new(NodeFaults::default()));
+        let trace = Trace::new(options.trace, options.picture).off_if(options.is_untraced);
+        let trace = Arc::new(Mutex::new(trace));
+        let checkers = Checkers::of(scenario, &app, options.ignored);
+        let checkers = Arc::new(Mutex::new(checkers));
+        let wires = Wires::new(Arc::clone(&network_faults), Arc::clone(&node_faults), Arc::clone(&trace));
+        lock(&wires.names).are_slow = shape.slow_names;
+        lock(&wires.names).are_stale = shape.stale_names;
+        // All of them fall into the time with faults, so that connections break before and after each one.
+        let part = shape.faults_until / 8;
+        let renewals = Renewals { steps: shape.renews_certificates.then(|| [2 * part, 4 * part, 6 * part]) };
+        // A disk of atomic batches would not test the production store.
+        let store = if shape.store == Store::Batches { Store::Segments } else { shape.store };
+        let hardware = (0..=shape.nodes).map(|_| Hardware {
+            disk: Arc::new(Mutex::new(NodeDisk::new(store))),
+            clock: SkewedClock::start(),
+            turnstile: Turnstile::default(),
+            started: Arc::default(),
+            certificate: Arc::default(),
+            stop: Arc::default(),
+        });
+        let hardware = hardware.collect();
+        let roster = Roster::new(scenario, &app);
+        let version_changes = roster.version_changes();
+        let is_on_disk = is_on_disk(&app);
+        let shared = Shared {
+            seed,
+            roster: Arc::new(Mutex::new(roster)),
+            stage: Stage::new(&shape, &scenario.faults),
+            enrolled: Arc::default(),
+            is_on_disk,
+            shape: Shape { offloads: shape.offloads || is_on_disk, ..shape },
+            app,
+            wires,
+            renewals,
+            node_faults,
+            checkers,
+            history: Arc::new(Mutex::new(History::default())),
+            marks: Arc::new(Mutex::new(Coverage::default())),
+            trace,
+            recordings: options.recordings,
+            counts: Arc::default(),
+            states: Arc::default(),
+        };
+        Run {
+            scenario: scenario.clone(),
+            shared,
+            network_faults,
+            hardware,
+            switches: switches(&scenario.faults),
+            pending_crash: BTreeMap::new(),
+            returning: BTreeMap::new(),
+            images: BTreeMap::new(),
+            operation: Operation::default(),
+            phases: Phases::default(),
+            stopping: None,
+            version_changes,
+            now: 0,
+            undecided: false,
+        }
+    }
+
+    fn play(&mut self, tick: Duration) {
+        entropy::begin(self.shared.seed);
+        let mut sim = turmoil::Builder::new()
+            .rng_seed(self.shared.seed.stream("turmoil", 0).draw())
+            .epoch(UNIX_EPOCH)
+            .simulation_duration(Duration::from_millis(self.scenario.shape.ends * 2))
+            .tick_duration(tick)
+            .build();
+        self.populate(&mut sim);
+        while !self.is_over(&mut sim) {
+            self.now = u64::try_from(sim.elapsed().as_millis()).unwrap_or(u64::MAX);
+            self.end_phase();
+            self.switch_faults(&mut sim);
+            self.serve_programs(&mut sim);
+            if let Err(error) = sim.step() {
+                lock(&self.shared.checkers).broken(Rule::Invariant, format!("a host stopped: {error}"));
+            }
+        }
+        self.finish();
+    }
+
+    fn populate(&self, sim: &mut Sim<'_>) {
+        // Even an idle host costs time in each tick.
+        let needs_spare = self.scenario.faults.iter().any(|window| window.fault == Fault::ScaleUp);
+        for (number, hardware) in (1..=self.scenario.shape.nodes + u64::from(needs_spare)).zip(&self.hardware)
+        {
+            let (shared, hardware) = (self.shared.clone(), hardware.clone());
+            sim.host(host_name(number), move || run_node(shared.clone(), number, hardware.clone()));
+            self.shared.wires.place(sim.lookup(host_name(number)), Host(number));
+        }
+        sim.client("clients", run_clients(self.shared.clone(), self.scenario.clone()));
+        self.shared.wires.place(sim.lookup("clients"), Host::CLIENTS);
+    }
+
+    fn finish(&mut self) {
+        let is_sampled = self.scenario.seed.is_multiple_of(SAMPLE);
+        let (present, history) = (self.present(), lock(&self.shared.history));
+        let mut checkers = lock(&self.shared.checkers);
+        if checkers.has_failed() {
+            return;
+        }
+        let shape = &self.scenario.shape;
+        self.undecided = checkers.finish(&self.shared.app, shape, &history, is_sampled).is_err();
+        for (mark, count) in checkers.coordination_marks() {
+            lock(&self.shared.marks).note_all(mark, count);
+        }
+        lock(&self.shared.states).retain(|node, _| present.contains(node));
+        checkers.compare_states(&lock(&self.shared.states));
+        let phase = shape.faults_until * 1_000_000..shape.quorum_until * 1_000_000;
+        let is_quorum = |at: u64| {
+            self.scenario.faults.iter().any(|window| {
+                matches!(window.fault, Fault::Isolation { .. } | Fault::Partition { .. })
+                    && (window.begins * 1_000_000..window.ends * 1_000_000).contains(&at)
+            })
+        };
+        let served = history.operations().iter().any(|operation| {
+            let returned = operation.returned.unwrap_or_default();
+            matches!(operation.outcome, Outcome::Done { .. })
+                && phase.contains(&returned)
+                && is_quorum(returned)
+        });
+        if served {
+            reachable!(lock(&self.shared.marks), ServedByQuorum);
+        }
+    }
+
+    /// Ends the faults now that only a minority still has. They were planned to end at `until`.
+    pub(super) fn heal_minority(&mut self, until: u64) {
+        for window in self.scenario.faults.iter_mut().filter(|window| window.ends == until) {
+            window.ends = self.now;
+        }
+        for switch in self.switches.iter_mut().filter(|switch| switch.at == until) {
+            switch.at = self.now;
+        }
+        self.switches.sort_by_key(|switch| Reverse(switch.at));
+    }
+
+    fn switch_faults(&mut self, sim: &mut Sim<'_>) {
+        while self.switches.last().is_some_and(|switch| switch.at <= self.now) {
+            let Some(Switch { place, change, .. }) = self.switches.pop() else { return };
+            let window = self.scenario.faults[place].clone();
+            if change == Change::Copies {
+                if let Some(node) = window.fault.target() {
+                    let image = lock(&self.hardware(node).disk).image();
+                    self.images.insert(place, image);
+                }
+                continue;
+            }
+            let begins = change == Change::Begins;
+            let record = Record::Fault { id: window.id, fault: &window.fault, begins };
+            lock(&self.shared.trace).record(self.now * 1_000_000, &record);
+            lock(&self.network_faults).set(&window, begins);
+            lock(&self.shared.node_faults).set(&window, begins);
+            if begins { self.begin(sim, place, &window) } else { self.end(sim, &window) }
+        }
+        self.carry_out_due_crashes(sim);
+        self.go_on_with_operation(sim);
+        self.help_to_form(sim);
+        self.change_versions(sim);
+        let due: Vec<u64> =
+            self.returning.iter().filter(|(_, at)| **at <= self.now).map(|(node, _)| *node).collect();
+        for node in due {
+            self.returning.remove(&node);
+            sim.bounce(host_name(node));
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "`network_faults` has those of the network, and slow disks ask"
+    )]
+    fn begin(&mut self, sim: &mut Sim<'_>, place: usize, window: &Window) {
+        let kind = window.fault.kind();
+        match &window.fault {
+            Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
+                self.pending_crash.insert(*node, (place, self.now));
+            }
+            Fault::Restart { node } => {
+                self.crash(sim, *node, Cut::Killed);
+                self.count_effect(*node, kind);
+            }
+            Fault::DiskWiped { node } => {
+                self.crash(sim, *node, Cut::Killed);
+                let held = lock(&self.hardware(*node).disk).empty();
+                self.shared.wires.outdate(*node, self.scenario.shape.faults_until);
+                lock(&self.shared.checkers).disk_emptied(*node);
+                if held {
+                    self.count_effect(*node, kind);
+                }
+            }
+            Fault::OldDisk { node, .. } => {
+                self.crash(sim, *node, Cut::Killed);
+                let Some(image) = self.images.remove(&place) else { return };
+                if lock(&self.hardware(*node).disk).replace(image) {
+                    lock(&self.shared.checkers).roll_back(*node);
+                    self.count_effect(*node, kind);
+                }
+            }
+            Fault::BitRot { node } => {
+                self.crash(sim, *node, Cut::Killed);
+                let mut random = self.shared.seed.stream("bit rot", window.id);
+                if lock(&self.hardware(*node).disk).rot(&mut random) > 0 {
+                    lock(&self.shared.checkers).damaged(*node);
+                    self.count_effect(*node, kind);
+                }
+            }
+            Fault::Pause { node } => {
+                self.hardware(*node).turnstile.close();
+                self.count_effect(*node, kind);
+            }
+            Fault::ClockJump { node, ahead } => {
+                self.hardware(*node).clock.jump(self.now * 1_000_000, ahead * 1_000_000);
+                self.count_effect(*node, kind);
+            }
+            Fault::ClockDrift { node, ppm } => self.hardware(*node).clock.drift(self.now * 1_000_000, *ppm),
+            Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
+                let seed = self.scenario.seed;
+                self.disk_faults(*node, |disk| window.fault.switch(disk, true, seed));
+            }
+            Fault::Misdirection { node } => {
+                let by = self.shared.seed.stream("misdirection", window.id).between(1, 65);
+                self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = Some(by));
+            }
+            // The network reads its faults from `network_faults`, and the disk reads slow syncs from `node_faults`.
+            _ => self.begin_operation(sim, place, &window.fault),
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "`network_faults` has those of the network, and slow disks ask"
+    )]
+    fn end(&mut self, sim: &mut Sim<'_>, window: &Window) {
+        match &window.fault {
+            Fault::PowerLoss { node } | Fault::TornWrites { node } | Fault::ReorderedWrites { node } => {
+                let has_crashed = self.pending_crash.remove(node).is_none();
+                if has_crashed {
+                    sim.bounce(host_name(*node));
+                }
+            }
+            Fault::Restart { node }
+            | Fault::DiskWiped { node }
+            | Fault::OldDisk { node, .. }
+            | Fault::BitRot { node } => sim.bounce(host_name(*node)),
+            Fault::Pause { node } => self.hardware(*node).turnstile.open(),
+            Fault::ClockDrift { node, .. } => self.hardware(*node).clock.drift(self.now * 1_000_000, 0),
+            Fault::FailedSync { node } | Fault::FullDisk { node } | Fault::ReadErrors { node } => {
+                let seed = self.scenario.seed;
+                self.disk_faults(*node, |disk| window.fault.switch(disk, false, seed));
+            }
+            Fault::Misdirection { node } => {
+                self.disk_faults(*node, |disk_faults| disk_faults.misdirects_by = None);
+                if lock(&self.shared.node_faults).had_effect(window.id) {
+                    // The node finds the misdirected write when it reads its disk again, so it restarts.
+                    self.crash(sim, *node, Cut::Killed);
+                    self.return_soon(*node);
+                }
+            }
+            _ => self.end_operation(sim, window),
+        }
+    }
+
+    fn disk_faults(&self, node: u64, change: impl FnOnce(&mut DiskFaults)) {
+        let mut disk = lock(&self.hardware(node).disk);
+        let mut disk_faults = disk.disk_faults();
+        change(&mut disk_faults);
+        disk.set_disk_faults(disk_faults);
+    }
+
+    fn count_effect(&self, node: u64, kind: FaultKind) {
+        lock(&self.shared.node_faults).count_effect(node, kind);
+    }
+
+    /// Cuts the power of the nodes that are due. It waits for a write in progress, where a power loss does the most
+    /// harm, but not for long.
+    fn carry_out_due_crashes(&mut self, sim: &mut Sim<'_>) {
+        let is_due =
+            |node: u64, since: u64| lock(&self.hardware(node).disk).is_busy() || self.now >= since + PATIENCE;
+        let pending_crash = self.pending_crash.iter();
+        let due: Vec<(u64, usize)> = pending_crash
+            .filter(|(node, (_, since))| is_due(**node, *since))
+            .map(|(node, (place, _))| (*node, *place))
+            .collect();
+        for (node, place) in due {
+            self.pending_crash.remove(&node);
+            let fault = self.scenario.faults[place].fault.clone();
+            if let Ended::Lost { shows: true } = self.crash(sim, node, fault.power_cut()) {
+                self.count_effect(node, fault.kind());
+            }
+        }
+    }
+
+    /// Ends the process of a host. Returns what happened to the write in progress.
+    pub(super) fn crash(&mut self, sim: &mut Sim<'_>, node: u64, cut: Cut) -> Ended {
+        self.returning.remove(&node);
+        self.pending_crash.remove(&node);
+        let hardware = self.hardware(node).clone();
+        let key = node * 10_000 + *lock(&hardware.started);
+        let mut random = self.shared.seed.stream("power loss", key);
+        // Cut the disk first: writes that a process makes while it ends must not be saved.
+        let ended = lock(&hardware.disk).cut(cut, &mut random);
+        lock(&self.shared.marks).started(node);
+        hardware.turnstile.open();
+        sim.crash(host_name(node));
+        ended
+    }
+
+    /// Schedules the restart of a node's host in 100 ms.
+    pub(super) fn return_soon(&mut self, node: u64) {
+        self.returning.insert(node, self.now + 100);
+    }
+
+    pub(super) fn hardware(&self, node: u64) -> &Hardware {
+        &self.hardware[usize::try_from(node - 1).unwrap_or_default()]
+    }
+
+    fn report(&self, report: &mut Report) {
+        let (checkers, trace) = (lock(&self.shared.checkers), lock(&self.shared.trace));
+        let (elections, restarts) = *lock(&self.shared.counts);
+        *report = Report {
+            effects: lock(&lock(&self.shared.node_faults).effects).clone(),
+            marks: lock(&self.shared.marks).clone(),
+            history: lock(&self.shared.history).clone(),
+            simulated: Duration::from_millis(self.now),
+            events: 0,
+            elections,
+            restarts,
+            records: trace.records(),
+            hash: trace.hash(),
+            undecided: self.undecided,
+            forgiven: checkers.has_forgiven(),
+            violation: checkers.violation().cloned(),
+        };
+    }
+}
+
+/// Returns all steps of the plan, in reverse order.
+fn switches(faults: &[Window]) -> Vec<Switch> {
+    let mut switches = Vec::new();
+    for (place, window) in faults.iter().enumerate() {
+        if let Fault::OldDisk { age, .. } = &window.fault {
+            switches.push(Switch { at: window.begins.saturating_sub(*age), place, change: Change::Copies });
+        }
+        switches.push(Switch { at: window.begins, place, change: Change::Begins });
+        switches.push(Switch { at: window.ends, place, change: Change::Ends });
+    }
+    // The last one is the next. Of several at the same time, the one that was planned first comes first.
+    switches.reverse();
+    switches.sort_by_key(|switch| Reverse(switch.at));
+    switches
+}
+
+/// Progress of the operator's action.
+#[derive(Default)]
+pub(super) struct Operation {
+    /// Whether the forced recovery has started. It does only if the survivor is a member.
+    pub(super) has_begun: bool,
+    pub(super) backup: Option<Copy>,
+    /// Index of the fault that replaces the disk of the founder, until all other nodes have joined.
+    pub(super) founder: Option<usize>,
+    /// Whether the operator has checked that the cluster has formed.
+    pub(super) has_checked: bool,
+}

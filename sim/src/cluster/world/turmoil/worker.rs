@@ -1,0 +1,119 @@
+//! A client of the turmoil world: sends the calls that the application draws, with the production client.
+
+use core::time::Duration;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use rivven_cluster::quic::{Answered, Client, ClientError, ClientSession, Committed};
+use rivven_cluster::rng::Seed;
+use tokio::time::timeout;
+
+use super::clock::sim_nanos;
+use crate::cluster::scenario::conditions::Traffic;
+use crate::cluster::workload::app::{Application, Call, Ticket};
+use crate::cluster::workload::history::{History, Outcome};
+use crate::cluster::workload::stage::Actor;
+use crate::kit::runtime::lock::lock;
+use crate::kit::trace::{Record, Trace};
+
+/// Lifetime of a session. Some of them expire while their clients wait for a leader.
+const SESSION_LIFETIME: Duration = Duration::from_secs(5);
+
+/// One client.
+pub(super) struct Worker<A> {
+    pub(super) number: u64,
+    pub(super) app: A,
+    pub(super) client: Client,
+    pub(super) history: Arc<Mutex<History>>,
+    pub(super) trace: Arc<Mutex<Trace>>,
+    pub(super) actor: Actor,
+}
+
+impl<A: Application> Worker<A> {
+    /// Sends calls until the workload ends.
+    pub(super) async fn run(self, seed: Seed) {
+        let mut choices = seed.stream("workload", self.number);
+        let mut memory = A::Memory::default();
+        let mut ticket = Ticket { client: self.number, operation: 0 };
+        let mut session = None;
+        while !self.actor.is_over() {
+            ticket.operation += 1;
+            let call = self.app.call(&mut memory, ticket, &mut choices);
+            lock(&self.history).call(ticket, call.clone(), sim_nanos());
+            let cancels = self.actor.fails_one_in(50);
+            let patience = if cancels { choices.between(1, 300) } else { u64::from(u32::MAX) };
+            let called = carry_out(&self.client, ticket, &call, &mut session);
+            let outcome = match (timeout(Duration::from_millis(patience), called).await, &call) {
+                (Ok(outcome), _) => outcome,
+                (Err(_), Call::Query(_)) => Outcome::Failed { reason: "cancelled".to_owned() },
+                (Err(_), Call::Command(_)) => Outcome::Unknown,
+            };
+            if let Outcome::Done { answer, .. } = &outcome {
+                self.app.told(&mut memory, &call, answer);
+            }
+            self.conclude(ticket, outcome);
+            let (least, most) = self.actor.shape().think;
+            tokio::time::sleep(Duration::from_millis(choices.between(least, most))).await;
+            self.actor.rest(Traffic::Log).await;
+        }
+    }
+
+    fn conclude(&self, ticket: Ticket, outcome: Outcome) {
+        let told = match &outcome {
+            Outcome::Done { .. } => "done",
+            Outcome::Failed { .. } => "failed",
+            Outcome::Unknown => "unknown",
+        };
+        let record = Record::Outcome { client: ticket.client, operation: ticket.operation, outcome: told };
+        lock(&self.trace).record(sim_nanos(), &record);
+        lock(&self.history).end(ticket, sim_nanos(), outcome);
+    }
+}
+
+/// Executes a call. Every other client sends its commands in a session.
+async fn carry_out(
+    client: &Client,
+    ticket: Ticket,
+    call: &Call,
+    session: &mut Option<ClientSession>,
+) -> Outcome {
+    let command = match call {
+        Call::Query(query) => {
+            return match client.query(query.clone()).await {
+                Ok(Answered { applied, answer }) => Outcome::Done { index: applied, answer },
+                Err(error) => Outcome::Failed { reason: error.to_string() },
+            };
+        }
+        Call::Command(command) => ticket.wrap(command),
+    };
+    let committed = if ticket.client.is_multiple_of(2) {
+        propose_once(client, command, session).await
+    } else {
+        client.propose(command).await
+    };
+    match committed {
+        Ok(Committed { at, answer }) => Outcome::Done { index: at.index, answer },
+        Err(ClientError::Unknown(_) | ClientError::SessionExpired) => Outcome::Unknown,
+        Err(error) => Outcome::Failed { reason: error.to_string() },
+    }
+}
+
+async fn propose_once(
+    client: &Client,
+    command: Bytes,
+    session: &mut Option<ClientSession>,
+) -> Result<Committed, ClientError> {
+    let open = match session.take() {
+        Some(open) => open,
+        // If the session was opened but the answer was lost, the command was still not executed.
+        None => match client.open_session(SESSION_LIFETIME).await {
+            Err(ClientError::Unknown(reason)) => return Err(ClientError::Unavailable(reason)),
+            opened => opened?,
+        },
+    };
+    let committed = open.propose(command).await;
+    if committed != Err(ClientError::SessionExpired) {
+        *session = Some(open);
+    }
+    committed
+}

@@ -1,0 +1,285 @@
+//! Simulates one consumer group under random faults.
+//!
+//! The members run the production `Group` and `Reader` machines and the production key-value store. The cluster is a
+//! model, so a seed takes milliseconds. Members join, leave, crash, pause and lose their sessions. Leaders change,
+//! sometimes in unclean elections. The topic is extended, trimmed and recreated, and an operator resets positions. One
+//! seed in three has no failures.
+//!
+//! | Invariant | Applies |
+//! |---|---|
+//! | The group has processed every record of the final logs. | always |
+//! | No record is delivered twice. | in runs without failures |
+//! | Data that is committed together with a record is committed once. | unless the record temporarily left the log |
+//! | A partition has one owner, and the final assignments differ in size by at most one. | always |
+
+mod member;
+mod topic;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use rivven_cluster::client::{
+    Group, GroupInput, GroupKeys, GroupMember, GroupRecords, Reader, RecordPosition,
+};
+use rivven_cluster::id::{LogIndex, Offset, PartitionId, TopicId};
+use rivven_cluster::kv::{self, KeyValue, Operation, Page, Query, Scan, Transacted, Transaction};
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::state_machine::{Context, StateMachine as _};
+use serde::de::DeserializeOwned;
+
+use self::topic::Partition;
+use super::{Component, Counts, Outcome};
+use crate::cluster::observe::coverage::marks;
+use crate::kit::runtime::event_queue::Queue;
+use crate::kit::runtime::panics::caught;
+
+/// Duration of the faults, and of the whole run, in milliseconds.
+const FAULTS_UNTIL: u64 = 6000;
+const END: u64 = 30_000;
+/// Prefix of the key that a program writes for each record.
+const RESULT: &[u8] = b"result/";
+
+marks! {
+    Differs "a log differed from a known offset on",
+    DiffersAnywhere "a log differed from an unknown offset on",
+    Deleted "unread records were deleted",
+    Replaced "a topic was created again",
+    Rejected "a transaction of a member was rejected",
+    Slow "a slow program lost its partition",
+    Left "a member left in order",
+}
+
+struct World {
+    now: u64,
+    random: Stream,
+    narrates: bool,
+    has_failures: bool,
+    /// Whether programs commit a result with each record.
+    commits_results: bool,
+    /// Events of members, by their sessions.
+    queue: Queue<(LogIndex, Event)>,
+    map: KeyValue,
+    index: LogIndex,
+    sessions: BTreeSet<LogIndex>,
+    keys: GroupKeys,
+    topic: TopicId,
+    partitions: BTreeMap<u32, Partition>,
+    members: BTreeMap<LogIndex, Member>,
+    /// Records that programs have finished, or whose results were committed.
+    done: BTreeSet<Bytes>,
+    may_repeat: BTreeSet<Bytes>,
+    marks: Counts,
+}
+
+/// The world of one consumer group.
+pub struct Groups;
+
+impl Component for Groups {
+    fn command(&self) -> String {
+        "groups".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        let mut random = Seed::new(seed).stream("group", 0);
+        // Some topics have more partitions than fit into one transaction.
+        let partitions = if random.chance(1, 40) { 300 } else { random.between(1, 6) };
+        let mut world = World {
+            now: 0,
+            narrates,
+            has_failures: random.chance(2, 3),
+            commits_results: random.chance(1, 2),
+            random,
+            queue: Queue::default(),
+            map: KeyValue::default(),
+            index: LogIndex::new(1),
+            sessions: BTreeSet::new(),
+            keys: GroupKeys::new("group", "topic"),
+            topic: TopicId::new(1),
+            partitions: (0..).zip(0..partitions).map(|(number, _)| (number, Partition::default())).collect(),
+            members: BTreeMap::new(),
+            done: BTreeSet::new(),
+            may_repeat: BTreeSet::new(),
+            marks: Counts::default(),
+        };
+        let violation = caught(|| world.run()).err();
+        Outcome { trace: 0, marks: world.marks.including(Mark::ALL), violation }
+    }
+}
+
+impl World {
+    fn run(&mut self) {
+        while self.now < FAULTS_UNTIL {
+            self.disturb();
+            let next = self.now + self.random.between(1, 30);
+            self.run_until(next);
+        }
+        self.partitions.values_mut().for_each(|partition| partition.known_end = None);
+        self.join();
+        self.run_until(END);
+        for (number, partition) in &self.partitions {
+            let skipped = partition.values().into_iter().find(|value| !self.done.contains(value));
+            assert!(skipped.is_none(), "the group has skipped record {skipped:?} of partition {number}");
+        }
+        let shares: Vec<usize> = self.listed().iter().map(|member| member.partitions.len()).collect();
+        let least = self.partitions.len() / shares.len();
+        let is_even = shares.iter().all(|share| (least..=least + 1).contains(share));
+        assert!(
+            is_even && shares.iter().sum::<usize>() == self.partitions.len(),
+            "the shares are {shares:?}"
+        );
+    }
+
+    fn run_until(&mut self, until: u64) {
+        while self.queue.next_at().is_some_and(|at| at < until)
+            && let Some((at, (session, event))) = self.queue.pop()
+        {
+            self.now = at;
+            if self.narrates {
+                println!("{at:>6} member {session}: {event:?}");
+            }
+            self.on_event(session, event);
+        }
+        self.now = until;
+    }
+
+    fn disturb(&mut self) {
+        let count = self.count();
+        let number = u32::try_from(self.random.below(count.into())).unwrap_or_default();
+        let session =
+            self.members.keys().nth(usize::try_from(self.random.below(4)).unwrap_or_default()).copied();
+        let partition = self.partitions.get_mut(&number).expect("numbers have no gaps");
+        match (self.random.below(if self.has_failures { 200 } else { 180 }), session) {
+            (0..8, None) => self.join(),
+            (0..6, Some(session)) => self.later(session, Event::Leave),
+            (8, _) => drop(self.partitions.insert(count, Partition::default())),
+            (9..40, _) => partition.elect(&mut self.random),
+            (180..187, _) => self.may_repeat.extend(partition.elect_uncleanly(&mut self.random)),
+            (187..189, _) => partition.trim(&mut self.random),
+            (189, _) if self.random.chance(1, 4) => {
+                self.topic = self.topic.next();
+                self.partitions = (0..=number).map(|number| (number, Partition::default())).collect();
+            }
+            (190..192, _) => {
+                partition.values().iter().for_each(|value| _ = self.done.remove(value));
+                let start = RecordPosition::new(PartitionId { topic: self.topic, number }, Offset::default());
+                self.transact(None, &self.keys.fence().then(self.keys.store(&start)));
+            }
+            (192..195, Some(session)) => self.crash(session),
+            (195..198, Some(session)) => self.pause(session),
+            (198.., Some(session)) => self.end_session(session),
+            _ => partition.append(self.now, u32::try_from(self.random.between(1, 3)).unwrap_or(1)),
+        }
+    }
+
+    fn count(&self) -> u32 {
+        u32::try_from(self.partitions.len()).unwrap_or(u32::MAX)
+    }
+
+    fn mark(&mut self, mark: Mark) {
+        self.marks.add(mark, 1);
+    }
+
+    /// Schedules an event after the time of a message.
+    fn later(&mut self, session: LogIndex, event: Event) {
+        let longest = if self.now < FAULTS_UNTIL && self.random.chance(1, 8) { 300 } else { 5 };
+        self.queue.push(self.now + self.random.between(1, longest), (session, event));
+    }
+
+    fn next_entry(&mut self, session: Option<LogIndex>) -> Context {
+        self.index = self.index.next();
+        let mut context = Context::new(self.index, kv::SYSTEM_KEYS);
+        context.session = session;
+        context
+    }
+
+    fn end_session(&mut self, session: LogIndex) {
+        let context = self.next_entry(None);
+        self.sessions.remove(&session);
+        self.map.session_ended(&context, session);
+    }
+
+    fn transact(&mut self, session: Option<LogIndex>, transaction: &Transaction) -> Transacted {
+        let context = self.next_entry(session);
+        let done: Transacted = decode(&self.map.apply_in(&context, &transaction.encode()));
+        if !done.is_met {
+            self.mark(Mark::Rejected);
+            return done;
+        }
+        for operation in &transaction.then {
+            if let Operation::Put { key, value, .. } = operation
+                && key.starts_with(RESULT)
+            {
+                let is_new = self.done.insert(value.clone());
+                assert!(
+                    is_new || self.may_repeat.contains(value),
+                    "the result of record {value:?} was committed twice"
+                );
+            }
+        }
+        let mut owned = BTreeSet::new();
+        for number in self.listed().into_iter().flat_map(|member| member.partitions) {
+            assert!(owned.insert(number), "partition {number} has two owners");
+        }
+        done
+    }
+
+    fn query<T: DeserializeOwned>(&self, query: &Query) -> T {
+        decode(&self.map.query(&query.encode()))
+    }
+
+    /// Returns the members in the map.
+    fn listed(&self) -> Vec<GroupMember> {
+        let page: Page = self.query(&Query::Scan(Scan::of(self.keys.members())));
+        page.entries
+            .iter()
+            .map(|(_, entry)| self.keys.decode_member(&entry.value).expect("a member has written it"))
+            .collect()
+    }
+}
+
+fn decode<T: DeserializeOwned>(answer: &[u8]) -> T {
+    kv::decode_answer(answer)
+        .expect("the map has encoded it")
+        .expect("the map accepts all requests of members")
+}
+
+struct Member {
+    group: Group,
+    /// Token and reader of each partition.
+    readers: BTreeMap<u32, (LogIndex, Reader)>,
+    partitions: u32,
+    is_working: bool,
+    is_leaving: bool,
+    paused_until: u64,
+}
+
+#[derive(Clone, Debug)]
+enum Event {
+    /// Requests that reach the map, and the end of the session there.
+    Query(Query),
+    Transact(Transaction),
+    Expire,
+    /// A reader, with its token, sends its next request.
+    Read(u32, LogIndex),
+    Input(GroupInput),
+    /// The program has processed these records.
+    Worked(GroupRecords),
+    /// The member learns that its session has ended.
+    Expired,
+    Leave,
+    Tick,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invariants_hold_and_runs_are_deterministic() {
+        for seed in 1..=30 {
+            let outcome = Groups.play(seed, false);
+            assert_eq!(outcome.violation, None, "seed {seed}");
+            assert_eq!(outcome, Groups.play(seed, false), "seed {seed}");
+        }
+    }
+}

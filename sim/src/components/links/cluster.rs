@@ -1,0 +1,197 @@
+//! Three production nodes on the two sides of a [`Wire`].
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rivven_cluster::client::PartitionSettings;
+use rivven_cluster::driver::Clock;
+use rivven_cluster::id::{NodeId, PeerName, Term};
+use rivven_cluster::node::{Caller, Config, Partitioning};
+use rivven_cluster::partition::metadata::{Command, FEATURE_LEVEL, TopicSpec};
+use rivven_cluster::quic::{BoxFuture, Environment, NodeBuilder, Parts, RaftNode, Resolver};
+use rivven_cluster::rng::Seed;
+use rivven_cluster::time::{self, WallSeconds};
+use rivven_cluster::{Client, ClientConfig, KeyValue, PartitionManager};
+use tokio::time::{Instant, sleep};
+
+use super::disk::Medium;
+use super::wire::Wire;
+use crate::cluster::world::identities::{credentials, node_id};
+use crate::kit::quic::clock::{SimWall, WALL};
+use crate::kit::quic::entropy::provider;
+
+pub(super) const TOPIC: &str = "records";
+/// The node on the far side of the link.
+pub(super) const FAR_NODE: u8 = 3;
+/// The host of the client, on the same side.
+const FAR_CLIENT: u8 = 4;
+const PORT: u16 = 9093;
+/// Interval at which a condition is checked.
+const TICK: Duration = Duration::from_millis(5);
+
+pub(super) struct Cluster {
+    pub(super) wire: Wire,
+    seed: Seed,
+    clock: PausedClock,
+    /// Number of sockets that were opened.
+    sockets: u16,
+    nodes: BTreeMap<u8, RaftNode>,
+    media: BTreeMap<u8, Medium>,
+}
+
+/// The time of a paused runtime, since the start of the run.
+#[derive(Clone, Copy)]
+struct PausedClock(Instant);
+
+impl Clock for PausedClock {
+    fn now(&self) -> time::Instant {
+        time::Instant::ORIGIN + self.0.elapsed()
+    }
+
+    fn wake_at(&self, at: time::Instant) -> Instant {
+        self.0 + at.saturating_since(time::Instant::ORIGIN)
+    }
+
+    fn wall(&self) -> WallSeconds {
+        WallSeconds(u32::try_from(WALL).unwrap_or_default()).plus(self.0.elapsed())
+    }
+}
+
+/// Resolves names that are addresses.
+struct Literal;
+
+impl Resolver for Literal {
+    fn resolve(&self, name: &PeerName) -> BoxFuture<std::io::Result<Vec<SocketAddr>>> {
+        let address = name.to_string().parse().map_err(std::io::Error::other);
+        Box::pin(async { Ok(vec![address?]) })
+    }
+}
+
+fn address(host: u8, port: u16) -> SocketAddr {
+    SocketAddr::new(Ipv4Addr::new(10, 0, u8::from(host >= FAR_NODE), host).into(), port)
+}
+
+fn name(host: u8) -> PeerName {
+    address(host, PORT).to_string().parse().expect("an address is a name")
+}
+
+fn id(host: u8) -> NodeId {
+    node_id(host.into())
+}
+
+/// Returns the near node that leads a partition.
+fn leader_of(partition: u32) -> u8 {
+    1 + u8::from(partition % 2 == 1)
+}
+
+impl Cluster {
+    /// Starts the nodes, and waits until they can host replicas.
+    pub(super) async fn start(mbits: u64, round_trip: Duration, seed: Seed) -> Cluster {
+        let (wire, clock) = (Wire::new(mbits, round_trip), PausedClock(Instant::now()));
+        let mut cluster =
+            Cluster { wire, seed, clock, sockets: 0, nodes: BTreeMap::new(), media: BTreeMap::new() };
+        for host in 1..=FAR_NODE {
+            cluster.start_node(host).await;
+        }
+        cluster.nodes[&1].wait_ready().await.expect("the cluster forms");
+        let partitions = manager(cluster.near_client()).await;
+        partitions.wait_for_nodes(FAR_NODE.into()).await;
+        while partitions.with_metadata(|metadata| metadata.feature_level()) < FEATURE_LEVEL {
+            sleep(TICK).await;
+        }
+        cluster
+    }
+
+    fn environment(&mut self, host: u8, port: Option<u16>) -> Environment {
+        self.sockets += 1;
+        Environment {
+            socket: Arc::new(self.wire.bind(address(host, port.unwrap_or(self.sockets)))),
+            runtime: Arc::new(quinn::TokioRuntime),
+            resolver: Arc::new(Literal),
+            crypto: provider(),
+            wall: Arc::new(SimWall),
+            entropy: self.seed.child("socket", self.sockets.into()),
+        }
+    }
+
+    pub(super) async fn start_node(&mut self, host: u8) {
+        let mut config = Config::new(
+            id(host),
+            name(host),
+            (1..=FAR_NODE).filter(|other| *other != host).map(name).collect(),
+        );
+        config.partitioning = Some(Partitioning::default());
+        let (seams, own_client) = (self.environment(host, Some(PORT)), self.environment(host, None));
+        let (storage, durable) = self.media.entry(host).or_default().open();
+        let parts = Parts { seams, gossip: None, storage, durable, clock: self.clock };
+        let builder = NodeBuilder::new(
+            config,
+            address(host, PORT),
+            PathBuf::new(),
+            credentials(Caller::Node(id(host)), 0),
+        );
+        let spawn = |driver| tokio::spawn(driver);
+        let node =
+            RaftNode::start_simulated(builder, (parts, own_client), spawn, KeyValue::default(), ()).await;
+        self.nodes.insert(host, node.expect("a node starts"));
+    }
+
+    pub(super) async fn stop(&mut self, host: u8) {
+        self.nodes.remove(&host).expect("it runs").shutdown().await.expect("a node stops");
+    }
+
+    /// Creates the topic, whose partitions the near nodes lead. With `is_replicated`, the far node follows all of them.
+    pub(super) async fn create_topic(&self, partitions: u32, is_replicated: bool) {
+        let replicas = |leader| [id(leader)].into_iter().chain(is_replicated.then(|| id(FAR_NODE))).collect();
+        let assignments = (0..partitions).map(leader_of).map(replicas).collect();
+        let (recovery, retention) = Default::default();
+        let spec = TopicSpec {
+            name: TOPIC.to_owned(),
+            replicas: 1 + u16::from(is_replicated),
+            min_in_sync: 1,
+            recovery,
+            retention,
+        };
+        let created = self.near_client().propose_metadata(Command::CreateTopic { spec, assignments }).await;
+        created.expect("the cluster answers").answer.expect("the topic is valid");
+    }
+
+    pub(super) fn near_client(&self) -> Client {
+        self.nodes[&1].client().clone()
+    }
+
+    pub(super) fn far_client(&mut self) -> Client {
+        let config = ClientConfig { addresses: vec![name(1), name(2)], timeout: Duration::from_secs(10) };
+        Client::open(&self.environment(FAR_CLIENT, None), &credentials(Caller::Client, 0), config)
+            .expect("it is valid")
+    }
+
+    /// Returns the Raft term of a near node.
+    pub(super) async fn term(&self) -> Option<Term> {
+        Some(self.nodes[&1].status().await?.raft?.term)
+    }
+
+    /// Waits until the disk of a node has this many records.
+    pub(super) async fn has_records(&self, host: u8, count: u64) {
+        while self.media[&host].records() < count {
+            sleep(TICK).await;
+        }
+    }
+
+    /// Waits until each leader of the topic has sent records to a node. Returns the number of records on its disk.
+    pub(super) async fn has_heard_leaders(&self, host: u8, partitions: u32) -> u64 {
+        let has_heard =
+            |leader| self.media[&host].begun().into_iter().any(|number| leader_of(number) == leader);
+        while !(0..partitions).map(leader_of).all(has_heard) {
+            sleep(TICK).await;
+        }
+        self.media[&host].records()
+    }
+}
+
+pub(super) async fn manager(client: Client) -> Arc<PartitionManager> {
+    Arc::new(PartitionManager::open(client, PartitionSettings::default()).await.expect("the cluster answers"))
+}

@@ -1,0 +1,82 @@
+//! A disk in memory that never fails, and takes the same time for each operation.
+
+use core::time::Duration;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use rivven_cluster::driver::{Completion, Disk};
+use rivven_cluster::id::ReadId;
+use rivven_cluster::node::{Durable, WriteBatch};
+use rivven_cluster::partition::log::{Logs, Read};
+use rivven_cluster::raft::Snapshot;
+use rivven_cluster::state_machine::Frozen;
+use tokio::time::{Instant, sleep_until};
+
+use crate::kit::runtime::lock::lock;
+
+const LATENCY: Duration = Duration::from_millis(2);
+
+/// The content of a disk, which outlasts the processes of its node.
+#[derive(Clone, Default)]
+pub(super) struct Medium(Arc<Mutex<(Durable, Logs<Bytes>)>>);
+
+/// The disk of one process.
+pub(super) struct MemoryDisk {
+    medium: Medium,
+    under_way: VecDeque<(Instant, Completion)>,
+}
+
+impl Medium {
+    pub(super) fn open(&self) -> (MemoryDisk, Durable) {
+        (MemoryDisk { medium: self.clone(), under_way: VecDeque::new() }, lock(&self.0).0.clone())
+    }
+
+    /// Returns the number of records in all logs.
+    pub(super) fn records(&self) -> u64 {
+        lock(&self.0).1.iter().map(|(_, log)| log.end().value()).sum()
+    }
+
+    /// Returns the partitions that have records.
+    pub(super) fn begun(&self) -> Vec<u32> {
+        let (_, logs) = &*lock(&self.0);
+        logs.iter().filter(|(_, log)| log.end().value() > 0).map(|(id, _)| id.number).collect()
+    }
+}
+
+impl MemoryDisk {
+    fn complete(&mut self, completion: Completion) {
+        self.under_way.push_back((Instant::now() + LATENCY, completion));
+    }
+}
+
+impl Disk for MemoryDisk {
+    fn submit(&mut self, batch: WriteBatch) {
+        {
+            let (durable, logs) = &mut *lock(&self.medium.0);
+            durable.apply(&batch);
+            batch.logs.iter().for_each(|change| logs.apply(change));
+        }
+        self.complete(Completion::Written(batch.id, Ok(())));
+    }
+
+    fn read(&mut self, id: ReadId, read: Read) {
+        let batches = lock(&self.medium.0).1.read(&read);
+        self.complete(Completion::Read(id, Ok(batches)));
+    }
+
+    fn save(&mut self, _: Snapshot) {
+        // The write batch that compacts the log carries the snapshot, too.
+        self.complete(Completion::Saved(Ok(())));
+    }
+
+    fn build(&mut self, job: Frozen) {
+        self.complete(Completion::Built(job.write()));
+    }
+
+    async fn completed(&mut self) -> Completion {
+        let Some((due, _)) = self.under_way.front() else { return core::future::pending().await };
+        sleep_until(*due).await;
+        self.under_way.pop_front().expect("it was the first").1
+    }
+}

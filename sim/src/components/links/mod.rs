@@ -1,0 +1,253 @@
+//! Moves records over one slow or long link, with the production nodes, clients and QUIC.
+//!
+//! ```text
+//!   node 1 ─┐                                   ┌─ node 3
+//!           ├── bandwidth, delay, short queue ──┤
+//!   node 2 ─┘                                   └─ client
+//! ```
+//!
+//! Nodes 1 and 2 lead the partitions. The client produces or consumes, or node 3 catches up. Raft and the client's other requests
+//! share the link with the records. The first 36 seeds are the corners of the matrix, with records of 1 KB. Later seeds also draw
+//! the round trip and the size of the records.
+//!
+//! | Invariant | Limit |
+//! |---|---|
+//! | The values of the records fill the link. A catch-up counts from the time when each leader has sent records. | at least 70% |
+//! | Each leader sends records to a node that has restarted. | within 2 s, 15 round trips and the time of 512 KiB |
+//! | All bytes sent over the link, including headers and dropped packets. | at most 1.2 times the values |
+//! | Raft holds no election. | |
+//! | A write to the key-value store succeeds meanwhile. | within 3 s |
+
+mod cluster;
+mod disk;
+mod wire;
+
+use core::fmt;
+use core::time::Duration;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rivven_cluster::client::{ProducerSettings, StartAt};
+use rivven_cluster::partition::records::Record;
+use rivven_cluster::rng::Seed;
+use rivven_cluster::{Client, Consumer, PartitionManager, Producer};
+use tokio::runtime::Builder;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::cluster::{Cluster, FAR_NODE, TOPIC, manager};
+use super::{Component, Outcome};
+use crate::kit::quic::entropy;
+use crate::kit::runtime::panics::caught;
+
+/// Number of corners of the matrix.
+pub const CORNERS: u64 = 36;
+/// Bytes of the records that a producer has in flight.
+const IN_FLIGHT_BYTES: u64 = 24 * 1024 * 1024;
+/// Time limit for a write to the key-value store.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Transfer {
+    Produce,
+    Consume,
+    CatchUp,
+}
+
+/// One point of the matrix.
+#[derive(Clone, Copy, Debug)]
+pub struct Case {
+    transfer: Transfer,
+    partitions: u32,
+    mbits: u64,
+    round_trip: Duration,
+    record_bytes: u64,
+}
+
+/// What a transfer has achieved.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Measured {
+    /// Share of the link's bandwidth that the values have filled, in percent.
+    pub used: u64,
+    /// Bytes sent over the link in the direction of the records, in percent of the values.
+    pub sent: u64,
+    /// Time of the slowest write to the key-value store.
+    pub slowest_write: Duration,
+}
+
+impl Case {
+    /// Returns the case of a seed.
+    #[must_use]
+    pub fn of(seed: u64) -> Case {
+        let mut rest = usize::try_from(seed % CORNERS).unwrap_or_default();
+        let mut digit = |base| {
+            let digit = rest % base;
+            rest /= base;
+            digit
+        };
+        let corner = Case {
+            transfer: [Transfer::Produce, Transfer::Consume, Transfer::CatchUp][digit(3)],
+            partitions: [1, 64][digit(2)],
+            round_trip: Duration::from_millis([200, 2][digit(2)]),
+            mbits: [2, 20, 200][digit(3)],
+            record_bytes: 1000,
+        };
+        let mut random = Seed::new(seed).stream("link", 0);
+        let (round_trip, record_bytes) =
+            (Duration::from_millis(random.between(2, 201)), 1000 << random.below(7));
+        if seed <= CORNERS { corner } else { Case { round_trip, record_bytes, ..corner } }
+    }
+
+    /// Returns the number of records in each partition. A transfer lasts long enough to make up for its slow start.
+    fn records(&self) -> u64 {
+        let millis = 1000 + 45 * u64::try_from(self.round_trip.as_millis()).unwrap_or_default();
+        let bytes = (self.mbits * 125 * millis).max(6_000_000);
+        bytes.div_ceil(self.record_bytes * u64::from(self.partitions))
+    }
+
+    fn payload(&self) -> u64 {
+        self.records() * self.record_bytes * u64::from(self.partitions)
+    }
+
+    /// Returns the time in which a restarted node is dialled again, registers, and receives its first batches.
+    fn start_limit(&self) -> Duration {
+        Duration::from_secs(2) + self.round_trip * 15 + self.time_of(512 * 1024)
+    }
+
+    /// Returns the time that this many bytes take on the link.
+    fn time_of(&self, bytes: u64) -> Duration {
+        Duration::from_micros(bytes * 8 / self.mbits)
+    }
+}
+
+impl fmt::Display for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Case { transfer, partitions, mbits, round_trip, record_bytes } = self;
+        write!(
+            f,
+            "{transfer:?}, {partitions} partitions, {mbits} Mbit/s, round trip {round_trip:?}, records of {record_bytes} bytes"
+        )
+    }
+}
+
+impl fmt::Display for Measured {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Measured { used, sent, slowest_write } = self;
+        write!(f, "{used}% of the link used, {sent}% of the payload sent, slowest write {slowest_write:?}")
+    }
+}
+
+/// The world of one link.
+pub struct Links;
+
+impl Component for Links {
+    fn command(&self) -> String {
+        "links".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        let (case, seed) = (Case::of(seed), Seed::new(seed));
+        let measured = caught(|| {
+            entropy::begin(seed);
+            let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
+            let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
+            let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(60);
+            runtime.block_on(async { timeout(limit, run(case, seed)).await })
+        });
+        let (holds, result) = match measured {
+            Ok(Ok(measured)) => (measured.used >= 70 && measured.sent <= 120, measured.to_string()),
+            Ok(Err(_)) => (false, "the transfer does not end".to_owned()),
+            Err(panic) => (false, panic),
+        };
+        if narrates {
+            println!("{case}: {result}");
+        }
+        Outcome { violation: (!holds).then(|| format!("{case}: {result}")), ..Outcome::default() }
+    }
+}
+
+async fn run(case: Case, seed: Seed) -> Measured {
+    let mut cluster = Cluster::start(case.mbits, case.round_trip, seed).await;
+    cluster.create_topic(case.partitions, case.transfer == Transfer::CatchUp).await;
+    if case.transfer == Transfer::CatchUp {
+        cluster.stop(FAR_NODE).await;
+    }
+    if case.transfer != Transfer::Produce {
+        produce(manager(cluster.near_client()).await, case).await;
+    }
+    let client = cluster.far_client();
+    let partitions = manager(client.clone()).await;
+    client.put("key", "value").await.expect("an idle cluster takes a write");
+    let term = cluster.term().await;
+    let to_far = case.transfer != Transfer::Produce;
+    let (before, mut missing) = (cluster.wire.sent(to_far), case.payload());
+    if case.transfer == Transfer::CatchUp {
+        cluster.start_node(FAR_NODE).await;
+        let heard = timeout(case.start_limit(), cluster.has_heard_leaders(FAR_NODE, case.partitions)).await;
+        missing -= heard.expect("each leader sends records soon after the restart") * case.record_bytes;
+    }
+    let began = Instant::now();
+    let transfer = async {
+        match case.transfer {
+            Transfer::Produce => produce(partitions, case).await,
+            Transfer::Consume => consume(partitions, case).await,
+            Transfer::CatchUp => {
+                cluster.has_records(FAR_NODE, case.records() * u64::from(case.partitions)).await
+            }
+        }
+    };
+    let mut slowest_write = Duration::ZERO;
+    tokio::select! {
+        biased;
+        () = transfer => {}
+        () = keep_writing(&client, &mut slowest_write) => {}
+    }
+    let (took, sent) = (began.elapsed(), cluster.wire.sent(to_far) - before);
+    assert_eq!(cluster.term().await, term, "Raft has held an election");
+    let used = u64::try_from(case.time_of(missing).as_micros() * 100 / took.as_micros()).unwrap_or(u64::MAX);
+    Measured { used, sent: (sent * 100).div_ceil(case.payload()), slowest_write }
+}
+
+async fn keep_writing(client: &Client, slowest: &mut Duration) {
+    loop {
+        let began = Instant::now();
+        let written = timeout(WRITE_TIMEOUT, client.put("key", "value")).await;
+        assert!(matches!(written, Ok(Ok(_))), "a write beside the records has failed: {written:?}");
+        *slowest = began.elapsed().max(*slowest);
+        sleep(Duration::from_millis(500)).await;
+    }
+}
+
+async fn produce(partitions: Arc<PartitionManager>, case: Case) {
+    let settings = ProducerSettings { patience: Duration::MAX, ..ProducerSettings::default() };
+    let (producer, mut sends) = (Arc::new(Producer::new(partitions, TOPIC, settings)), JoinSet::new());
+    let value = Bytes::from(vec![7; usize::try_from(case.record_bytes).unwrap_or_default()]);
+    let callers = (IN_FLIGHT_BYTES / case.record_bytes / u64::from(case.partitions)).clamp(1, case.records());
+    for (caller, partition) in
+        (0..callers).flat_map(|caller| (0..case.partitions).map(move |number| (caller, number)))
+    {
+        let (producer, record) = (Arc::clone(&producer), Record { key: None, value: value.clone() });
+        sends.spawn(async move {
+            for _ in 0..(case.records() - caller).div_ceil(callers) {
+                producer.send_to(partition, record.clone()).await.expect("a record is written");
+            }
+        });
+    }
+    sends.join_all().await;
+}
+
+async fn consume(partitions: Arc<PartitionManager>, case: Case) {
+    let read = |number| {
+        let mut consumer = Consumer::new(Arc::clone(&partitions), TOPIC, number, StartAt::Earliest);
+        async move {
+            let mut next = 0;
+            while next < case.records() {
+                for record in consumer.next().await.expect("records are read") {
+                    assert_eq!(record.offset.value(), next, "a consumer gets each record once, in order");
+                    next += 1;
+                }
+            }
+        }
+    };
+    (0..case.partitions).map(read).collect::<JoinSet<()>>().join_all().await;
+}

@@ -1,0 +1,146 @@
+//! Two local networks without delay, and the link between them: a bandwidth, a delay, and a queue that drops its tail.
+
+use core::pin::Pin;
+use core::task::{Context, Poll, Waker, ready};
+use core::time::Duration;
+use std::collections::BTreeMap;
+use std::io::{self, IoSliceMut};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex};
+
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use crate::kit::quic::socket::AlwaysWritable;
+use crate::kit::runtime::lock::lock;
+
+/// Bytes of the IP and UDP headers of a datagram.
+const HEADER_BYTES: u64 = 28;
+/// Size of the largest packet that the link carries, in bytes.
+const MTU: u64 = 1500;
+/// Length of the link's queue: this many bytes, and those of this time.
+const QUEUE: (u64, Duration) = (32 * 1024, Duration::from_millis(50));
+
+/// The network of a run.
+#[derive(Clone, Debug)]
+pub(super) struct Wire(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+struct State {
+    mbits: u64,
+    delay: Duration,
+    /// For each direction of the link, the time until which it is busy, and the bytes that were sent to it.
+    directions: [(Instant, u64); 2],
+    mailboxes: BTreeMap<SocketAddr, Mailbox>,
+    datagrams: u64,
+}
+
+#[derive(Debug, Default)]
+struct Mailbox {
+    /// Datagrams by their times of arrival, with their senders.
+    arriving: BTreeMap<(Instant, u64), (SocketAddr, Vec<u8>)>,
+    waker: Option<Waker>,
+}
+
+#[derive(Debug)]
+pub(super) struct Socket {
+    wire: Wire,
+    address: SocketAddr,
+    alarm: Mutex<Pin<Box<Sleep>>>,
+}
+
+/// Returns whether an address is in the far network.
+fn is_far(address: SocketAddr) -> bool {
+    matches!(address.ip(), IpAddr::V4(ip) if ip.octets()[2] == 1)
+}
+
+impl Wire {
+    pub(super) fn new(mbits: u64, round_trip: Duration) -> Wire {
+        let (delay, directions) = (round_trip / 2, [(Instant::now(), 0); 2]);
+        Wire(Arc::new(Mutex::new(State {
+            mbits,
+            delay,
+            directions,
+            mailboxes: BTreeMap::new(),
+            datagrams: 0,
+        })))
+    }
+
+    pub(super) fn bind(&self, address: SocketAddr) -> Socket {
+        lock(&self.0).mailboxes.insert(address, Mailbox::default());
+        Socket { wire: self.clone(), address, alarm: Mutex::new(Box::pin(sleep_until(Instant::now()))) }
+    }
+
+    /// Returns the bytes that were sent to the far or to the near network, including dropped ones.
+    pub(super) fn sent(&self, to_far: bool) -> u64 {
+        lock(&self.0).directions[usize::from(to_far)].1
+    }
+}
+
+impl State {
+    /// Returns when a packet arrives on the other side, unless it is dropped.
+    fn cross(&mut self, to_far: bool, bytes: u64) -> Option<Instant> {
+        let (now, time_of) = (Instant::now(), |bytes: u64| Duration::from_nanos(bytes * 8000 / self.mbits));
+        let (busy_until, sent) = &mut self.directions[usize::from(to_far)];
+        *sent += bytes;
+        if bytes > MTU || *busy_until > now + time_of(QUEUE.0) + QUEUE.1 {
+            return None;
+        }
+        *busy_until = now.max(*busy_until) + time_of(bytes);
+        Some(*busy_until + self.delay)
+    }
+}
+
+impl AsyncUdpSocket for Socket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(AlwaysWritable)
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let (state, to) = (&mut *lock(&self.wire.0), transmit.destination);
+        let bytes = HEADER_BYTES + u64::try_from(transmit.contents.len()).unwrap_or_default();
+        let due = if is_far(to) == is_far(self.address) {
+            Some(Instant::now())
+        } else {
+            state.cross(is_far(to), bytes)
+        };
+        if let Some((due, mailbox)) = due.zip(state.mailboxes.get_mut(&to)) {
+            state.datagrams += 1;
+            let is_first = mailbox.arriving.first_key_value().is_none_or(|((first, _), _)| due < *first);
+            mailbox.arriving.insert((due, state.datagrams), (self.address, transmit.contents.to_vec()));
+            mailbox.waker.take_if(|_| is_first).into_iter().for_each(Waker::wake);
+        }
+        Ok(())
+    }
+
+    fn poll_recv(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let mut state = lock(&self.wire.0);
+        let mailbox = state.mailboxes.entry(self.address).or_default();
+        mailbox.waker = Some(context.waker().clone());
+        let Some(first) = mailbox.arriving.first_entry() else { return Poll::Pending };
+        if Instant::now() < first.key().0 {
+            let mut alarm = lock(&self.alarm);
+            alarm.as_mut().reset(first.key().0);
+            ready!(alarm.as_mut().poll(context));
+        }
+        let (from, datagram) = first.remove();
+        let length = datagram.len().min(buffers[0].len());
+        buffers[0][..length].copy_from_slice(&datagram[..length]);
+        meta[0] = RecvMeta { addr: from, len: length, stride: length, ..RecvMeta::default() };
+        Poll::Ready(Ok(1))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.address)
+    }
+
+    fn may_fragment(&self) -> bool {
+        false
+    }
+}

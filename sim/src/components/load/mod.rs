@@ -1,0 +1,217 @@
+//! Simulates three nodes under load, and checks deadlines.
+//!
+//! The cluster worlds inject too many faults at once to enforce tight deadlines. Here, each seed has one disturbance
+//! of random size and timing. A node processes all pending inputs as a batch, and each input and each byte of state
+//! costs simulated time. No step may take longer than 20 ms.
+
+mod world;
+
+use core::time::Duration;
+
+use rivven_cluster::id::{LogIndex, NodeId};
+use rivven_cluster::kv::Command;
+use rivven_cluster::node::{Limits, Request};
+use rivven_cluster::rng::Seed;
+use rivven_cluster::session::Proposal;
+
+use self::world::{SYNC, World};
+use super::{Component, Counts, Outcome};
+use crate::kit::runtime::panics::caught;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A disturbance, with its rules.
+type Play = fn(&mut World);
+
+const PLAYS: [(&str, Play); 7] = [
+    ("callers in the process flooded the leader", flood),
+    ("a follower came back during constant reads", constant_reads),
+    ("a quiet cluster committed a command", quiet_commit),
+    ("a writer never rested", busy_commits),
+    ("the leader was paused", pause),
+    ("a follower restarted while it received a large state", restart_in_transfer),
+    ("the leader was lost while it sent a large state", lost_sender),
+];
+
+/// The world of three nodes under load.
+pub struct Load;
+
+impl Component for Load {
+    fn command(&self) -> String {
+        "load".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        let (name, play) = PLAYS[usize::try_from(seed).unwrap_or_default() % PLAYS.len()];
+        let mut random = Seed::new(seed).stream("load", 0);
+        let limits = Limits { lease_reads: random.chance(1, 2), retained_entries: 0, ..Limits::default() };
+        if narrates {
+            println!("{name}");
+        }
+        let violation = caught(|| play(&mut World::start(random, limits))).err();
+        Outcome { trace: 0, marks: Counts([(name, 1)].into()), violation }
+    }
+}
+
+fn put(key: u64, bytes: usize) -> Request {
+    let command = Command::Put { key: key.to_string().into(), value: vec![7; bytes].into() };
+    Request::Propose(Proposal::Command(command.encode()))
+}
+
+fn get() -> Request {
+    Request::Query { query: "0".into() }
+}
+
+impl World {
+    fn applied(&self, id: NodeId) -> LogIndex {
+        self.hosts[&id].node.indexes().map(|indexes| indexes.applied).unwrap_or_default()
+    }
+
+    fn is_served(&mut self, at: NodeId, request: Request, within: Duration) -> bool {
+        let before = self.served;
+        self.ask(at, request);
+        self.reaches(within, |world| world.served > before)
+    }
+
+    fn write(&mut self, at: NodeId, key: u64, bytes: usize) {
+        assert!(self.is_served(at, put(key, bytes), SECOND), "a write at node {at} has failed");
+    }
+
+    fn rest(&mut self, least_micros: u64, most_micros: u64) {
+        let time = Duration::from_micros(self.random.between(least_micros, most_micros));
+        self.pass(time);
+    }
+}
+
+fn flood(world: &mut World) {
+    let [leader, ..] = world.roles();
+    let standing = world.host(leader).node.standing();
+    for key in 0..world.random.between(5000, 30_000) {
+        world.ask(leader, if key % 2 == 0 { put(key, 50) } else { get() });
+    }
+    world.pass(SECOND * 2);
+    assert_eq!(world.host(leader).node.standing(), standing, "its own callers have deposed the leader");
+    assert!(world.served >= 4096, "only {} callers were served", world.served);
+}
+
+fn constant_reads(world: &mut World) {
+    let [leader, follower, _] = world.roles();
+    world.host(follower).is_cut_off = true;
+    (0..4).for_each(|key| world.write(leader, key, 10));
+    let (back_at, written) = (world.now + SECOND / 10, world.applied(leader));
+    while world.applied(follower) < written {
+        assert!(world.now < back_at + SECOND, "reads keep a follower from its log");
+        world.host(follower).is_cut_off = world.now < back_at;
+        world.ask(leader, get());
+        world.rest(1, 200);
+    }
+}
+
+fn quiet_commit(world: &mut World) {
+    let [leader, follower, _] = world.roles();
+    let two_round_trips = world.latency * 4 + SYNC;
+    for key in 0..10 {
+        world.rest(20_000, 100_000);
+        world.write(leader, key, 10);
+        let written = world.applied(leader);
+        assert!(
+            world.reaches(two_round_trips, |world| world.applied(follower) >= written),
+            "a follower learns of a commit late"
+        );
+        (0..2).for_each(|_| world.write(leader, key, 10));
+        assert!(
+            world.is_served(follower, get(), two_round_trips),
+            "a read after a write takes long at a follower"
+        );
+    }
+}
+
+fn busy_commits(world: &mut World) {
+    let [leader, follower, _] = world.roles();
+    let (until, before) = (world.now + SECOND, world.heartbeats);
+    while world.now < until {
+        world.write(leader, 0, 10);
+    }
+    // Twenty periodic ones for each follower, and one for the first commit.
+    let heartbeats = world.heartbeats - before;
+    assert!(heartbeats <= 2 * 22, "the leader sends {heartbeats} heartbeats in a second of writes");
+    let (written, soon) = (world.applied(leader), world.latency * 4 + SYNC + Duration::from_millis(1));
+    assert!(
+        world.reaches(soon, |world| world.applied(follower) >= written),
+        "a follower learns of the last commit late"
+    );
+}
+
+fn pause(world: &mut World) {
+    for _ in 0..10 {
+        world.rest(3_000_000, 4_000_000);
+        let [leader, followers @ ..] = world.roles();
+        let (standing, pause) =
+            (world.host(leader).node.standing(), Duration::from_millis(world.random.between(100, 900)));
+        world.host(leader).busy_until = world.now + pause;
+        world.pass(pause + world.latency * 2);
+        let follows =
+            |id: &NodeId| world.hosts[id].node.standing().is_some_and(|it| it.leader == Some(leader));
+        if followers.iter().all(follows) {
+            world.pass(SECOND);
+            assert_eq!(
+                world.host(leader).node.standing(),
+                standing,
+                "a pause of {pause:?} has deposed a leader that had its followers"
+            );
+        }
+    }
+}
+
+/// Lets a follower miss a state of 8 to 15 MiB, and receive a part of it. Only the leader has removed these entries.
+fn begin_transfer(world: &mut World) -> [NodeId; 3] {
+    let roles @ [leader, follower, _] = world.roles();
+    world.host(follower).is_cut_off = true;
+    (0..world.random.between(16, 30)).for_each(|key| world.write(leader, key, 512 * 1024));
+    world.pass(SECOND * 2);
+    world.ask(leader, Request::snapshot());
+    world.pass(SECOND);
+    world.host(follower).is_cut_off = false;
+    let part = world.random.between(2 << 20, 6 << 20);
+    assert!(
+        world.reaches(SECOND * 3, |world| world.hosts[&follower].node.snapshot_bytes_received() >= part),
+        "no snapshot is sent"
+    );
+    roles
+}
+
+fn restart_in_transfer(world: &mut World) {
+    let [leader, follower, _] = begin_transfer(world);
+    world.restart(follower);
+    let written = world.applied(leader);
+    assert!(
+        world.reaches(SECOND, |world| world.applied(follower) >= written),
+        "a follower waits long for its snapshot after a restart"
+    );
+    assert!(
+        world.hosts[&follower].node.state_machine() == world.hosts[&leader].node.state_machine(),
+        "the states differ"
+    );
+}
+
+fn lost_sender(world: &mut World) {
+    let [leader, follower, other] = begin_transfer(world);
+    world.host(leader).is_cut_off = true;
+    world.pass(SECOND * 8);
+    assert_eq!(world.applied(follower), world.applied(other), "the follower has not caught up");
+    assert_eq!(
+        world.host(follower).node.snapshot_bytes_received(),
+        0,
+        "a follower keeps parts that it does not need"
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invariants_hold_under_every_disturbance() {
+        (1..=14).for_each(|seed| assert_eq!(Load.play(seed, false).violation, None, "seed {seed}"));
+    }
+}

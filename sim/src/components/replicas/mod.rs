@@ -1,0 +1,82 @@
+//! Simulates the replication of one partition on five nodes, at millions of steps per minute.
+//!
+//! The replicas and the metadata run production code, and this module simulates their environment. The network loses,
+//! duplicates and reorders messages. Processes crash and lose unsynced data, and nodes lose their disks. The operator
+//! and the controller act at random. A run can include a leader that does not know that it was replaced, a node that
+//! skips metadata versions, or a proposal that arrives a minute late.
+//!
+//! Three invariants are checked after each step: committed records never change, every replica that is eligible for
+//! election has all of them on its disk, and an epoch has at most one leader. A run loses no more disks than the topic
+//! promises to survive, which is `min_in_sync - 1`. After the faults end, all replicas must have all records within a
+//! bounded number of rounds.
+
+mod check;
+mod heal;
+mod host;
+mod marks;
+pub mod scenarios;
+pub mod small;
+mod step;
+mod world;
+
+use rivven_cluster::rng::{Seed, Stream};
+
+use self::marks::Mark;
+use self::world::World;
+use super::Component;
+pub use super::{Counts, Outcome};
+use crate::kit::runtime::panics::caught;
+
+/// Maximum number of steps that the bytes of a fuzzer decide.
+const TAPE_STEPS_MAX: u64 = 2000;
+
+/// The world of one partition.
+pub struct Replicas {
+    /// Number of steps with faults, after which the partition must recover.
+    pub steps: u64,
+}
+
+impl Component for Replicas {
+    fn command(&self) -> String {
+        format!("replicas --steps {}", self.steps)
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        play(seed, self.steps, narrates)
+    }
+
+    fn covering_seeds(&self) -> u64 {
+        1_000_000_u64.div_ceil(self.steps.max(1))
+    }
+}
+
+/// Runs a number of steps from one seed, then ends all faults. A narrated run prints what happens.
+#[must_use]
+pub fn play(seed: u64, steps: u64, narrates: bool) -> Outcome {
+    play_from(Seed::new(seed).stream("replicas", 0), seed, steps, narrates)
+}
+
+/// Runs with draws from the bytes of a fuzzer, then ends all faults.
+#[must_use]
+pub fn play_tape(tape: &[u8]) -> Outcome {
+    // Each step takes at least two bytes.
+    let steps = u64::try_from(tape.len() / 3).unwrap_or(u64::MAX).min(TAPE_STEPS_MAX);
+    play_from(Seed::new(0).stream("replicas", 0).behind(tape), 0, steps, false)
+}
+
+fn play_from(draws: Stream, seed: u64, steps: u64, narrates: bool) -> Outcome {
+    let mut world = World::new(draws, seed);
+    world.narrates = narrates;
+    let mut played = 0;
+    let run = caught(|| {
+        for step in 0..steps {
+            played = step;
+            world.tell(|| format!("step {step}"));
+            world.step();
+            world.check();
+        }
+        world.heal();
+    });
+    let violation = run.err().map(|panic| format!("at step {played}: {panic}"));
+    Outcome { trace: world.trace, marks: world.marks.including(Mark::ALL), violation }
+}

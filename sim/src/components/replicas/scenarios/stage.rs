@@ -1,0 +1,359 @@
+//! The stage of the scenarios: the simulated replicas, with scripted events instead of random ones.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use rivven_cluster::id::{NodeEpoch, NodeId, PartitionId};
+use rivven_cluster::partition::metadata::{Command, Election, FenceReason, Partition};
+use rivven_cluster::partition::replica::io::{Acks, ProduceError};
+use rivven_cluster::partition::replica::{Replica, Stats};
+
+pub(super) use super::super::world::Packet;
+use super::super::world::{SETTINGS, World};
+use crate::components::shared::Shared;
+
+/// Time after which a lagging replica is removed from the ISR.
+pub(super) const LAG: Duration = SETTINGS.lag_max;
+/// Timeout of a producer's request.
+const PATIENCE: Duration = Duration::from_secs(3600);
+/// Number of rounds after which nothing changes any more without a new event.
+const ROUNDS: usize = 12;
+
+/// Result of a write.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum WriteOutcome {
+    /// There is no answer yet.
+    Open,
+    /// The record was acknowledged.
+    Written,
+    /// The record was not written.
+    Refused,
+    /// The record may be committed, or not.
+    Ambiguous,
+}
+
+/// The simulated replicas, with scripted events instead of random ones. Nodes are numbered from 1.
+pub struct Stage {
+    world: World,
+    /// Nodes that do not receive metadata.
+    deaf: Vec<u64>,
+    /// Pairs of nodes that cannot reach each other.
+    cut: Vec<(u64, u64)>,
+    fates: BTreeMap<u64, WriteOutcome>,
+}
+
+fn place(node: u64) -> usize {
+    usize::try_from(node - 1).expect("a node")
+}
+
+pub(super) fn id(node: u64) -> NodeId {
+    NodeId::new(node).expect("a node")
+}
+
+impl Stage {
+    pub(super) fn new(narrates: bool) -> Stage {
+        let world = World::scripted(narrates);
+        let mut stage = Stage { world, deaf: Vec::new(), cut: Vec::new(), fates: BTreeMap::new() };
+        stage.flow();
+        stage
+    }
+
+    /// Ends all faults, and checks that all replicas recover.
+    pub(super) fn end(mut self) {
+        self.world.heal();
+    }
+
+    pub(super) fn partition(&self) -> PartitionId {
+        self.world.partition
+    }
+
+    pub(super) fn record(&self) -> &Partition {
+        self.world.record()
+    }
+
+    pub(super) fn in_sync(&self) -> Vec<u64> {
+        let mut nodes: Vec<u64> = self.record().in_sync.iter().map(|node| node.value()).collect();
+        nodes.sort_unstable();
+        nodes
+    }
+
+    pub(super) fn leader(&self) -> Option<u64> {
+        self.record().leader.map(NodeId::value)
+    }
+
+    pub(super) fn replica(&self, node: u64) -> &Replica {
+        self.world.hosts[place(node)].replica.as_ref().expect("it has a replica")
+    }
+
+    pub(super) fn has_replica(&self, node: u64) -> bool {
+        self.world.hosts[place(node)].replica.is_some()
+    }
+
+    pub(super) fn stats(&self, node: u64) -> Stats {
+        *self.replica(node).stats()
+    }
+
+    pub(super) fn committed(&self, node: u64) -> u64 {
+        self.replica(node).high_watermark().value()
+    }
+
+    pub(super) fn end_of(&self, node: u64) -> u64 {
+        self.world.hosts[place(node)].log.end()
+    }
+
+    /// Returns the values of the records in a node's log.
+    pub(super) fn values(&self, node: u64) -> Vec<u64> {
+        self.world.hosts[place(node)].log.records.iter().map(|record| record.1).collect()
+    }
+
+    pub(super) fn order(&mut self, command: Command) -> bool {
+        self.world.order(command).is_ok()
+    }
+
+    /// Elects a node as leader of the partition.
+    pub(super) fn elect(&mut self, node: u64) {
+        let (partition, epoch) = (self.world.partition, self.record().epoch);
+        let election = Election::Designated(id(node));
+        assert!(self.order(Command::ElectLeader { partition, epoch, election }), "{node} can be elected");
+    }
+
+    pub(super) fn move_to(&mut self, nodes: &[u64]) {
+        let (partition, epoch) = (self.world.partition, self.record().epoch);
+        let target = nodes.iter().map(|node| id(*node)).collect();
+        assert!(self.order(Command::StartReassignment { partition, epoch, target }), "it moves");
+    }
+
+    pub(super) fn take_back_move(&mut self) {
+        let (partition, epoch) = (self.world.partition, self.record().epoch);
+        assert!(self.order(Command::CancelReassignment { partition, epoch }), "it is taken back");
+    }
+
+    pub(super) fn needs_in_sync(&mut self, min_in_sync: u16) {
+        let topic = self.world.partition.topic;
+        let version = self.world.metadata.topic(topic).expect("the topic stays").version;
+        let (min_in_sync, recovery, retention) = (Some(min_in_sync), None, None);
+        let command = Command::ConfigureTopic { topic, version, min_in_sync, recovery, retention };
+        assert!(self.order(command), "it is configured");
+    }
+
+    pub(super) fn shut_down(&mut self, node: u64) {
+        let record = self.world.metadata.node(id(node)).expect("it is registered");
+        let (epoch, seen) = (record.epoch, record.changed);
+        assert!(self.order(Command::BeginShutdown { node: id(node), epoch, seen }), "it may stop");
+    }
+
+    pub(super) fn fence(&mut self, node: u64) {
+        self.world.fence(place(node), FenceReason::Dead);
+    }
+
+    pub(super) fn unfence(&mut self, node: u64) {
+        self.world.unfence(place(node));
+    }
+
+    pub(super) fn session(&self, node: u64) -> NodeEpoch {
+        self.world.metadata.node(id(node)).expect("it is registered").epoch
+    }
+
+    /// Crashes a process. Its disk keeps what was synced.
+    pub(super) fn crash(&mut self, node: u64) {
+        self.world.hosts[place(node)].syncing = None;
+        self.world.crash(place(node));
+        self.world.check();
+    }
+
+    /// Replaces a disk with one that has only the records before the offset `left`.
+    pub(super) fn lose_disk(&mut self, node: u64, left: u64) {
+        self.world.lose_disk_but(place(node), left);
+    }
+
+    /// Restarts a process, registers it and unfences it.
+    pub(super) fn restart(&mut self, node: u64) {
+        self.world.come_back(place(node));
+        self.world.come_back(place(node));
+        self.world.unfence(place(node));
+        self.world.check();
+    }
+
+    /// Cuts a node off from the metadata.
+    pub(super) fn deafen(&mut self, node: u64) {
+        self.deaf.push(node);
+    }
+
+    pub(super) fn can_hear(&mut self, node: u64) {
+        self.deaf.retain(|deaf| *deaf != node);
+    }
+
+    /// Cuts the connection between two nodes.
+    pub(super) fn cut(&mut self, one: u64, other: u64) {
+        self.cut.extend([(one, other), (other, one)]);
+    }
+
+    pub(super) fn join(&mut self) {
+        self.cut.clear();
+    }
+
+    /// Writes a record to a node, and returns the record's value.
+    pub(super) fn write_with(&mut self, node: u64, acks: Acks) -> u64 {
+        self.world.produce(place(node), acks, 1, PATIENCE);
+        let value = self.world.values;
+        self.note_fates();
+        self.world.check();
+        value
+    }
+
+    /// Writes a record that all replicas in sync must acknowledge, and returns its value.
+    pub(super) fn write(&mut self, node: u64) -> u64 {
+        self.write_with(node, Acks::All)
+    }
+
+    /// Returns the result of a write.
+    pub(super) fn outcome(&mut self, value: u64) -> WriteOutcome {
+        self.note_fates();
+        self.fates.get(&value).copied().unwrap_or(WriteOutcome::Open)
+    }
+
+    fn note_fates(&mut self) {
+        for (request, result) in core::mem::take(&mut self.world.answers) {
+            let outcome = match result {
+                Ok(_) => WriteOutcome::Written,
+                Err(ProduceError::NotLeader { .. } | ProduceError::NotEnoughReplicas { .. }) => {
+                    WriteOutcome::Refused
+                }
+                Err(_) => WriteOutcome::Ambiguous,
+            };
+            self.fates.insert(request.value(), outcome);
+        }
+    }
+
+    /// Syncs everything in a node's log to its disk.
+    pub(super) fn sync(&mut self, node: u64) {
+        self.world.sync(place(node));
+        self.world.sync(place(node));
+        self.world.check();
+    }
+
+    /// Sends a fetch from a node to its leader.
+    pub(super) fn fetch(&mut self, node: u64) {
+        self.world.fetch(place(node));
+    }
+
+    /// Lets a node apply all of the metadata.
+    pub(super) fn hear(&mut self, node: u64) {
+        let last = self.world.history.len() - 1;
+        self.world.observe(place(node), last);
+        self.world.check();
+    }
+
+    /// Removes the matching messages from the network, and returns them.
+    pub(super) fn intercept(&mut self, is_meant: impl Fn(&Packet) -> bool) -> Vec<Packet> {
+        let wire = core::mem::take(&mut self.world.wire);
+        let (taken, left): (Vec<_>, Vec<_>) = wire.into_iter().partition(|packet| is_meant(packet));
+        self.world.wire = left;
+        taken.into_iter().map(Shared::into_inner).collect()
+    }
+
+    /// Delivers a message.
+    pub(super) fn arrive(&mut self, packet: Packet) {
+        self.world.deliver(packet);
+        self.world.check();
+    }
+
+    /// Delivers all messages in flight and the messages that they cause, except over cut connections.
+    pub(super) fn arrive_all(&mut self) {
+        self.arrive_all_but(|_| false);
+    }
+
+    /// Delivers the same messages except those for which `is_held` returns true, and returns these.
+    pub(super) fn arrive_all_but(&mut self, is_held: impl Fn(&Packet) -> bool) -> Vec<Packet> {
+        let mut held = Vec::new();
+        while !self.world.wire.is_empty() {
+            let packet = self.world.wire.remove(0).into_inner();
+            if is_held(&packet) {
+                held.push(packet);
+            } else if self.has_way(&packet) {
+                self.arrive(packet);
+            }
+        }
+        held
+    }
+
+    fn has_way(&self, packet: &Packet) -> bool {
+        let node = |place: usize| self.world.hosts[place].node.value();
+        match packet {
+            Packet::Fetch { from, to, .. } => !self.cut.contains(&(node(*from), node(*to))),
+            Packet::Fetched { to, fetched, .. } => {
+                // The answer comes from the leader of that epoch.
+                let leader = self.world.leaders.get(&fetched.fetch.leader_epoch);
+                leader.is_none_or(|leader| !self.cut.contains(&(leader.value(), node(*to))))
+            }
+            Packet::Alter(alteration) => !self.deaf.contains(&alteration.leader.value()),
+            Packet::Refused { to, .. } => !self.deaf.contains(&node(*to)),
+        }
+    }
+
+    /// Runs rounds in which all nodes except the `idle` ones apply metadata, sync and fetch, until nothing changes.
+    pub(super) fn flow_without(&mut self, idle: &[u64]) {
+        for _ in 0..ROUNDS {
+            let places = 0..self.world.hosts.len();
+            let nodes = places.map(|place| self.world.hosts[place].node.value());
+            let busy: Vec<u64> = nodes.filter(|node| !idle.contains(node)).collect();
+            for node in busy {
+                if !self.deaf.contains(&node) {
+                    self.hear(node);
+                }
+                self.sync(node);
+                self.fetch(node);
+            }
+            self.arrive_all();
+        }
+        self.note_fates();
+    }
+
+    pub(super) fn flow(&mut self) {
+        self.flow_without(&[]);
+    }
+
+    /// Lets time pass, in which all nodes except the `idle` ones do their work.
+    pub(super) fn pass_without(&mut self, time: Duration, idle: &[u64]) {
+        const STEP: Duration = Duration::from_millis(50);
+        let mut left = time;
+        while !left.is_zero() {
+            self.world.pass_time(STEP);
+            self.flow_without(idle);
+            left = left.saturating_sub(STEP);
+        }
+    }
+
+    pub(super) fn pass(&mut self, time: Duration) {
+        self.pass_without(time, &[]);
+    }
+
+    /// Advances the clock at once.
+    pub(super) fn jump(&mut self, time: Duration) {
+        self.world.pass_time(time);
+        self.world.check();
+    }
+
+    /// Lets a leader trim the log before an offset.
+    pub(super) fn trim(&mut self, node: u64, start: u64) {
+        self.world.trim_to(place(node), start);
+        self.world.check();
+    }
+
+    /// Returns the start of a node's log.
+    pub(super) fn start_of(&self, node: u64) -> u64 {
+        self.world.hosts[place(node)].log.start
+    }
+
+    pub(super) fn is_proposal(packet: &Packet) -> bool {
+        matches!(packet, Packet::Alter(_))
+    }
+
+    pub(super) fn is_answer(packet: &Packet) -> bool {
+        matches!(packet, Packet::Fetched { .. })
+    }
+
+    pub(super) fn is_fetch_of(packet: &Packet, node: u64) -> bool {
+        matches!(packet, Packet::Fetch { from, .. } if *from == place(node))
+    }
+}

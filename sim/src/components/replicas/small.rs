@@ -1,0 +1,235 @@
+//! Three replicas and a few events, so that all orders of the events can be [tried](crate::kit::search::explore).
+//!
+//! A follower has one fetch in flight at a time, and sends the next one after the answer. A node applies either the
+//! next change of the metadata or all of them. Messages may be delayed for ever.
+
+use core::hash::{Hash, Hasher};
+use core::time::Duration;
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::partition::metadata::{Command, Election, FenceReason, NodeState};
+use rivven_cluster::partition::replica::io::Acks;
+
+use super::world::{Packet, SETTINGS, World};
+use crate::components::shared::Shared;
+use crate::kit::search::explore::{Fingerprint, SmallWorld};
+
+/// Limits on how often each kind of event may happen.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub struct Budget {
+    /// Number of records that producers send to a node that considers itself the leader.
+    pub records: u8,
+    /// Number of crashes.
+    pub crashes: u8,
+    /// Number of crashed nodes that restart with an empty disk. The topic survives one.
+    pub disks: u8,
+    /// Number of times that a node is fenced, whether it is dead or not.
+    pub fences: u8,
+    /// Number of elections of another replica in sync.
+    pub elections: u8,
+    /// Number of times that a follower that has not fetched exceeds the allowed lag.
+    pub lags: u8,
+    /// Number of messages that may arrive twice.
+    pub repeats: u8,
+}
+
+const NOTHING: Budget =
+    Budget { records: 0, crashes: 0, disks: 0, fences: 0, elections: 0, lags: 0, repeats: 0 };
+
+/// Budgets that are tried. They are small enough for all states to be visited.
+pub const BUDGETS: [Budget; 3] = [
+    Budget { records: 1, elections: 1, repeats: 1, ..NOTHING },
+    Budget { records: 1, lags: 1, ..NOTHING },
+    Budget { records: 1, crashes: 1, ..NOTHING },
+];
+
+/// An event that can happen.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Event {
+    /// A producer sends a record to this node.
+    Produce(usize),
+    /// This node sends a fetch to its leader.
+    Fetch(usize),
+    /// The message with this hash arrives.
+    Deliver(u64),
+    /// The message with this hash arrives, and remains in flight to arrive again.
+    Repeat(u64),
+    /// The disk of this node starts or completes a sync.
+    Sync(usize),
+    /// This node applies the metadata up to this view.
+    Hear(usize, usize),
+    /// This node crashes. The flag selects whether the write in progress reached the disk.
+    Crash(usize, bool),
+    /// The disk of this node is replaced with an empty one.
+    LoseDisk(usize),
+    /// This node starts and registers.
+    Return(usize),
+    /// This node is fenced.
+    Fence(usize),
+    /// This node is unfenced.
+    Unfence(usize),
+    /// This node is elected leader.
+    Elect(NodeId),
+    /// The lag timeout passes.
+    Lag,
+}
+
+/// The replicas, and the events that may still happen.
+#[derive(Clone)]
+pub struct Small {
+    world: World,
+    left: Budget,
+}
+
+impl Small {
+    /// Creates three replicas of an empty partition. All are in sync, and two have to be.
+    #[must_use]
+    pub fn new(budget: Budget) -> Small {
+        Small { world: World::small(), left: budget }
+    }
+
+    fn of_host(&self, host: usize, into: &mut Vec<Event>) {
+        let (world, left) = (&self.world, &self.left);
+        let node = &world.hosts[host];
+        let last = world.history.len() - 1;
+        if node.is_up && node.session.is_some() && node.seen < last {
+            into.push(Event::Hear(host, last));
+            if node.seen + 1 < last {
+                into.push(Event::Hear(host, node.seen + 1));
+            }
+        }
+        if let Some(replica) = &node.replica {
+            let asks = world.wire.iter().any(|packet| match &**packet {
+                Packet::Fetch { from: who, .. } | Packet::Fetched { to: who, .. } => *who == host,
+                Packet::Alter(_) | Packet::Refused { .. } => false,
+            });
+            if !asks && replica.fetch().is_some() {
+                into.push(Event::Fetch(host));
+            }
+            if node.is_dirty || node.syncing.is_some() {
+                into.push(Event::Sync(host));
+            }
+            if left.records > 0 && replica.leads().is_some() {
+                into.push(Event::Produce(host));
+            }
+        }
+        if node.is_up && left.crashes > 0 {
+            into.push(Event::Crash(host, false));
+            if node.syncing.is_some() {
+                into.push(Event::Crash(host, true));
+            }
+        }
+        if !node.is_up && left.disks > 0 {
+            into.push(Event::LoseDisk(host));
+        }
+        if node.session.is_none() {
+            into.push(Event::Return(host));
+        }
+        let Some(record) = world.metadata.node(node.node) else { return };
+        let is_fenced = record.state == NodeState::Fenced;
+        if !is_fenced && left.fences > 0 {
+            into.push(Event::Fence(host));
+        }
+        if is_fenced && node.session == Some(record.epoch) {
+            into.push(Event::Unfence(host));
+        }
+    }
+}
+
+impl SmallWorld for Small {
+    type Event = Event;
+
+    fn events(&self) -> Vec<Event> {
+        let mut events = Vec::new();
+        if self.left.lags > 0 {
+            events.push(Event::Lag);
+        }
+        let record = self.world.record();
+        if self.left.elections > 0 {
+            let others = record.in_sync.iter().filter(|node| record.leader != Some(**node));
+            events.extend(others.map(|node| Event::Elect(*node)));
+        }
+        (0..self.world.hosts.len()).for_each(|host| self.of_host(host, &mut events));
+        for packet in self.world.wire.iter().map(Shared::fingerprint) {
+            events.push(Event::Deliver(packet));
+            if self.left.repeats > 0 {
+                events.push(Event::Repeat(packet));
+            }
+        }
+        events
+    }
+
+    fn happen(&mut self, event: &Event) {
+        let (world, left) = (&mut self.world, &mut self.left);
+        match *event {
+            Event::Produce(host) => {
+                left.records -= 1;
+                world.produce(host, Acks::All, 1, Duration::from_secs(3600));
+            }
+            Event::Fetch(host) => world.fetch(host),
+            Event::Deliver(packet) | Event::Repeat(packet) => {
+                let place = world.wire.iter().position(|other| other.fingerprint() == packet);
+                let packet = world.wire.swap_remove(place.expect("it is on its way"));
+                if matches!(event, Event::Repeat(_)) {
+                    left.repeats -= 1;
+                    world.wire.push(packet.clone());
+                }
+                world.deliver(packet.into_inner());
+            }
+            Event::Sync(host) => world.sync(host),
+            Event::Hear(host, view) => world.observe(host, view),
+            Event::Crash(host, keeps_more) => {
+                left.crashes -= 1;
+                world.crash_keeping(host, keeps_more);
+            }
+            Event::LoseDisk(host) => {
+                left.disks -= 1;
+                world.lose_disk_but(host, 0);
+            }
+            Event::Return(host) => {
+                if !world.hosts[host].is_up {
+                    world.come_back(host);
+                }
+                world.register(host);
+            }
+            Event::Fence(host) => {
+                left.fences -= 1;
+                world.fence(host, FenceReason::Dead);
+            }
+            Event::Unfence(host) => world.unfence(host),
+            Event::Elect(node) => {
+                left.elections -= 1;
+                let (partition, epoch) = (world.partition, world.record().epoch);
+                let election = Election::Designated(node);
+                let _ = world.order(Command::ElectLeader { partition, epoch, election });
+            }
+            Event::Lag => {
+                left.lags -= 1;
+                world.pass_time(SETTINGS.lag_max);
+            }
+        }
+        world.check();
+        world.check_logs_match();
+    }
+
+    fn fingerprint(&self) -> u64 {
+        let world = &self.world;
+        let mut state = Fingerprint::default();
+        (self.left, world.now, world.record()).hash(&mut state);
+        for host in &world.hosts {
+            host.hash(&mut state);
+            if host.session.is_some() {
+                world.history[host.seen..].hash(&mut state);
+            }
+            let record = world.metadata.node(host.node);
+            record.map(|record| (record.epoch, record.state)).hash(&mut state);
+        }
+        // The order of the messages in flight does not matter.
+        let mut wire: Vec<u64> = world.wire.iter().map(Shared::fingerprint).collect();
+        wire.sort_unstable();
+        (wire, &world.committed, &world.leaders).hash(&mut state);
+        let asked = world.asked.iter().map(|(request, asked)| (request, asked.host, &asked.values));
+        asked.for_each(|asked| asked.hash(&mut state));
+        state.finish()
+    }
+}

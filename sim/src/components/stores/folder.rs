@@ -1,0 +1,189 @@
+//! The directory of a store whose threads take turns. The process may end at any call.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::driver::{FileBytes, Folder};
+use rivven_cluster::rng::Stream;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::cluster::storage::busy_disk::DiskFaults;
+use crate::cluster::storage::folder::{SimFile, SimFolder};
+use crate::kit::faults::Cut;
+use crate::kit::runtime::lock::lock;
+use crate::kit::runtime::turns::Turns;
+
+/// What happens to a process, and when.
+#[derive(Clone, Debug)]
+pub(super) struct ProcessFaults {
+    /// Number of calls until the process ends.
+    pub(super) ends_after: u64,
+    pub(super) cut: Cut,
+    /// Number of calls until a sync fails, if one does.
+    pub(super) fails_after: Option<u64>,
+    pub(super) drops_pages: bool,
+    pub(super) choices: Stream,
+}
+
+/// What all threads of a process share.
+#[derive(Clone)]
+pub(super) struct TurnFolder {
+    pub(super) folder: SimFolder,
+    pub(super) turns: Turns,
+    pub(super) faults: Arc<Mutex<ProcessFaults>>,
+    pub(super) counts: Arc<Counts>,
+    pub(super) narrates: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Counts {
+    /// Hash of all calls.
+    pub(super) trace: AtomicU64,
+    /// Number of jobs that create files at present.
+    pub(super) jobs: AtomicU64,
+    /// Number of all such jobs.
+    pub(super) begun_jobs: AtomicU64,
+    /// Number of times that a batch waited for such a job.
+    pub(super) waits: AtomicU64,
+    /// Number of syncs that failed while the process ran.
+    pub(super) failed_syncs: AtomicU64,
+}
+
+pub(super) struct TurnFile {
+    folder: TurnFolder,
+    file: SimFile,
+}
+
+impl TurnFolder {
+    /// Offers the turn to the other threads before a call. The caller must hold no lock.
+    fn turn(&self, call: &str) {
+        self.turns.pass();
+        self.note(call);
+    }
+
+    /// Counts a call, and ends the process if it is time.
+    fn note(&self, call: &str) {
+        let hash = xxh3_64_with_seed(call.as_bytes(), self.counts.trace.load(Ordering::Relaxed));
+        self.counts.trace.store(hash, Ordering::Relaxed);
+        if self.narrates {
+            println!("{call}");
+        }
+        let mut faults = lock(&self.faults);
+        faults.ends_after = faults.ends_after.saturating_sub(1);
+        if faults.ends_after == 0 && !self.has_ended() {
+            let cut = faults.cut;
+            self.folder.cut(cut, &mut faults.choices);
+        }
+        if let Some(left) = &mut faults.fails_after {
+            *left = left.saturating_sub(1);
+            if *left == 0 {
+                faults.fails_after = None;
+                let disk_faults = DiskFaults {
+                    fails_next_sync: true,
+                    drops_pages: faults.drops_pages,
+                    ..DiskFaults::default()
+                };
+                self.folder.set_disk_faults(disk_faults);
+            }
+        }
+    }
+
+    fn count_failure(&self, synced: io::Result<()>) -> io::Result<()> {
+        if synced.is_err() && !self.has_ended() {
+            self.counts.failed_syncs.fetch_add(1, Ordering::Relaxed);
+        }
+        synced
+    }
+
+    /// Checks whether the process has ended.
+    pub(super) fn has_ended(&self) -> bool {
+        !self.folder.is_attached()
+    }
+}
+
+impl Folder for TurnFolder {
+    type File = TurnFile;
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.turn("list");
+        self.folder.list()
+    }
+
+    fn open(&self, name: &str) -> io::Result<TurnFile> {
+        self.turn(&format!("open {name}"));
+        Ok(TurnFile { folder: self.clone(), file: self.folder.open(name)? })
+    }
+
+    fn create(&self, name: &str) -> io::Result<TurnFile> {
+        self.turn(&format!("create {name}"));
+        Ok(TurnFile { folder: self.clone(), file: self.folder.create(name)? })
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        // The log holds the lock of its spare files.
+        self.note(&format!("rename {from} to {to}"));
+        self.folder.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        // As above.
+        self.note(&format!("remove {name}"));
+        self.folder.remove(name)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.turn("sync the folder");
+        self.count_failure(self.folder.sync())
+    }
+
+    fn sync_name(&self) -> io::Result<()> {
+        self.turn("sync the name of the folder");
+        self.count_failure(self.folder.sync_name())
+    }
+
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        self.counts.begun_jobs.fetch_add(1, Ordering::Relaxed);
+        self.counts.jobs.fetch_add(1, Ordering::Relaxed);
+        let counts = Arc::clone(&self.counts);
+        self.turns.start(move || {
+            job();
+            counts.jobs.fetch_sub(1, Ordering::Relaxed);
+        });
+    }
+
+    fn wait_for_jobs(&self) {
+        if self.counts.jobs.load(Ordering::Relaxed) > 0 {
+            self.counts.waits.fetch_add(1, Ordering::Relaxed);
+            self.turns.wait_until(|| self.counts.jobs.load(Ordering::Relaxed) == 0);
+        }
+    }
+
+    fn place(&self) -> String {
+        self.folder.place()
+    }
+
+    fn share(&self) -> TurnFolder {
+        self.clone()
+    }
+}
+
+impl FileBytes for TurnFile {
+    fn length(&self) -> io::Result<u64> {
+        self.file.length()
+    }
+
+    fn read(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.file.read(offset, buffer)
+    }
+
+    fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.folder.turn(&format!("write {} bytes at {offset}", bytes.len()));
+        self.file.write(offset, bytes)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.folder.turn("sync a file");
+        self.folder.count_failure(self.file.sync())
+    }
+}

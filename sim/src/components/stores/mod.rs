@@ -1,0 +1,80 @@
+//! Simulates the threads of one node's segment log, without a cluster.
+//!
+//! In production, one thread writes batches, a second saves snapshots and removes obsolete ones, and a third creates
+//! the files for future segments. Here, the threads take [turns]. At each file system call, the seed decides which
+//! thread continues, and whether the power or a sync fails.
+//!
+//! ```text
+//!   the node's operations ─► writes, reads, tidies ─┐
+//!                          ─► saves a snapshot ─────┼─► turns ─► SimFolder ─► a power loss, a failed sync
+//!   the log itself        ─► creates files ─────────┘
+//! ```
+//!
+//! After a process ends, the next one must recover every acknowledged batch, and the batch in progress either
+//! completely or not at all. One seed in eight tests redb instead, which has one thread, and another one lets records decay.
+//!
+//! [turns]: crate::kit::runtime::turns
+
+mod decay;
+mod folder;
+mod marks;
+mod process;
+
+use rivven_cluster::rng::Seed;
+
+use self::decay::Decay;
+use self::marks::Mark;
+use self::process::Processes;
+use super::{Component, Counts, Outcome};
+use crate::cluster::storage::suite::{RedbRig, survives_its_ends};
+use crate::kit::runtime::panics::caught;
+
+/// One seed in this many plays redb, and another one decay.
+const ONE_IN: u64 = 8;
+
+/// The world of one store, in which several processes use one disk, one after the other.
+pub struct Stores;
+
+impl Component for Stores {
+    fn command(&self) -> String {
+        "stores".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        if seed.is_multiple_of(ONE_IN) {
+            let violation = caught(|| survives_its_ends::<RedbRig>(seed)).err();
+            return Outcome { trace: 0, marks: Counts::default(), violation };
+        }
+        if seed % ONE_IN == 1 {
+            let mut decay = Decay::new(Seed::new(seed).child("decay of a store", 0), narrates);
+            let violation = caught(|| decay.run()).and_then(|result| result).err();
+            return Outcome { trace: 0, marks: decay.marks, violation };
+        }
+        let mut processes = Processes::new(Seed::new(seed).child("threads of a store", 0), narrates);
+        let violation = caught(|| processes.run()).and_then(|result| result).err();
+        Outcome { trace: processes.trace(), marks: processes.marks.including(Mark::ALL), violation }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_coverage_marks_are_hit_and_invariants_hold() {
+        let mut marks = Counts::default();
+        for seed in 1..=400 {
+            let outcome = Stores.play(seed, false);
+            assert_eq!(outcome.violation, None, "seed {seed}");
+            marks.absorb(&outcome.marks);
+        }
+        assert!(marks.iter().all(|(_, count)| count > 0), "{marks:?}");
+    }
+
+    #[test]
+    fn runs_are_deterministic() {
+        for seed in 1..=10 {
+            assert_eq!(Stores.play(seed, false), Stores.play(seed, false));
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! The processes of a node, one after the other, each with its threads.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::driver::{SegmentStorage, SnapshotSaver, Storage, StorageError};
+use rivven_cluster::node::{Durable, WriteBatch};
+use rivven_cluster::raft::Snapshot;
+use rivven_cluster::rng::{Seed, Stream};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::folder::{Counts, ProcessFaults, TurnFolder};
+use super::marks::Mark;
+use crate::cluster::storage::busy_disk::DiskFaults;
+use crate::cluster::storage::folder::SimFolder;
+use crate::cluster::storage::resumed::with_batches;
+use crate::cluster::storage::suite::{Life, SEGMENT_BYTES, Step, owner};
+use crate::components;
+use crate::kit::faults::Cut;
+use crate::kit::runtime::lock::lock;
+use crate::kit::runtime::turns::Turns;
+
+/// Number of processes in a run.
+const PROCESSES: u64 = 5;
+
+/// The disk of a node, and what it must hold.
+pub(super) struct Processes {
+    seed: Seed,
+    choices: Stream,
+    disk: SimFolder,
+    life: Life,
+    /// The batch that the last process had not finished.
+    in_flight: Option<Step>,
+    counts: Arc<Counts>,
+    narrates: bool,
+    pub(super) marks: components::Counts,
+}
+
+/// Result of saving a snapshot, with the saver.
+type Saved = (Result<(), StorageError>, Box<dyn SnapshotSaver>);
+
+/// A running process.
+struct Process {
+    folder: TurnFolder,
+    store: SegmentStorage<TurnFolder>,
+    /// `None` while it works.
+    saver: Option<Box<dyn SnapshotSaver>>,
+    /// The snapshot that is saved at present, and the place for the result.
+    saving: Option<(Snapshot, Arc<Mutex<Option<Saved>>>)>,
+}
+
+/// How a process ended.
+enum End {
+    /// It has ended or has to, because of a fault.
+    Broken,
+    /// It was stopped in order.
+    InOrder,
+}
+
+impl Processes {
+    pub(super) fn new(seed: Seed, narrates: bool) -> Processes {
+        Processes {
+            seed,
+            choices: seed.stream("processes", 0),
+            disk: SimFolder::default(),
+            life: Life::of(seed.stream("operations", 0)),
+            in_flight: None,
+            counts: Arc::default(),
+            narrates,
+            marks: components::Counts::default(),
+        }
+    }
+
+    pub(super) fn trace(&self) -> u64 {
+        self.counts.trace.load(Ordering::Relaxed)
+    }
+
+    /// Runs all processes. Returns the broken rule, if any.
+    pub(super) fn run(&mut self) -> Result<(), String> {
+        for number in 0..PROCESSES {
+            let folder = self.start(number);
+            let ended = self.run_process(number, &folder);
+            self.end(&folder, ended?)?;
+        }
+        self.marks.add(Mark::MadeInAdvance, self.counts.begun_jobs.load(Ordering::Relaxed));
+        self.marks.add(Mark::WaitedForAFile, self.counts.waits.load(Ordering::Relaxed));
+        self.marks.add(Mark::FailedSyncs, self.counts.failed_syncs.load(Ordering::Relaxed));
+        Ok(())
+    }
+
+    fn start(&mut self, number: u64) -> TurnFolder {
+        self.disk.set_disk_faults(DiskFaults::default());
+        let choices = &mut self.choices;
+        let longest = 1 << choices.between(3, 12);
+        let faults = ProcessFaults {
+            ends_after: choices.between(1, longest + 1),
+            cut: [Cut::Killed, Cut::Lost, Cut::Torn, Cut::Reordered]
+                [usize::try_from(choices.below(4)).unwrap_or_default()],
+            fails_after: choices.chance(1, 4).then(|| choices.between(1, 400)),
+            drops_pages: choices.chance(1, 2),
+            choices: self.seed.stream("fate", number),
+        };
+        TurnFolder {
+            folder: self.disk.attach(),
+            turns: Turns::new(self.seed.stream("turns", number)),
+            faults: Arc::new(Mutex::new(faults)),
+            counts: Arc::clone(&self.counts),
+            narrates: self.narrates,
+        }
+    }
+
+    /// Ends the threads of a process.
+    fn end(&mut self, folder: &TurnFolder, end: End) -> Result<(), String> {
+        if let End::Broken = end
+            && !folder.has_ended()
+        {
+            folder.folder.cut(Cut::Killed, &mut self.choices);
+        }
+        folder.turns.wait_for_all();
+        self.disk.settle();
+        folder.turns.panic().map_or(Ok(()), Err)
+    }
+
+    fn run_process(&mut self, number: u64, folder: &TurnFolder) -> Result<End, String> {
+        let failures = self.counts.failed_syncs.load(Ordering::Relaxed);
+        match self.work(number, folder) {
+            Ok(()) => Ok(End::InOrder),
+            Err(Trouble::Rule(what)) => Err(format!("process {number}: {what}")),
+            Err(Trouble::Store(error)) => {
+                let has_failed = self.counts.failed_syncs.load(Ordering::Relaxed) > failures;
+                if folder.has_ended() || has_failed {
+                    Ok(End::Broken)
+                } else {
+                    Err(format!("process {number} fails on a sound disk: {error}"))
+                }
+            }
+        }
+    }
+
+    /// Opens the store, and carries out operations.
+    fn work(&mut self, number: u64, folder: &TurnFolder) -> Result<(), Trouble> {
+        let mut store =
+            SegmentStorage::resume_sized(folder.clone(), &owner(), 77 + number, SEGMENT_BYTES, |_| {})?;
+        if folder.has_ended() {
+            return Err(Trouble::Store(has_ended()));
+        }
+        // What the store has read is durable from here on.
+        self.disk.settle();
+        self.check_what_is_there(&mut store)?;
+        let saver = store.detach_saver();
+        let mut process = Process { folder: folder.clone(), store, saver, saving: None };
+        let done = self.carry_out_all(&mut process);
+        let Process { mut store, saver, saving, .. } = process;
+        self.marks.add(Mark::EndedDuringASave, u64::from(done.is_err() && saving.is_some()));
+        if done.is_err() {
+            self.marks.add(Mark::EndedDuringTheCreationOfAFile, self.counts.jobs.load(Ordering::Relaxed));
+            if !folder.has_ended() {
+                // The process halts, and the other threads end with it.
+                folder.folder.cut(Cut::Killed, &mut self.choices);
+            }
+        } else {
+            store.finish()?;
+        }
+        drop((store, saver));
+        done
+    }
+
+    /// Checks the contents at the start of a process.
+    fn check_what_is_there(&mut self, store: &mut impl Storage) -> Result<(), Trouble> {
+        let found = with_batches(store.recover()?, self.disk.attach(), &owner())?;
+        let in_flight = self.in_flight.take();
+        if found != self.life.durable
+            && let Some(step) = in_flight
+        {
+            self.life.done(&step);
+            self.marks.add(Mark::Kept, 1);
+        } else {
+            self.marks.add(Mark::Lost, u64::from(in_flight.is_some()));
+        }
+        if found != self.life.durable {
+            return Err(Trouble::Rule(difference(&found, &self.life.durable)));
+        }
+        self.life.try_records(store)?;
+        Ok(())
+    }
+
+    fn carry_out_all(&mut self, process: &mut Process) -> Result<(), Trouble> {
+        for _ in 0..self.choices.between(20, 120) {
+            self.take_saved(process)?;
+            match self.life.step() {
+                Step::Save(_) => self.save(process),
+                Step::Write(batch) => self.write(process, batch)?,
+            }
+            if self.choices.chance(1, 3) {
+                process.store.tidy()?;
+                self.marks.add(Mark::TidiedDuringASave, u64::from(process.saving.is_some()));
+            }
+            if self.choices.chance(1, 8) {
+                self.life.try_records(&mut process.store)?;
+            }
+        }
+        if let Some((_, result)) = &process.saving {
+            process.folder.turns.wait_until(|| lock(result).is_some());
+        }
+        self.take_saved(process)
+    }
+
+    fn write(&mut self, process: &mut Process, batch: WriteBatch) -> Result<(), Trouble> {
+        let written = process.store.write(&batch);
+        let step = Step::Write(batch);
+        if written.is_err() || process.folder.has_ended() {
+            // The batch was not acknowledged.
+            self.in_flight = Some(step);
+            written?;
+            return Err(Trouble::Store(has_ended()));
+        }
+        self.disk.settle();
+        self.life.done(&step);
+        self.marks.add(Mark::WrittenDuringASave, u64::from(process.saving.is_some()));
+        Ok(())
+    }
+
+    /// Starts to save the snapshot that the node wants to save, unless another one is being saved.
+    fn save(&mut self, process: &mut Process) {
+        let (Some(snapshot), Some(mut saver)) = (self.life.take_saved(), process.saver.take()) else {
+            return;
+        };
+        let result = Arc::new(Mutex::new(None));
+        process.saving = Some((snapshot.clone(), Arc::clone(&result)));
+        process.folder.turns.start(move || {
+            let saved = saver.save(&snapshot);
+            *lock(&result) = Some((saved, saver));
+        });
+    }
+
+    /// Tells the node that its snapshot is saved, if it is. The next batch refers to it.
+    fn take_saved(&mut self, process: &mut Process) -> Result<(), Trouble> {
+        let Some((snapshot, result)) = process.saving.take() else { return Ok(()) };
+        let Some((saved, saver)) = lock(&result).take() else {
+            process.saving = Some((snapshot, result));
+            return Ok(());
+        };
+        process.saver = Some(saver);
+        saved?;
+        if process.folder.has_ended() {
+            return Err(Trouble::Store(has_ended()));
+        }
+        self.disk.settle();
+        self.life.give_saved(snapshot);
+        Ok(())
+    }
+}
+
+/// Describes the first part in which a store differs from what it should hold.
+pub(super) fn difference(found: &Durable, expected: &Durable) -> String {
+    let snapshot = |durable: &Durable| {
+        durable
+            .snapshot
+            .as_ref()
+            .map(|snapshot| (snapshot.at, snapshot.state.len(), xxh3_64(&snapshot.state)))
+    };
+    let entries = |durable: &Durable| {
+        let (first, last) = (durable.entries.first(), durable.entries.last());
+        (first.map(|entry| entry.at), last.map(|entry| entry.at), durable.entries.len())
+    };
+    let parts = [
+        ("boot number", format!("{:?}", found.boot), format!("{:?}", expected.boot)),
+        ("snapshot", format!("{:?}", snapshot(found)), format!("{:?}", snapshot(expected))),
+        ("log", format!("{:?}", entries(found)), format!("{:?}", entries(expected))),
+        ("vote", format!("{:?}", found.hard_state), format!("{:?}", expected.hard_state)),
+        ("logs of the partitions", format!("{:?}", found.logs), format!("{:?}", expected.logs)),
+    ];
+    let differs = parts.iter().find(|(_, found, expected)| found != expected);
+    differs.map_or_else(
+        || "it finds another standing, or other entries".to_owned(),
+        |(name, found, expected)| format!("the {name} is {found}, and should be {expected}"),
+    )
+}
+
+fn has_ended() -> StorageError {
+    StorageError::Failed { place: "the process".to_owned(), reason: "it has ended".to_owned() }
+}
+
+/// Why a process does not go on.
+enum Trouble {
+    /// An error of the store. A fault may explain it.
+    Store(StorageError),
+    /// A broken rule.
+    Rule(String),
+}
+
+impl From<StorageError> for Trouble {
+    fn from(error: StorageError) -> Trouble {
+        Trouble::Store(error)
+    }
+}

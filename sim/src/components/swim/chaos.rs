@@ -1,0 +1,302 @@
+//! Runs a few SWIM members under random faults.
+//!
+//! For one minute, members crash, restart without state, pause, leave, return with a clock that was set back, join,
+//! swap addresses and change their metadata. The network loses datagrams, is partitioned and, in a quarter of the
+//! seeds, corrupts datagrams. Every step of every member is checked, and no member may report a duplicate ID. After
+//! the faults end, all members must agree within a bounded time that exactly the running members are alive.
+//!
+//! One seed in eight clones a host. At least one of the two members must report the duplicate, and at most one may be
+//! fenced.
+//!
+//! Another seed in eight instead splits dozens of members into two halves for a short time. No member may be declared
+//! dead, during or after the split. In a quarter of these seeds, the split lasts until each half considers the other
+//! dead. The halves must then merge again, and the merge must not get any member declared dead.
+//!
+//! Five seeds in sixteen also play one of the situations in [`fleet`].
+
+use core::time::Duration;
+
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::swim::{Event, Input, Lifecycle, State, Swim};
+
+use super::fleet;
+use super::theory::is_whole;
+use super::world::{NARRATES, Setting, World, id_of, is_death, slot_of};
+use crate::components::Component;
+pub use crate::components::Outcome;
+use crate::kit::runtime::panics::caught;
+
+/// Duration of the faults.
+const FAULTS_LAST: Duration = Duration::from_secs(60);
+/// Maximum time until all members agree: the longest suspicion, twice, and some periods.
+const PEACE_MAX: Duration = Duration::from_secs(150);
+
+/// Maximum number of faults that a tape decides.
+const TAPE_FAULTS_MAX: usize = 10;
+
+/// The world of a few members under random faults.
+pub struct Chaos;
+
+impl Component for Chaos {
+    fn command(&self) -> String {
+        "swim".to_owned()
+    }
+
+    fn play(&self, seed: u64, narrates: bool) -> Outcome {
+        NARRATES.set(narrates);
+        play(seed)
+    }
+}
+
+/// Runs one seed.
+#[must_use]
+pub fn play(seed: u64) -> Outcome {
+    let mut trace = 0;
+    let violation = contain(|| match seed % 8 {
+        0 => part(seed, &mut trace),
+        4 => double(seed, &mut trace),
+        _ => run_with_faults(Seed::new(seed).stream("chaos", 0), seed, &mut trace),
+    });
+    let mut second = 0;
+    let violation = violation.or_else(|| {
+        contain(|| match seed % 16 {
+            1 | 9 => fleet::start_apart(seed, &mut second),
+            2 => fleet::vanish(seed, &mut second),
+            3 => fleet::cut_off(seed, &mut second),
+            5 => fleet::update_metadata(seed, &mut second),
+            _ => None,
+        })
+    });
+    Outcome { trace: trace ^ second, violation, ..Outcome::default() }
+}
+
+/// Runs with draws from the bytes of a fuzzer. They decide what happens to the members. What happens to a single
+/// message follows from the first byte.
+///
+/// The run ends with the tape, or after a few faults. For one first byte in sixteen, the members must then agree.
+#[must_use]
+pub fn play_tape(tape: &[u8]) -> Outcome {
+    let mut trace = 0;
+    let (seed, tape) = tape.split_first().map_or((0, tape), |(seed, rest)| (u64::from(*seed), rest));
+    let mut draws = Seed::new(seed).stream("chaos", 0).behind(tape);
+    let violation = contain(|| {
+        let members = draws.between(3, 7);
+        let mut world = start(members, &mut draws, seed);
+        for _ in 0..TAPE_FAULTS_MAX {
+            world.run_for(Duration::from_millis(10 * draws.between(5, 255)));
+            if draws.tape_left() == 0 {
+                break;
+            }
+            happen(&mut world, &mut draws);
+        }
+        trace = world.trace();
+        if seed % 16 == 15 { finish(world, &mut trace) } else { false_alarm(&world) }
+    });
+    Outcome { trace, violation, ..Outcome::default() }
+}
+
+/// Returns the violation that a run found, or the message of its panic.
+fn contain(play: impl FnOnce() -> Option<String>) -> Option<String> {
+    caught(play).unwrap_or_else(Some)
+}
+
+fn run_with_faults(mut draws: Stream, seed: u64, trace: &mut u64) -> Option<String> {
+    let members = draws.between(3, 12);
+    let mut world = start(members, &mut draws, seed);
+    while world.now().as_nanos() < u64::try_from(FAULTS_LAST.as_nanos()).expect("a minute") {
+        world.run_for(Duration::from_millis(draws.between(50, 4000)));
+        happen(&mut world, &mut draws);
+        *trace = world.trace();
+    }
+    finish(world, trace)
+}
+
+fn start(members: u64, draws: &mut Stream, seed: u64) -> World {
+    let setting = Setting {
+        is_warm: draws.chance(1, 2),
+        loss_ppm: if draws.chance(1, 2) { draws.below(300_000) } else { 0 },
+        ..Setting::new(usize::try_from(members).expect("a few"), seed)
+    };
+    let mut world = World::new(setting);
+    world.is_checked = true;
+    world.forges_ppm = if draws.chance(1, 4) { 20_000 } else { 0 };
+    world.keeps = is_conflict;
+    world
+}
+
+/// Ends the faults, and waits until the members agree.
+fn finish(mut world: World, trace: &mut u64) -> Option<String> {
+    make_peace(&mut world);
+    let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, agrees);
+    *trace = world.trace();
+    false_alarm(&world).or_else(|| took.is_none().then(|| describe(&world)))
+}
+
+fn false_alarm(world: &World) -> Option<String> {
+    let report = world.told.first().filter(|_| !world.has_forged());
+    report.map(|report| format!("{report:?}, but no id is used twice"))
+}
+
+/// Clones the machine of a member that is stopped, and starts both.
+fn double(seed: u64, trace: &mut u64) -> Option<String> {
+    let mut draws = Seed::new(seed).stream("clone", 0);
+    let members = draws.between(2, 12);
+    let loss_ppm = if draws.chance(1, 2) { draws.below(100_000) } else { 0 };
+    let setting = Setting::new(usize::try_from(members).expect("a few"), seed);
+    let mut world = World::new(Setting { loss_ppm, ..setting });
+    (world.is_checked, world.keeps) = (true, is_conflict);
+    world.run_for(Duration::from_millis(draws.between(2000, 4000)));
+    let original = usize::try_from(draws.below(members)).expect("a slot");
+    if draws.chance(1, 2) {
+        world.tell(original, Input::Leave);
+        world.run_for(Duration::from_secs(3));
+    }
+    world.crash(original);
+    world.run_for(Duration::from_millis(draws.between(0, 20_000)));
+    let copy = world.start_clone(original);
+    world.run_for(Duration::from_millis(draws.between(0, 20_000)));
+    world.restart(original);
+    let told = world.run_until_done(Duration::from_millis(500), PEACE_MAX, |world| !world.told.is_empty());
+    world.run_for(Duration::from_secs(60));
+    *trace = world.trace();
+    let is_fenced = |slot| world.swim(slot).is_some_and(|swim| swim.lifecycle() == Lifecycle::Fenced);
+    let fenced = [original, copy].map(is_fenced);
+    if told.is_none() || fenced == [true, true] {
+        return Some(format!(
+            "slots {original} and {copy} have one id; reported after {told:?}, fenced: {fenced:?}"
+        ));
+    }
+    // The operator stops the fenced member, or the copy if none was fenced.
+    world.crash(if fenced[0] { original } else { copy });
+    let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, is_whole);
+    *trace = world.trace();
+    took.is_none().then(|| describe(&world))
+}
+
+/// Checks for a report that an ID is used twice.
+fn is_conflict(event: &Event) -> bool {
+    matches!(event, Event::IdConflict(_) | Event::Fenced)
+}
+
+/// Partitions some dozens of members into two halves. The partition is shorter than the longest suspicion (35 s among
+/// 30, 43 s among 60), so that it is only a mass suspicion, or longer than any suspicion.
+fn part(seed: u64, trace: &mut u64) -> Option<String> {
+    let mut draws = Seed::new(seed).stream("moment", 0);
+    let members = usize::try_from(draws.between(30, 60)).expect("a few");
+    let is_long = seed.is_multiple_of(32);
+    let mut world = World::new(Setting::new(members, seed));
+    world.is_checked = true;
+    world.run_for(Duration::from_millis(draws.between(2000, 4000)));
+    (0..members / 2).for_each(|slot| world.set_side(slot, 1));
+    if is_long {
+        world.run_for(Duration::from_millis(draws.between(70_000, 100_000)));
+    }
+    world.keeps = is_death;
+    world.run_for(Duration::from_millis(draws.between(4000, 34_000)));
+    (0..members / 2).for_each(|slot| world.set_side(slot, 0));
+    let took = world.run_until_done(Duration::from_millis(500), PEACE_MAX, |world| {
+        is_whole(world)
+            && world.running().all(|(_, swim)| swim.members().all(|seen| seen.state == State::Alive))
+    });
+    *trace = world.trace();
+    let dead = world.told.first();
+    let dead = dead.map(|told| format!("{:?} at {:?}", told.event, told.at));
+    dead.or_else(|| took.is_none().then(|| describe(&world)))
+}
+
+/// Applies one random fault or event.
+fn happen(world: &mut World, draws: &mut Stream) {
+    let slots = world.slots();
+    let member = usize::try_from(draws.below(u64::try_from(slots).expect("a few"))).expect("a slot");
+    let is_up = world.swim(member).is_some();
+    match draws.below(12) {
+        0 if member >= 3 => world.crash(member),
+        1 | 2 if !is_up => world.restart(member),
+        3 => world.pause(member, Duration::from_millis(draws.between(100, 20_000))),
+        4 => (0..slots).for_each(|other| world.set_side(other, u8::from(draws.chance(1, 3)))),
+        5 | 6 => (0..slots).for_each(|other| world.set_side(other, 0)),
+        7 if slots < 16 => {
+            world.join();
+        }
+        8 if is_up && member >= 3 => world.tell(member, Input::Leave),
+        9 if is_up => {
+            let mut metadata = vec![0; usize::try_from(draws.below(100)).expect("a few")];
+            draws.fill(&mut metadata);
+            world.tell(member, Input::Describe(metadata));
+        }
+        10 => {
+            let other = (member + 1) % slots;
+            if is_up && world.swim(other).is_some() {
+                world.swap(member, other);
+            }
+        }
+        11 if is_up && member >= 3 => {
+            world.tell(member, Input::Leave);
+            world.run_for(Duration::from_secs(3));
+            world.crash(member);
+            world.restart_behind(member, u32::try_from(draws.below(3600)).expect("an hour"));
+        }
+        _ => {}
+    }
+}
+
+/// Ends all faults, and stops the members that left or were fenced. Crashed members stay down.
+fn make_peace(world: &mut World) {
+    world.set_loss_ppm(0);
+    world.forges_ppm = 0;
+    (0..world.slots()).for_each(|slot| world.set_side(slot, 0));
+    world.run_for(Duration::from_secs(25));
+    for slot in 0..world.slots() {
+        let is_over = world.swim(slot).is_some_and(|swim| {
+            matches!(swim.lifecycle(), Lifecycle::Gone | Lifecycle::Fenced | Lifecycle::Leaving)
+        });
+        if is_over {
+            world.crash(slot);
+        }
+    }
+}
+
+fn agrees(world: &World) -> bool {
+    if !world.has_forged() {
+        return is_whole(world) && world.running().all(|(_, swim)| knows_texts(world, swim));
+    }
+    // A member may have sent a false claim about itself, such as that it left. Its receivers rightly believe it.
+    world.running().all(|(observer, swim)| {
+        let holds = |slot: usize| swim.member(id_of(slot)).map(|seen| seen.state);
+        let all_known =
+            world.running().all(|(slot, _)| matches!(holds(slot), Some(State::Alive | State::Left)));
+        let live = swim.members().filter(|seen| seen.state.is_live());
+        let none_made_up = live.into_iter().all(|seen| world.swim(slot_of(seen.record.id)).is_some());
+        let keeps_itself = holds(observer) == Some(State::Alive);
+        all_known && none_made_up && keeps_itself && knows_texts(world, swim)
+    })
+}
+
+/// Checks that a member knows the current metadata of all live members.
+fn knows_texts(world: &World, swim: &Swim) -> bool {
+    swim.members().filter(|seen| seen.state.is_live()).all(|seen| {
+        let id = seen.record.id;
+        let owner = world.swim(slot_of(id));
+        owner.is_none_or(|owner| owner.metadata(id) == swim.metadata(id))
+    })
+}
+
+fn describe(world: &World) -> String {
+    let seen = |(slot, swim): (usize, &Swim)| {
+        let others: Vec<String> = swim
+            .members()
+            .map(|seen| {
+                let (id, epoch) = (seen.record.id, seen.record.epoch.incarnation());
+                format!(
+                    "{id}:{:?}@{epoch} for {} s, {} bytes",
+                    seen.state,
+                    seen.since,
+                    swim.metadata(id).len()
+                )
+            })
+            .collect();
+        format!("{} ({:?}, {}): {}", id_of(slot), swim.lifecycle(), swim.size(), others.join(", "))
+    };
+    let all: Vec<String> = world.running().map(seen).collect();
+    format!("no agreement within {PEACE_MAX:?}:\n  {}", all.join("\n  "))
+}

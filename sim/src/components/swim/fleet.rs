@@ -1,0 +1,181 @@
+//! Situations in which many members start, fail or change at once, each checked against the promise of the guide.
+//!
+//! Each function plays one seed, and returns the broken promise, if any.
+
+use core::net::{Ipv6Addr, SocketAddr};
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use rivven_cluster::id::PeerName;
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::swim::{Event, Input, State};
+
+use super::theory::{is_whole, mass_failure_limit, suspicion_longest};
+use super::world::{Setting, World, address_of, id_of, is_death, slot_of};
+
+const STEP: Duration = Duration::from_millis(250);
+/// Maximum time until groups merge: the names are resolved again within 35 s, and then the tables are compared.
+const MERGE_MAX: Duration = Duration::from_secs(90);
+/// Maximum time until all members have all metadata after the last change.
+const FETCH_MAX: Duration = Duration::from_secs(6);
+
+fn between(draws: &mut Stream, low: usize, high: usize) -> usize {
+    let wide = |n| u64::try_from(n).expect("a few");
+    usize::try_from(draws.between(wide(low), wide(high))).expect("a few")
+}
+
+/// Starts two or three groups that cannot reach each other, with one DNS name as their seed. They must merge.
+///
+/// The name may have addresses of the other family too, may list the other groups only later, and may be one of several
+/// seeds.
+pub fn start_apart(seed: u64, trace: &mut u64) -> Option<String> {
+    let mut draws = Seed::new(seed).stream("start apart", 0);
+    let (groups, size) = (between(&mut draws, 2, 3), between(&mut draws, 2, 6));
+    let members = groups * size;
+    let name: PeerName = "service:7946".parse().expect("a name");
+    let mut seeds = vec![name.clone()];
+    // The further seeds are the addresses of hosts that do not exist, and rarely that of the first member.
+    let further = [99, 98, 0].into_iter().take([0, 0, 1, 2, 2, 3][between(&mut draws, 0, 5)]);
+    seeds.extend(further.map(|slot| address_of(slot).to_string().parse::<PeerName>().expect("a name")));
+    let undialable =
+        (0..draws.below(2) * 10).map(|host| SocketAddr::from((Ipv6Addr::from_bits(host.into()), 7946)));
+    let listing = |slots: core::ops::Range<usize>| undialable.clone().chain(slots.map(address_of)).collect();
+    let mut world = World::new(Setting { is_warm: false, seeds, ..Setting::new(members, seed) });
+    world.is_checked = true;
+    let is_listed_late = draws.chance(1, 2);
+    for slot in 0..members {
+        let group = slot / size;
+        world.set_side(slot, u8::try_from(group).expect("a few"));
+        let listed = if is_listed_late { group * size..(group + 1) * size } else { 0..members };
+        world.set_addresses(slot, &name, listing(listed));
+    }
+    world.run_for(Duration::from_secs(draws.between(10, 60)));
+    for slot in 0..members {
+        world.set_side(slot, 0);
+        world.set_addresses(slot, &name, listing(0..members));
+    }
+    let took = world.run_until_done(STEP, MERGE_MAX, is_whole);
+    *trace = world.trace();
+    took.is_none()
+        .then(|| format!("{groups} groups of {size} behind one name did not merge within {MERGE_MAX:?}"))
+}
+
+/// Crashes at least half of the members at once. All survivors must declare them dead in time, and no other member.
+pub fn vanish(seed: u64, trace: &mut u64) -> Option<String> {
+    let mut draws = Seed::new(seed).stream("vanish", 0);
+    let members = between(&mut draws, 8, 40);
+    let most = if draws.chance(1, 2) { 2 } else { members / 2 };
+    let survivors = between(&mut draws, 1, most);
+    let loss_ppm = draws.below(2) * draws.below(50_000);
+    let mut world =
+        World::new(Setting { loss_ppm, zones: between(&mut draws, 1, 3), ..Setting::new(members, seed) });
+    (world.is_checked, world.keeps) = (true, is_death);
+    world.run_for(Duration::from_millis(draws.between(2000, 4000)));
+    (survivors..members).for_each(|slot| world.crash(slot));
+    let limit = mass_failure_limit(members);
+    let took =
+        world.run_until_done(STEP, limit, |world| world.running().all(|(_, swim)| swim.size() <= survivors));
+    *trace = world.trace();
+    let wrong =
+        world.told.iter().find(|told| matches!(told.event, Event::Dead(id) if slot_of(id) < survivors));
+    let late =
+        || format!("{survivors} survivors of {members} still consider crashed members live after {limit:?}");
+    wrong.map(|told| format!("{told:?}, but that member runs")).or_else(|| took.is_none().then(late))
+}
+
+/// Cuts off one or two members, to which that looks like a mass failure.
+///
+/// If that lasts less than half of the maximum suspicion timeout, they suspect only the members that they have probed.
+/// If it lasts less than the whole timeout, they declare no member dead.
+pub fn cut_off(seed: u64, trace: &mut u64) -> Option<String> {
+    let mut draws = Seed::new(seed).stream("cut off", 0);
+    let (members, few) = (between(&mut draws, 12, 30), between(&mut draws, 1, 2));
+    let mut world = World::new(Setting::new(members, seed));
+    world.is_checked = true;
+    world.keeps = |event| matches!(event, Event::Suspected(_) | Event::Dead(_));
+    world.run_for(Duration::from_millis(draws.between(2000, 4000)));
+    let longest = suspicion_longest(members);
+    let lasts = longest * u32::try_from(draws.between(10, 90)).expect("a percentage") / 100;
+    (0..few).for_each(|slot| world.set_side(slot, 1));
+    world.run_for(lasts);
+    let failed: u64 =
+        (0..few).filter_map(|slot| world.swim(slot)).map(|swim| swim.stats().probes_failed).sum();
+    let suspected = world.told.iter().filter(|told| told.member == 0).count();
+    if lasts < longest * 2 / 5 && u64::try_from(suspected).is_ok_and(|suspected| suspected > failed) {
+        return Some(format!("{suspected} suspects after {failed} failed probes in {lasts:?}"));
+    }
+    (0..few).for_each(|slot| world.set_side(slot, 0));
+    world.run_for(longest);
+    *trace = world.trace();
+    let wrong = world.told.iter().find(|told| matches!(told.event, Event::Dead(id) if slot_of(id) >= few));
+    let wrong = wrong.map(|told| format!("{told:?} after {few} of {members} were cut off for {lasts:?}"));
+    wrong
+        .or_else(|| (!is_whole(&world)).then(|| format!("no agreement {longest:?} after a cut of {lasts:?}")))
+}
+
+/// Lets all members replace their metadata again and again, with short and long values, while others join and restart.
+///
+/// No member may read an empty or an older value after a newer one. All must have the last values soon, and without a
+/// restart no member may have to refute a claim.
+pub fn update_metadata(seed: u64, trace: &mut u64) -> Option<String> {
+    let mut draws = Seed::new(seed).stream("update metadata", 0);
+    let members = between(&mut draws, 10, 16);
+    // With a long latency, an owner changes its metadata while answers are in flight.
+    let latency = (Duration::from_millis(1), Duration::from_millis(draws.between(2, 200)));
+    let mut world = World::new(Setting { latency, ..Setting::new(members, seed) });
+    world.is_checked = true;
+    let has_restarts = draws.chance(1, 2);
+    let mut read = BTreeMap::new();
+    for round in 1..=12_u8 {
+        for slot in 0..world.slots() {
+            let length = [1, 64, 65, 200, 5000][between(&mut draws, 0, 4)];
+            if has_restarts && slot >= 3 && round % 4 == 1 && draws.chance(1, 8) {
+                world.restart_with(slot, vec![round; length]);
+            } else {
+                world.tell(slot, Input::Describe(vec![round; length]));
+            }
+        }
+        if round % 5 == 0 {
+            world.join();
+        }
+        for _ in 0..draws.between(1, 12) {
+            world.run_for(Duration::from_millis(100));
+            if let Some(violation) = find_older_value(&world, &mut read) {
+                return Some(violation);
+            }
+        }
+    }
+    let took = world.run_until_done(STEP, FETCH_MAX, has_all_metadata);
+    *trace = world.trace();
+    let refuted = world.running().find(|(_, swim)| swim.stats().refutations > 0 && !has_restarts);
+    let refuted =
+        refuted.map(|(slot, _)| format!("member {slot} was accused because it changed its metadata"));
+    refuted.or_else(|| {
+        took.is_none().then(|| format!("metadata is outdated {FETCH_MAX:?} after the last change"))
+    })
+}
+
+/// Reads the first byte of all metadata, which is the round of its change, and compares it with the previous one.
+fn find_older_value(world: &World, read: &mut BTreeMap<(usize, u32, usize), Option<u8>>) -> Option<String> {
+    for (reader, swim) in world.running() {
+        for owner in 0..world.slots() {
+            let value = swim.metadata(id_of(owner)).first().copied();
+            let before = read.insert((reader, swim.record().boot, owner), value).flatten();
+            // An answer of a restarted owner can overtake the last records of its previous process.
+            let has_restarted = world.swim(owner).is_some_and(|owner| owner.record().boot > 1);
+            if value < before && (value.is_none() || !has_restarted) {
+                return Some(format!("member {reader} read {before:?} and then {value:?} of member {owner}"));
+            }
+        }
+    }
+    None
+}
+
+fn has_all_metadata(world: &World) -> bool {
+    world.running().all(|(_, reader)| {
+        world.running().all(|(_, owner)| {
+            let is_alive = reader.member(owner.id()).is_some_and(|seen| seen.state == State::Alive);
+            is_alive && reader.metadata(owner.id()) == owner.metadata(owner.id())
+        })
+    })
+}

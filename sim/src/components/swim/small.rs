@@ -1,0 +1,371 @@
+//! Three members and a few events, so that all orders of the events can be [tried](crate::kit::search::explore).
+//!
+//! Each member has its own clock, which advances only when its next timer fires. So a timer may fire before or after
+//! any other event. Messages may arrive in any order or never, and more than once if the budget has repeats. At most
+//! four messages are in flight; further ones are lost. Each member draws its probe targets and gossip targets from
+//! its seed: only one sequence of these draws is tried, with all orders of the events that follow. Two states are
+//! considered the same if the members have the same tables, suspicions, backlogs and clocks, and the same messages
+//! are in flight. The other internals of a member have no hash.
+
+use core::hash::{Hash, Hasher};
+use core::net::SocketAddr;
+use core::time::Duration;
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::machine::Machine;
+use rivven_cluster::rng::Seed;
+use rivven_cluster::swim::{
+    Answer, CallId, Config, Epoch, Input, Lifecycle, Output, Question, Start, State, Swim, Timing,
+    WallSeconds,
+};
+use rivven_cluster::time::Instant;
+
+use super::world::{address_of, id_of, slot_of};
+use crate::components::shared::Shared;
+use crate::kit::search::explore::{Fingerprint, SmallWorld};
+
+/// Number of members.
+const MEMBERS: usize = 3;
+/// Maximum number of messages in flight. Further ones are lost.
+const WIRE_MAX: usize = 4;
+/// Base of the wall clock in seconds. Each start of a member is 10 seconds later.
+const WALL: u32 = 1_800_000_000;
+/// Timeouts that are short, so that a suspicion ends after a few timers.
+const TIMING: Timing = Timing {
+    suspicion_min: Some(Duration::from_secs(1)),
+    suspicion_beta: 1,
+    gossip_interval: Duration::from_secs(1),
+    sync_interval: Duration::from_secs(3600),
+    heal_interval: Duration::from_secs(2),
+    ..Timing::LAN
+};
+
+/// Limits on how often each kind of event may happen.
+#[derive(Clone, Copy, Debug, Default, Hash)]
+pub struct Budget {
+    /// Number of timers of the first member that fire before all other events, while all its messages are lost. After
+    /// three of them it suspects another member.
+    pub lost: u8,
+    /// Number of timers that may fire, in all members together.
+    pub timers: u8,
+    /// Number of crashes. A crashed member may restart, without any memory.
+    pub crashes: u8,
+    /// Number of members that may leave.
+    pub leaves: u8,
+    /// Number of times that a member may change its metadata, which gives it a later epoch.
+    pub words: u8,
+    /// Number of messages that may arrive twice.
+    pub repeats: u8,
+}
+
+const NOTHING: Budget = Budget { lost: 0, timers: 0, crashes: 0, leaves: 0, words: 0, repeats: 0 };
+
+/// Budgets that are tried. They are small enough for all states to be visited.
+pub const BUDGETS: [Budget; 4] = [
+    Budget { lost: 4, timers: 3, words: 1, ..NOTHING },
+    Budget { lost: 7, timers: 3, leaves: 1, ..NOTHING },
+    Budget { timers: 2, crashes: 1, ..NOTHING },
+    Budget { timers: 1, crashes: 1, leaves: 1, ..NOTHING },
+];
+
+/// An event that can happen.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Event {
+    /// The next timer of this member fires.
+    Timer(usize),
+    /// The message with this hash arrives.
+    Deliver(u64),
+    /// The message with this hash arrives, and remains in flight to arrive again.
+    Repeat(u64),
+    /// This member crashes.
+    Crash(usize),
+    /// This member restarts.
+    Restart(usize),
+    /// This member leaves.
+    Leave(usize),
+    /// This member changes its metadata.
+    Describe(usize),
+}
+
+/// A message in flight.
+#[derive(Clone, Debug)]
+struct Packet {
+    from: usize,
+    to: usize,
+    what: What,
+}
+
+#[derive(Clone, Debug)]
+enum What {
+    Datagram(Vec<u8>),
+    Question(CallId, Question),
+    Answer(CallId, Answer),
+}
+
+impl Hash for Packet {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.from, self.to).hash(state);
+        match &self.what {
+            What::Datagram(bytes) => (0, bytes).hash(state),
+            What::Question(call, question) => (1, call, format!("{question:?}")).hash(state),
+            What::Answer(call, answer) => (2, call, format!("{answer:?}")).hash(state),
+        }
+    }
+}
+
+/// Slot of a member, and the state that its checks need.
+#[derive(Clone)]
+struct Slot {
+    /// The member; `None` after a crash.
+    swim: Option<Swim>,
+    now: Instant,
+    boot: u32,
+    /// Highest epoch that the member ever created.
+    minted: Epoch,
+    /// Epoch in which the member last left, if it ever did.
+    left_at: Option<Epoch>,
+}
+
+impl Hash for Slot {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.boot, self.now, self.minted, self.left_at).hash(state);
+        let Some(swim) = &self.swim else { return };
+        let held = table(swim).map(|held| held.map(|(epoch, state)| (epoch, rank(state))));
+        (held, swim.suspicions(), swim.health(), swim.backlog(), swim.deadline()).hash(state);
+    }
+}
+
+/// The three members, the messages in flight and the events that may still happen.
+#[derive(Clone)]
+pub struct Small {
+    slots: Vec<Shared<Slot>>,
+    wire: Vec<Shared<Packet>>,
+    left: Budget,
+}
+
+impl Small {
+    /// Creates three members that know each other.
+    #[must_use]
+    pub fn new(budget: Budget) -> Small {
+        let slot = |member| {
+            let swim = start(member, 1, Instant::ORIGIN);
+            let minted = swim.record().epoch;
+            Slot { swim: Some(swim), now: Instant::ORIGIN, boot: 1, minted, left_at: None }
+        };
+        let mut slots: Vec<Slot> = (0..MEMBERS).map(slot).collect();
+        let records: Vec<_> =
+            slots.iter().filter_map(|slot| slot.swim.as_ref()).map(|swim| *swim.record()).collect();
+        for (member, slot) in slots.iter_mut().enumerate() {
+            let Some(swim) = &mut slot.swim else { continue };
+            records.iter().filter(|record| record.id != id_of(member)).for_each(|it| swim.introduce(it));
+        }
+        let timers = budget.timers;
+        let mut small =
+            Small { slots: slots.into_iter().map(Shared::new).collect(), wire: Vec::new(), left: budget };
+        small.left.timers = budget.lost;
+        for _ in 0..budget.lost {
+            small.happen(&Event::Timer(0));
+            small.wire.clear();
+        }
+        small.left.timers = timers;
+        small
+    }
+
+    /// Passes an input or a timeout to a member, sends its outputs, and checks how its table changed.
+    fn step(&mut self, member: usize, act: impl FnOnce(&mut Swim, Instant)) {
+        let slot = &mut *self.slots[member];
+        let Some(swim) = &mut slot.swim else { return };
+        let before = table(swim);
+        act(swim, slot.now);
+        swim.assert_invariants();
+        while let Some(output) = swim.poll() {
+            let (to, what) = match output {
+                Output::Datagram { to, bytes } => (slot_at(to.address), What::Datagram(bytes)),
+                Output::Ask { call, to, question } => (slot_at(to.address), What::Question(call, question)),
+                Output::Answer { call, answer } => {
+                    let (asker, call) = asker_of(call);
+                    (asker, What::Answer(call, answer))
+                }
+                Output::Resolve(_) | Output::Event(_) => continue,
+            };
+            self.wire.push(Shared::new(Packet { from: member, to, what }));
+        }
+        // Sorted, so that the lost messages do not depend on the order in which they were sent.
+        self.wire.sort_by_key(Shared::fingerprint);
+        self.wire.truncate(WIRE_MAX);
+        slot.minted = slot.minted.max(swim.record().epoch);
+        let after = table(swim);
+        self.judge(member, &before, &after);
+    }
+
+    fn arrive(&mut self, packet: &Packet) {
+        let Packet { from, to, what } = packet.clone();
+        let (from_id, via) = (id_of(from), address_of(from));
+        let input = match what {
+            What::Datagram(bytes) => Input::Datagram { from: from_id, via, bytes },
+            What::Question(call, question) => {
+                Input::Asked { call: numbered(from, call), from: from_id, question }
+            }
+            What::Answer(call, answer) => Input::Answered { call, from: from_id, answer },
+        };
+        self.step(to, |swim, now| swim.handle(now, input));
+    }
+
+    /// Checks a change of a member's table. A claim is only replaced by a newer one: a later epoch, or a stronger
+    /// state in the same epoch (SWIM §4.2). No member is known with an epoch that it never created, or as left
+    /// although it did not leave, or as dead without having been a suspect.
+    fn judge(&self, member: usize, before: &Table, after: &Table) {
+        for (other, (was, is)) in before.iter().zip(after).enumerate() {
+            let (Some(was), Some(is)) = (was, is) else { continue };
+            assert!(is >= was, "member {member} held {other} as {was:?}, and holds it as {is:?}");
+            let is_burial = is.1 == State::Dead && was.1 == State::Alive;
+            assert!(!is_burial, "member {member} holds {other} dead, and never suspected it");
+            let ends = was.1 == State::Left && is.1 != State::Left;
+            assert!(
+                !ends || is.0.generation() > was.0.generation(),
+                "member {member}: {other} has come back in the start that it had left in"
+            );
+        }
+        for (other, held) in after.iter().enumerate() {
+            let Some((epoch, state)) = *held else { continue };
+            let slot = &self.slots[other];
+            assert!(epoch <= slot.minted, "member {member} holds {other} at an epoch that it never had");
+            let has_left = slot.left_at.is_some_and(|at| epoch.generation() <= at.generation());
+            assert!(state != State::Left || has_left, "member {member} holds {other} gone");
+        }
+    }
+}
+
+impl SmallWorld for Small {
+    type Event = Event;
+
+    fn events(&self) -> Vec<Event> {
+        let mut events = Vec::new();
+        for (member, slot) in self.slots.iter().enumerate() {
+            match &slot.swim {
+                None => events.push(Event::Restart(member)),
+                Some(swim) => {
+                    if self.left.crashes > 0 {
+                        events.push(Event::Crash(member));
+                    }
+                    if self.left.leaves > 0 && swim.lifecycle() != Lifecycle::Gone {
+                        events.push(Event::Leave(member));
+                    }
+                    if self.left.words > 0 {
+                        events.push(Event::Describe(member));
+                    }
+                    if self.left.timers > 0 && swim.deadline().is_some() {
+                        events.push(Event::Timer(member));
+                    }
+                }
+            }
+        }
+        for packet in self.wire.iter().map(Shared::fingerprint) {
+            events.push(Event::Deliver(packet));
+            if self.left.repeats > 0 {
+                events.push(Event::Repeat(packet));
+            }
+        }
+        events
+    }
+
+    fn happen(&mut self, event: &Event) {
+        match *event {
+            Event::Timer(member) => {
+                self.left.timers -= 1;
+                let slot = &mut *self.slots[member];
+                let due = slot.swim.as_ref().and_then(Machine::deadline);
+                slot.now = slot.now.max(due.expect("a timer is set"));
+                self.step(member, |swim, now| swim.handle_timeout(now));
+            }
+            Event::Deliver(packet) | Event::Repeat(packet) => {
+                let place = self.wire.iter().position(|other| other.fingerprint() == packet);
+                let packet = self.wire.remove(place.expect("it is on its way"));
+                if matches!(event, Event::Repeat(_)) {
+                    self.left.repeats -= 1;
+                    self.wire.push(packet.clone());
+                }
+                self.arrive(&packet);
+            }
+            Event::Crash(member) => {
+                self.left.crashes -= 1;
+                self.slots[member].swim = None;
+            }
+            Event::Restart(member) => {
+                let slot = &mut *self.slots[member];
+                slot.boot += 1;
+                let mut swim = start(member, slot.boot, slot.now);
+                // It has a file of seeds, which contains only their addresses.
+                for other in (0..MEMBERS).filter(|other| *other != member) {
+                    swim.handle(slot.now, Input::Met { id: id_of(other), address: address_of(other) });
+                }
+                slot.minted = slot.minted.max(swim.record().epoch);
+                slot.swim = Some(swim);
+                self.step(member, |_, _| ());
+            }
+            Event::Describe(member) => {
+                self.left.words -= 1;
+                let words = vec![self.left.words];
+                self.step(member, |swim, now| swim.handle(now, Input::Describe(words)));
+            }
+            Event::Leave(member) => {
+                self.left.leaves -= 1;
+                let slot = &mut *self.slots[member];
+                slot.left_at = slot.swim.as_ref().map(|swim| swim.record().epoch);
+                self.step(member, |swim, now| swim.handle(now, Input::Leave));
+            }
+        }
+    }
+
+    fn fingerprint(&self) -> u64 {
+        let mut state = Fingerprint::default();
+        self.left.hash(&mut state);
+        for slot in &self.slots {
+            slot.hash(&mut state);
+        }
+        // The order of the messages in flight does not matter.
+        let mut wire: Vec<u64> = self.wire.iter().map(Shared::fingerprint).collect();
+        wire.sort_unstable();
+        wire.hash(&mut state);
+        state.finish()
+    }
+}
+
+/// State of all members in the table of one member.
+type Table = [Option<(Epoch, State)>; MEMBERS];
+
+fn table(swim: &Swim) -> Table {
+    core::array::from_fn(|other| swim.member(id_of(other)).map(|member| (member.record.epoch, member.state)))
+}
+
+fn rank(state: State) -> u8 {
+    match state {
+        State::Alive => 0,
+        State::Suspect => 1,
+        State::Dead => 2,
+        State::Left => 3,
+    }
+}
+
+fn start(member: usize, boot: u32, now: Instant) -> Swim {
+    let cluster = "small".parse().expect("a name");
+    let mut config = Config::new(id_of(member), cluster, address_of(member), boot);
+    config.timing = TIMING;
+    let seed = Seed::new(0).child("member", id_of(member).value() << 16 | u64::from(boot));
+    let start = Start { wall: WallSeconds(WALL + 10 * boot), remembered: None, seed };
+    Swim::start(config, start, now).expect("a sound configuration")
+}
+
+fn slot_at(address: SocketAddr) -> usize {
+    (0..MEMBERS).find(|member| address_of(*member) == address).expect("the address of a member")
+}
+
+/// Returns the ID of a request at its receiver, which also contains the requester.
+fn numbered(asker: usize, call: CallId) -> CallId {
+    CallId(call.0 << 8 | id_of(asker).value())
+}
+
+fn asker_of(call: CallId) -> (usize, CallId) {
+    let asker = NodeId::new(call.0 & 0xff).expect("it was put there");
+    (slot_of(asker), CallId(call.0 >> 8))
+}

@@ -1,0 +1,618 @@
+//! Simulated members on a queue of events, with a network that has latency, loss and partitions.
+//!
+//! The members are production state machines; this module simulates only what is between them. Every draw follows
+//! from the seed. A datagram takes a random time within the range of the latency, and may be lost. Requests and
+//! answers on streams take twice as long, and are lost only if there is no path. A paused member handles nothing, and
+//! the messages for it wait in its socket, up to a limit.
+
+mod check;
+mod operators;
+mod setting;
+mod timers;
+
+use core::cell::Cell;
+use core::net::{Ipv4Addr, SocketAddr};
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use rivven_cluster::id::{NodeId, PeerName};
+use rivven_cluster::machine::Machine;
+use rivven_cluster::rng::{Seed, Stream};
+use rivven_cluster::swim::{
+    CallId, Config, Event, Input, Kind, Output, Start, State, Swim, Target, WallSeconds,
+};
+use rivven_cluster::time::Instant;
+
+pub use self::setting::Setting;
+use self::timers::Timers;
+use crate::kit::runtime::event_queue::Queue;
+
+thread_local! {
+    /// Whether the worlds on this thread print the events that their members report. One seed builds several worlds.
+    pub(super) static NARRATES: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Maximum number of events that wait in the socket of a paused member. Further ones are lost.
+const SOCKET_MAX: usize = 4096;
+/// Wall clock at the start of the simulation, in seconds.
+const WALL: u32 = 200_000_000;
+
+/// An event at a member.
+enum Happening {
+    Input { member: usize, input: Box<Input> },
+    Datagram { member: usize, from: NodeId, via: SocketAddr, bytes: Vec<u8> },
+    Asked { member: usize, asker: usize, call: CallId, input: Box<Input> },
+    Resume { member: usize },
+}
+
+/// Slot of a member, which remains when the member crashes.
+struct Slot {
+    swim: Option<Box<Swim>>,
+    /// ID of the member. It belongs to this slot, unless the machine was cloned from another one.
+    id: NodeId,
+    /// Address at which the member is reached.
+    address: SocketAddr,
+    boot: u32,
+    /// Seconds by which the wall clock of the member is behind when it starts.
+    clock_behind: u32,
+    /// Metadata with which the member starts.
+    metadata: Vec<u8>,
+    /// Addresses that its name server returns for each name.
+    names: BTreeMap<PeerName, Vec<SocketAddr>>,
+    /// Highest epoch of its earlier processes.
+    minted_before: u64,
+    paused_until: Option<Instant>,
+    socket: VecDeque<Happening>,
+    /// Number of waiting events that it handles at once after a pause.
+    appetite: usize,
+    /// Requests of other members that it has not answered yet: the requester, and the ID of the call there.
+    asked: BTreeMap<CallId, (usize, CallId)>,
+    next_call: u64,
+}
+
+/// Event that a member reported to its application.
+#[derive(Clone, Copy, Debug)]
+pub struct Told {
+    /// Time of the event.
+    pub at: Instant,
+    /// Slot of the member.
+    pub member: usize,
+    /// The event.
+    pub event: Event,
+}
+
+/// The simulated members and the network between them.
+pub struct World {
+    setting: Setting,
+    now: Instant,
+    slots: Vec<Slot>,
+    /// Slot that is reached at the original address of each slot: the same one, unless two members swapped addresses.
+    tenants: Vec<usize>,
+    /// Slots of the cloned machines.
+    clones: Vec<usize>,
+    queue: Queue<Happening>,
+    timers: Timers,
+    network: Stream,
+    seed: Seed,
+    /// Side of each member in a partition. Only members on the same side reach each other.
+    sides: Vec<u8>,
+    /// Paths that lose everything, each from one member to another.
+    cut: BTreeSet<(usize, usize)>,
+    /// Datagrams per million that a member loses on receipt, in addition to the loss of the network.
+    pub ingress_loss_ppm: BTreeMap<usize, u64>,
+    /// Datagrams per million in which the sender corrupts one bit.
+    pub forges_ppm: u64,
+    has_forged: bool,
+    /// Events reported by members, as far as `keeps` selects them.
+    pub told: Vec<Told>,
+    /// Selects the events to keep in `told`; none by default. After a partition, ten thousand members report fifty
+    /// million events.
+    pub keeps: fn(&Event) -> bool,
+    /// Time of the first ping to a crashed member (first index) from each other member (second index).
+    pub pings_to_crashed: BTreeMap<(usize, usize), Instant>,
+    /// Whether all invariants and transitions are checked after each step.
+    pub is_checked: bool,
+    before: BTreeMap<(usize, NodeId), (u64, State)>,
+    /// Number of events so far.
+    pub events: u64,
+    /// Number of datagrams sent.
+    pub datagrams: u64,
+    trace: u64,
+}
+
+/// Checks for a report that a member is dead.
+#[must_use]
+pub fn is_death(event: &Event) -> bool {
+    matches!(event, Event::Dead(_))
+}
+
+/// Returns the ID of the member in a slot.
+#[must_use]
+pub fn id_of(member: usize) -> NodeId {
+    NodeId::new(wide(member) + 1).expect("one more than an index")
+}
+
+/// Returns the slot of a member.
+#[must_use]
+pub fn slot_of(id: NodeId) -> usize {
+    usize::try_from(id.value() - 1).expect("a slot")
+}
+
+fn wide(n: usize) -> u64 {
+    u64::try_from(n).expect("a small number")
+}
+
+/// Returns the original address of a slot. The member may have swapped it with another one.
+#[must_use]
+pub fn address_of(member: usize) -> SocketAddr {
+    let [_, b, c, d] = u32::try_from(member).expect("a slot").to_be_bytes();
+    SocketAddr::from((Ipv4Addr::new(10, b, c, d), 7946))
+}
+
+fn slot_at(address: SocketAddr) -> Option<usize> {
+    match address {
+        SocketAddr::V4(v4) => {
+            let [_, b, c, d] = v4.ip().octets();
+            usize::try_from(u32::from_be_bytes([0, b, c, d])).ok()
+        }
+        SocketAddr::V6(_) => None,
+    }
+}
+
+fn name_of(member: usize) -> PeerName {
+    address_of(member).to_string().parse().expect("an address is a name")
+}
+
+impl World {
+    /// Creates and starts the members.
+    #[must_use]
+    pub fn new(setting: Setting) -> World {
+        let seed = Seed::new(setting.seed);
+        let mut world = World {
+            now: Instant::ORIGIN,
+            slots: Vec::new(),
+            tenants: Vec::new(),
+            clones: Vec::new(),
+            queue: Queue::default(),
+            timers: Timers::default(),
+            network: seed.stream("swim network", 0),
+            seed,
+            sides: Vec::new(),
+            cut: BTreeSet::new(),
+            ingress_loss_ppm: BTreeMap::new(),
+            forges_ppm: 0,
+            has_forged: false,
+            told: Vec::new(),
+            keeps: |_| false,
+            pings_to_crashed: BTreeMap::new(),
+            is_checked: false,
+            before: BTreeMap::new(),
+            events: 0,
+            datagrams: 0,
+            trace: 0,
+            setting,
+        };
+        for _ in 0..world.setting.members {
+            let slot = world.add_slot();
+            world.start(slot, !world.setting.is_warm && slot == 0);
+        }
+        if world.setting.is_warm {
+            world.introduce_all();
+        }
+        world
+    }
+
+    fn add_slot(&mut self) -> usize {
+        let slot = self.slots.len();
+        self.slots.push(Slot {
+            swim: None,
+            id: id_of(slot),
+            address: address_of(slot),
+            boot: 0,
+            clock_behind: 0,
+            metadata: Vec::new(),
+            names: BTreeMap::new(),
+            minted_before: 0,
+            paused_until: None,
+            socket: VecDeque::new(),
+            appetite: usize::MAX,
+            asked: BTreeMap::new(),
+            next_call: 0,
+        });
+        self.tenants.push(slot);
+        self.sides.push(0);
+        slot
+    }
+
+    fn introduce_all(&mut self) {
+        let records: Vec<_> =
+            self.slots.iter().filter_map(|slot| slot.swim.as_ref().map(|swim| *swim.record())).collect();
+        for member in 0..self.slots.len() {
+            if let Some(swim) = &mut self.slots[member].swim {
+                for record in records.iter().filter(|record| record.id != id_of(member)) {
+                    swim.introduce(record);
+                }
+            }
+            self.settle(member);
+        }
+    }
+
+    /// Starts the member of a slot, or restarts it. The very first member needs no seeds.
+    fn start(&mut self, member: usize, is_first: bool) {
+        let slot = &mut self.slots[member];
+        slot.boot += 1;
+        let cluster = "swim".parse().expect("a name");
+        let mut config = Config::new(slot.id, cluster, slot.address, slot.boot);
+        config.timing = self.setting.timing;
+        config.caution = self.setting.caution;
+        config.zone = u16::try_from(member % self.setting.zones).expect("a few zones");
+        config.metadata.clone_from(&slot.metadata);
+        config.seeds = if !self.setting.seeds.is_empty() {
+            self.setting.seeds.clone()
+        } else if is_first || self.setting.is_warm && self.now == Instant::ORIGIN {
+            Vec::new()
+        } else {
+            (0..3.min(self.setting.members)).map(name_of).collect()
+        };
+        let seconds = u32::try_from(self.now.as_nanos() / 1_000_000_000).expect("a short run");
+        let start = Start {
+            wall: WallSeconds(WALL + seconds - slot.clock_behind),
+            remembered: None,
+            seed: self.seed.child("member", wide(member) << 16 | u64::from(slot.boot)),
+        };
+        let swim = Swim::start(config, start, self.now).expect("a sound configuration");
+        slot.swim = Some(Box::new(swim));
+        slot.paused_until = None;
+        // Events that arrived while the member was down were for its earlier process.
+        slot.socket.clear();
+        self.before.retain(|(observer, _), _| *observer != member);
+        self.settle(member);
+    }
+
+    /// Returns whether any datagram was corrupted.
+    #[must_use]
+    pub fn has_forged(&self) -> bool {
+        self.has_forged
+    }
+
+    /// Returns the number of slots, including empty ones.
+    #[must_use]
+    pub fn slots(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Returns the current time.
+    #[must_use]
+    pub fn now(&self) -> Instant {
+        self.now
+    }
+
+    /// Returns the running members with their slots.
+    pub fn running(&self) -> impl Iterator<Item = (usize, &Swim)> {
+        self.slots.iter().enumerate().filter_map(|(slot, it)| it.swim.as_deref().map(|swim| (slot, swim)))
+    }
+
+    /// Returns a member, if it runs.
+    #[must_use]
+    pub fn swim(&self, member: usize) -> Option<&Swim> {
+        self.slots.get(member)?.swim.as_deref()
+    }
+
+    /// Returns a hash of all events so far.
+    #[must_use]
+    pub fn trace(&self) -> u64 {
+        self.trace
+    }
+
+    /// Adds a member that knows only the first three.
+    pub fn join(&mut self) -> usize {
+        let slot = self.add_slot();
+        self.start(slot, false);
+        slot
+    }
+
+    /// Crashes a member.
+    pub fn crash(&mut self, member: usize) {
+        let asked = core::mem::take(&mut self.slots[member].asked);
+        asked.into_values().for_each(|(asker, call)| self.unanswered(asker, call));
+        let last = self.slots[member].swim.take().map_or(0, |swim| swim.record().epoch.value());
+        self.slots[member].minted_before = self.slots[member].minted_before.max(last);
+        self.slots[member].socket.clear();
+        self.timers.clear(member);
+    }
+
+    /// Restarts a crashed member, without any memory.
+    pub fn restart(&mut self, member: usize) {
+        self.start(member, false);
+    }
+
+    /// Passes an input to a member.
+    pub fn tell(&mut self, member: usize, input: Input) {
+        self.push(self.now, Happening::Input { member, input: Box::new(input) });
+    }
+
+    /// Pauses a member for a while.
+    pub fn pause(&mut self, member: usize, time: Duration) {
+        self.starve(member, time, usize::MAX);
+    }
+
+    /// Pauses a member for a while. After the pause it handles its timers and the given number of waiting events. It
+    /// handles the rest only if it is not paused again at once.
+    pub fn starve(&mut self, member: usize, time: Duration, datagrams: usize) {
+        let until = self.now + time;
+        self.slots[member].paused_until = Some(until);
+        self.slots[member].appetite = datagrams;
+        self.push(until, Happening::Resume { member });
+    }
+
+    /// Puts a member on one side of a partition.
+    pub fn set_side(&mut self, member: usize, side: u8) {
+        self.sides[member] = side;
+    }
+
+    /// Cuts the path from one member to another, in this direction only.
+    pub fn cut(&mut self, from: usize, to: usize) {
+        self.cut.insert((from, to));
+    }
+
+    /// Sets the number of datagrams per million that are lost.
+    pub fn set_loss_ppm(&mut self, loss_ppm: u64) {
+        self.setting.loss_ppm = loss_ppm;
+    }
+
+    /// Runs until `end`.
+    pub fn run_until(&mut self, end: Instant) {
+        loop {
+            let event = self.queue.next_at();
+            let timer = self.timers.first().filter(|(at, _)| event.is_none_or(|event| *at <= event));
+            let next = timer.map_or(event, |(at, _)| Some(at)).filter(|at| *at <= end.as_nanos());
+            let Some(next) = next else { break };
+            self.now = Instant::from_nanos(next);
+            self.events += 1;
+            if let Some((_, member)) = timer {
+                self.wake(member);
+            } else if let Some((_, happening)) = self.queue.pop() {
+                self.play(happening);
+            }
+        }
+        self.now = end;
+    }
+
+    /// Runs for some time.
+    pub fn run_for(&mut self, time: Duration) {
+        self.run_until(self.now + time);
+    }
+
+    /// Runs until `done` returns true, or at most for `most`. Returns how long it took.
+    pub fn run_until_done(
+        &mut self,
+        step: Duration,
+        most: Duration,
+        mut done: impl FnMut(&World) -> bool,
+    ) -> Option<Duration> {
+        let began = self.now;
+        loop {
+            if done(self) {
+                return Some(self.now.saturating_since(began));
+            }
+            if self.now.saturating_since(began) >= most {
+                return None;
+            }
+            self.run_for(step);
+        }
+    }
+
+    fn push(&mut self, at: Instant, happening: Happening) {
+        self.queue.push(at.as_nanos(), happening);
+    }
+
+    /// Handles the due timer of a member. A paused member does not notice it.
+    fn wake(&mut self, member: usize) {
+        let slot = &mut self.slots[member];
+        if slot.paused_until.is_some_and(|until| self.now < until) {
+            return self.timers.clear(member);
+        }
+        if slot.paused_until.is_some() {
+            self.resume(member);
+        }
+        if let Some(swim) = &mut self.slots[member].swim {
+            swim.handle_timeout(self.now);
+            assert!(swim.deadline().is_none_or(|at| at > self.now), "member {member} spins");
+        }
+        self.settle(member);
+    }
+
+    fn play(&mut self, happening: Happening) {
+        let member = match &happening {
+            Happening::Input { member, .. }
+            | Happening::Datagram { member, .. }
+            | Happening::Asked { member, .. }
+            | Happening::Resume { member } => *member,
+        };
+        let slot = &mut self.slots[member];
+        if let Some(until) = slot.paused_until {
+            if self.now < until {
+                if slot.socket.len() < SOCKET_MAX {
+                    slot.socket.push_back(happening);
+                }
+                return;
+            }
+            self.resume(member);
+        } else if matches!(happening, Happening::Resume { .. }) {
+            self.resume(member);
+        } else if !slot.socket.is_empty() {
+            slot.socket.push_back(happening);
+            return;
+        }
+        self.handle(member, happening);
+        self.settle(member);
+    }
+
+    fn resume(&mut self, member: usize) {
+        self.slots[member].paused_until = None;
+        // After a pause, a process may handle its timers first or the waiting events.
+        if self.network.chance(1, 2)
+            && let Some(swim) = &mut self.slots[member].swim
+        {
+            swim.handle_timeout(self.now);
+            self.settle(member);
+        }
+        for _ in 0..self.slots[member].appetite {
+            let Some(happening) = self.slots[member].socket.pop_front() else { break };
+            self.handle(member, happening);
+        }
+        if !self.slots[member].socket.is_empty() {
+            self.push(self.now + Duration::from_millis(20), Happening::Resume { member });
+        }
+        if let Some(swim) = &mut self.slots[member].swim {
+            swim.handle_timeout(self.now);
+        }
+    }
+
+    fn handle(&mut self, member: usize, happening: Happening) {
+        let now = self.now;
+        let slot = &mut self.slots[member];
+        let Some(swim) = &mut slot.swim else {
+            if let Happening::Asked { asker, call, .. } = happening {
+                self.unanswered(asker, call);
+            }
+            return;
+        };
+        match happening {
+            Happening::Input { input, .. } => swim.handle(now, *input),
+            Happening::Datagram { from, via, bytes, .. } => {
+                swim.handle(now, Input::Datagram { from, via, bytes });
+            }
+            Happening::Asked { asker, call, mut input, .. } => {
+                let own = CallId(slot.next_call);
+                slot.next_call += 1;
+                slot.asked.insert(own, (asker, call));
+                if let Input::Asked { call, .. } = &mut *input {
+                    *call = own;
+                }
+                swim.handle(now, *input);
+            }
+            Happening::Resume { .. } => {}
+        }
+    }
+
+    /// Handles the outputs of a member, and sets its timer.
+    fn settle(&mut self, member: usize) {
+        while let Some(output) = self.slots[member].swim.as_mut().and_then(|swim| swim.poll()) {
+            self.act(member, output);
+        }
+        let Some(swim) = &self.slots[member].swim else { return };
+        let deadline = swim.deadline().map(|at| at.max(self.now).as_nanos());
+        if deadline != self.timers.of(member) {
+            match deadline {
+                Some(at) => self.timers.set(member, at),
+                None => self.timers.clear(member),
+            }
+        }
+        if self.is_checked {
+            self.check(member);
+        }
+    }
+
+    fn act(&mut self, member: usize, output: Output) {
+        match output {
+            Output::Datagram { to, bytes } => self.send(member, to, bytes),
+            Output::Ask { call, to, question } => {
+                let from = self.slots[member].id;
+                let input = Input::Asked { call, from, question };
+                match self.path(member, to) {
+                    Some(other) if self.slots[other].id == from => self.find_twin(member, call, to),
+                    Some(other) => {
+                        let at = self.now + self.latency() * 2;
+                        let input = Box::new(input);
+                        self.push(at, Happening::Asked { member: other, asker: member, call, input });
+                    }
+                    None => self.unanswered(member, call),
+                }
+            }
+            Output::Answer { call, answer } => {
+                let Some((asker, call)) = self.slots[member].asked.remove(&call) else { return };
+                let input = Input::Answered { call, from: self.slots[member].id, answer };
+                if self.sides[member] == self.sides[asker] {
+                    let at = self.now + self.latency() * 2;
+                    self.push(at, Happening::Input { member: asker, input: Box::new(input) });
+                } else {
+                    self.unanswered(asker, call);
+                }
+            }
+            Output::Resolve(name) => {
+                let listed = self.slots[member].names.get(&name).cloned();
+                let addresses = listed.unwrap_or_else(|| name.as_str().parse().into_iter().collect());
+                let at = self.now + self.latency();
+                let input = Box::new(Input::Resolved { name, addresses });
+                self.push(at, Happening::Input { member, input });
+            }
+            Output::Event(event) => {
+                self.mix(wide(member) << 8 ^ 0xee);
+                if NARRATES.get() {
+                    println!("{:>14} node {}: {event:?}", self.now.as_nanos(), id_of(member));
+                }
+                let keeps = self.keeps;
+                if keeps(&event) {
+                    self.told.push(Told { at: self.now, member, event });
+                }
+            }
+        }
+    }
+
+    fn unanswered(&mut self, asker: usize, call: CallId) {
+        let at = self.now + self.setting.timing.period;
+        self.push(at, Happening::Input { member: asker, input: Box::new(Input::Unanswered { call }) });
+    }
+
+    /// Returns the slot that is reached at an address, if there is a path.
+    fn path(&self, from: usize, to: Target) -> Option<usize> {
+        let other = *self.tenants.get(slot_at(to.address)?)?;
+        (self.sides[from] == self.sides[other] && !self.cut.contains(&(from, other))).then_some(other)
+    }
+
+    fn send(&mut self, member: usize, to: Target, bytes: Vec<u8>) {
+        self.datagrams += 1;
+        self.mix(self.now.as_nanos() ^ wide(member) << 40 ^ wide(bytes.len()));
+        let other = self.path(member, to);
+        let is_lost = self.setting.loss_ppm > 0 && self.network.chance(self.setting.loss_ppm, 1_000_000);
+        let latency = self.latency();
+        let fits = bytes.len() <= self.setting.longest;
+        let from = self.slots[member].id;
+        // Members reject a connection with their own certificate.
+        let is_refused = other.is_some_and(|other| self.slots[other].id == from);
+        let Some(other) = other.filter(|_| !is_lost && fits && !is_refused) else { return };
+        if let Some(ppm) = self.ingress_loss_ppm.get(&other)
+            && self.network.chance(*ppm, 1_000_000)
+        {
+            return;
+        }
+        if self.slots[other].swim.is_none() {
+            if Kind::of_datagram(&bytes) == Some(Kind::Ping) {
+                self.pings_to_crashed.entry((other, member)).or_insert(self.now);
+            }
+            return;
+        }
+        let mut bytes = bytes;
+        if self.forges_ppm > 0 && self.network.chance(self.forges_ppm, 1_000_000) {
+            // A malicious member can corrupt only its own messages, because of its certificate.
+            let at = self.network.below(wide(bytes.len()));
+            if let Some(byte) = bytes.get_mut(usize::try_from(at).expect("a place")) {
+                *byte ^= 1 << self.network.below(8);
+                self.has_forged = true;
+            }
+        }
+        let via = self.slots[member].address;
+        self.push(self.now + latency, Happening::Datagram { member: other, from, via, bytes });
+    }
+
+    fn latency(&mut self) -> Duration {
+        let (low, high) = self.setting.latency;
+        let nanos = |time: Duration| u64::try_from(time.as_nanos()).expect("a short time");
+        Duration::from_nanos(self.network.between(nanos(low), nanos(high)))
+    }
+
+    fn mix(&mut self, value: u64) {
+        self.trace = (self.trace ^ value).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+    }
+}

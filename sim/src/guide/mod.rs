@@ -1,0 +1,36 @@
+//! The simulator's reference, its [protocol tutorial](self::protocol), and [complete examples](self::examples).
+//!
+// The first definition of a link label wins, so these replace the page's relative paths.
+#![cfg_attr(not(doctest), doc = include_str!("rustdoc-links.txt"))]
+#![doc = include_str!("README.md")]
+//!
+//! # Files in the repository
+//!
+//! Some links lead here, because their targets are source files that are not part of this crate's documentation.
+
+pub mod protocol {
+    #![cfg_attr(not(doctest), doc = include_str!("rustdoc-links.txt"))]
+    #![doc = include_str!("protocol.md")]
+}
+
+pub mod examples {
+    //! Complete programs. Run one with `cargo run --release -p rivven-sim --example NAME`.
+
+    /// Includes programs as modules. The documentation tests run those that are marked `"rust"`.
+    macro_rules! examples {
+        ($($name:ident, $language:literal, $summary:literal;)*) => {$(
+            #[doc = concat!($summary, "\n\n```", $language)]
+            #[doc = include_str!(concat!("../../examples/", stringify!($name), ".rs"))]
+            #[doc = "```"]
+            pub mod $name {}
+        )*};
+    }
+
+    examples! {
+        bank, "rust", "Your own state machine in a simulated cluster.";
+        register, "no_run", "The protocol of the tutorial, with its bug.";
+        lease, "no_run", "A lease protocol under clock drift and pauses.";
+        two_phase_commit, "no_run", "Two-phase commit with a durability bug.";
+        quic_echo, "no_run", "A QUIC application on a lossy network.";
+    }
+}

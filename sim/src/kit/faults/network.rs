@@ -1,0 +1,296 @@
+//! Network faults: the active faults, and the fate of each message.
+//!
+//! Both worlds use this module: the turmoil world for each UDP datagram, the pure world for each message. A fault draws
+//! from its own random stream for each path, and only while it is active. So the effect of one fault on a path never
+//! depends on the other active faults.
+
+use rivven_cluster::rng::Seed;
+use serde::Serialize;
+
+use super::{Effects, Fault, FaultKind, Window};
+use crate::kit::runtime::choice::{Choices, Draw};
+
+/// A host: the number of a node, or the host of the clients.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize)]
+pub struct Host(pub u64);
+
+impl Host {
+    /// The host of all clients.
+    pub const CLIENTS: Host = Host(0);
+
+    fn is_node(self) -> bool {
+        self != Host::CLIENTS
+    }
+}
+
+/// The fate of a message.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+pub enum Fate {
+    /// A fault of this kind dropped it.
+    Dropped(FaultKind),
+    /// It arrives.
+    Delivered {
+        /// Delay in microseconds.
+        delay: u64,
+        /// Whether it may arrive before earlier messages on its path, or after later ones.
+        overtakes: bool,
+        /// Delay of a copy in microseconds, if there is one.
+        again: Option<u64>,
+        /// Damage to its bytes.
+        damage: Option<Damage>,
+        /// Third host that also gets a copy.
+        misdelivered_to: Option<Host>,
+    },
+}
+
+/// Damage to a message. The number decides the place.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
+pub enum Damage {
+    /// One bit is flipped.
+    Corrupted(u64),
+    /// The end is missing.
+    Truncated(u64),
+}
+
+impl Damage {
+    /// Applies the damage to `bytes`.
+    pub fn apply(self, bytes: &mut Vec<u8>) {
+        let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        if length == 0 {
+            return;
+        }
+        match self {
+            Damage::Corrupted(salt) => {
+                let place = usize::try_from((salt >> 3) % length).unwrap_or_default();
+                bytes[place] ^= 1 << (salt & 7);
+            }
+            Damage::Truncated(salt) => bytes.truncate(usize::try_from(salt % length).unwrap_or_default()),
+        }
+    }
+}
+
+/// The active network faults, and the random streams of all paths.
+#[derive(Clone, Debug)]
+pub struct NetworkFaults {
+    choices: Choices,
+    /// Delay of a message without faults, in microseconds.
+    calm_delay: core::ops::Range<u64>,
+    nodes: u64,
+    copies_for_clients: bool,
+    active: Vec<Window>,
+}
+
+impl NetworkFaults {
+    /// Creates a network without faults. `calm_delay` is the delay of a message in microseconds.
+    pub fn new(seed: Seed, nodes: u64, calm_delay: core::ops::Range<u64>) -> NetworkFaults {
+        NetworkFaults {
+            choices: Choices::new(seed),
+            calm_delay,
+            nodes,
+            copies_for_clients: true,
+            active: Vec::new(),
+        }
+    }
+
+    /// Never duplicates messages between clients and nodes, because they are part of a stream in this world.
+    #[must_use]
+    pub fn without_copies_for_clients(mut self) -> NetworkFaults {
+        self.copies_for_clients = false;
+        self
+    }
+
+    /// Replaces all random streams, but keeps the active faults.
+    pub fn redraw(&mut self, seed: Seed) {
+        self.choices = Choices::new(seed);
+    }
+
+    /// Starts or ends a fault. Ignores faults that do not hit the network.
+    pub fn set(&mut self, window: &Window, begins: bool) {
+        if !window.fault.kind().is_of_network() {
+            return;
+        }
+        self.active.retain(|active| active.id != window.id);
+        if begins {
+            self.active.push(window.clone());
+        }
+    }
+
+    /// Returns the active network faults.
+    pub fn active(&self) -> &[Window] {
+        &self.active
+    }
+
+    /// Decides the fate of a message of `length` bytes that is sent at `now`, in nanoseconds.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a fault that does not hit this message lets it be")]
+    pub fn fate(&mut self, from: Host, to: Host, length: usize, now: u64, effects: &mut Effects) -> Fate {
+        let path = from.0 * 100 + to.0;
+        let calm = self.calm_delay.clone();
+        let delay = self.choices.stream(Draw::Delay, path).between(calm.start, calm.end);
+        let (mut overtakes, mut again, mut damage, mut misdelivered_to) = (false, None, None, None);
+        let (mut late, mut dropped) = (0, None);
+        for window in &self.active {
+            let stream = self.choices.stream(Draw::Fault, window.id * 10_000 + path);
+            let kind = window.fault.kind();
+            let had_effect = match &window.fault {
+                Fault::Loss { permille } if stream.chance(*permille, 1000) => {
+                    dropped = dropped.or(Some(kind));
+                    dropped == Some(kind)
+                }
+                Fault::Duplication { permille } if stream.chance(*permille, 1000) => {
+                    let between_nodes = from.is_node() && to.is_node();
+                    again = (between_nodes || self.copies_for_clients)
+                        .then(|| delay + stream.between(100, 50_000));
+                    again.is_some()
+                }
+                Fault::Reordering { permille, most } if stream.chance(*permille, 1000) => {
+                    overtakes = true;
+                    late += stream.between(1, most * 1000 + 2);
+                    true
+                }
+                Fault::Delay { most } => {
+                    late += stream.below(most * 1000 + 1);
+                    true
+                }
+                Fault::Clog { from: one, to: other } if (from.0, to.0) == (*one, *other) => {
+                    late += (window.ends * 1000).saturating_sub(now / 1000);
+                    true
+                }
+                Fault::Corruption { permille } if stream.chance(*permille, 1000) => {
+                    damage = Some(Damage::Corrupted(stream.draw()));
+                    true
+                }
+                Fault::Truncation { permille } if stream.chance(*permille, 1000) => {
+                    damage = Some(Damage::Truncated(stream.draw()));
+                    true
+                }
+                Fault::Misdelivery { permille } if stream.chance(*permille, 1000) => {
+                    let third = Host(stream.between(1, self.nodes + 1));
+                    misdelivered_to =
+                        (from.is_node() && to.is_node() && third != from && third != to).then_some(third);
+                    misdelivered_to.is_some()
+                }
+                fault if is_cut(fault, from, to, self.nodes, length, window.begins, now) => {
+                    dropped = dropped.or(Some(kind));
+                    dropped == Some(kind)
+                }
+                _ => false,
+            };
+            if had_effect {
+                effects.count(window.id, kind);
+            }
+        }
+        if let Some(kind) = dropped {
+            return Fate::Dropped(kind);
+        }
+        Fate::Delivered { delay: delay + late, overtakes, again, damage, misdelivered_to }
+    }
+}
+
+/// Checks that a fault drops all messages of this length on this path at this time.
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other faults cut nothing")]
+fn is_cut(fault: &Fault, from: Host, to: Host, nodes: u64, length: usize, began: u64, now: u64) -> bool {
+    if let Fault::Isolation { node } = fault {
+        return from.0 == *node || to.0 == *node;
+    }
+    if let Fault::Unreachable { node } = fault {
+        return [(0, *node), (*node, 0)].contains(&(from.0, to.0));
+    }
+    if !from.is_node() || !to.is_node() {
+        return false;
+    }
+    let (from, to) = (from.0, to.0);
+    match fault {
+        Fault::Partition { island } => island.contains(&from) != island.contains(&to),
+        Fault::OneWay { from: deaf, to: dumb } => (from, to) == (*deaf, *dumb),
+        Fault::Bridge { bridge, left } => {
+            let crosses = left.contains(&from) != left.contains(&to);
+            crosses && from != *bridge && to != *bridge
+        }
+        Fault::Ring => {
+            let distance = from.abs_diff(to);
+            distance != 1 && distance != nodes - 1
+        }
+        Fault::Flapping { first, second, period } => {
+            let touches = [(*first, *second), (*second, *first)].contains(&(from, to));
+            let phase = (now / 1_000_000).saturating_sub(began) / (*period).max(1);
+            touches && phase.is_multiple_of(2)
+        }
+        Fault::MtuBlackHole { bytes, node } => {
+            let touches = from == *node || to == *node;
+            touches && u64::try_from(length).unwrap_or(u64::MAX) > *bytes
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn window(id: u64, fault: Fault) -> Window {
+        Window { id, begins: 0, ends: 1000, fault }
+    }
+
+    fn network_faults(faults: &[Window]) -> NetworkFaults {
+        let mut network_faults = NetworkFaults::new(Seed::new(1), 5, 100..4000);
+        for window in faults {
+            network_faults.set(window, true);
+        }
+        network_faults
+    }
+
+    fn dropped(fault: Fault) -> Vec<(u64, u64)> {
+        let mut network_faults = network_faults(&[window(1, fault)]);
+        let mut effects = Effects::default();
+        let paths =
+            (0..=5).flat_map(|from| (0..=5).map(move |to| (from, to))).filter(|(from, to)| from != to);
+        paths
+            .filter(|(from, to)| {
+                let fate = network_faults.fate(Host(*from), Host(*to), 1000, 0, &mut effects);
+                matches!(fate, Fate::Dropped(_))
+            })
+            .collect()
+    }
+
+    #[test]
+    fn each_partition_blocks_only_its_own_links() {
+        assert_eq!(dropped(Fault::OneWay { from: 2, to: 3 }), [(2, 3)]);
+        assert_eq!(dropped(Fault::Isolation { node: 1 }).len(), 10, "both ways, clients too");
+        assert_eq!(dropped(Fault::Unreachable { node: 1 }), [(0, 1), (1, 0)]);
+        assert_eq!(dropped(Fault::Partition { island: vec![1, 2] }).len(), 12);
+        assert_eq!(dropped(Fault::Bridge { bridge: 5, left: vec![1, 2] }).len(), 8);
+        assert_eq!(dropped(Fault::Ring).len(), 10);
+        assert_eq!(dropped(Fault::Flapping { first: 1, second: 2, period: 10 }), [(1, 2), (2, 1)]);
+        assert_eq!(dropped(Fault::MtuBlackHole { node: 4, bytes: 999 }).len(), 8);
+        assert_eq!(dropped(Fault::MtuBlackHole { node: 4, bytes: 1000 }), []);
+    }
+
+    #[test]
+    fn removing_one_fault_does_not_change_the_effects_of_the_others() {
+        let loss = window(1, Fault::Loss { permille: 300 });
+        let copies = window(2, Fault::Duplication { permille: 500 });
+        let both = [loss.clone(), copies.clone()];
+        let fates = |faults: &[Window]| {
+            let (mut network_faults, mut effects) = (network_faults(faults), Effects::default());
+            (0..200).map(|_| network_faults.fate(Host(1), Host(2), 9, 0, &mut effects)).collect::<Vec<Fate>>()
+        };
+        let is_lost = |fate: &Fate| matches!(fate, Fate::Dropped(_));
+        let (all, without_copies, without_loss) = (fates(&both), fates(&[loss]), fates(&[copies]));
+        for place in 0..200 {
+            assert_eq!(is_lost(&all[place]), is_lost(&without_copies[place]));
+            assert!(is_lost(&all[place]) || all[place] == without_loss[place], "copies as without the loss");
+        }
+    }
+
+    #[test]
+    fn corruption_alters_or_truncates_a_message() {
+        let original = vec![7; 20];
+        for salt in 0..500 {
+            let mut bytes = original.clone();
+            Damage::Corrupted(salt * 77).apply(&mut bytes);
+            assert_eq!(bytes.iter().zip(&original).filter(|(a, b)| a != b).count(), 1);
+            Damage::Truncated(salt * 77).apply(&mut bytes);
+            assert!(bytes.len() < 20);
+        }
+    }
+}

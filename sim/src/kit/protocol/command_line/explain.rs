@@ -1,0 +1,80 @@
+//! The commands that explain a failure: `report` draws the run, and `inevitable` finds the time of the cause.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use clap::{ArgMatches, FromArgMatches as _};
+
+use super::arguments::{path, save};
+use crate::kit::protocol::{Protocol, Report, Scenario, Trace, inevitable, run};
+use crate::kit::report::{Caption, Picture, Verdict, html};
+use crate::kit::runtime::lock::lock;
+use crate::kit::search::inevitable::Question;
+use crate::kit::search::value;
+
+/// Runs a scenario, and returns its report and its picture. The picture has at most `events` events.
+fn picture_of<P: Protocol>(
+    protocol: &P,
+    scenario: &Scenario,
+    events: usize,
+) -> (Report, Arc<Mutex<Picture>>) {
+    let picture = Arc::new(Mutex::new(Picture::new(events)));
+    let report = run(protocol, scenario, Trace::new(None, Some(Arc::clone(&picture))));
+    if let Some(violation) = &report.violation {
+        println!("VIOLATION {violation}");
+    }
+    (report, picture)
+}
+
+/// Draws a run. Returns true even if the run has a violation, because the picture explains it.
+pub(super) fn draw<P: Protocol>(
+    protocol: &P,
+    scenario: &Scenario,
+    given: &ArgMatches,
+    program: &str,
+) -> Result<bool, String> {
+    let events = usize::try_from(value::<u64>(given, "events")).unwrap_or(usize::MAX);
+    let (report, picture) = picture_of(protocol, scenario, events);
+    let picture = lock(&picture);
+    let (all, out) = (picture.events(), value::<PathBuf>(given, "out"));
+    let drawn = all.min(events.max(1));
+    let mut caption = caption(given, scenario, &report, program);
+    if drawn < all {
+        caption.about.push(format!("of {all} events the last {drawn} are drawn"));
+    }
+    save(&out, &html(&picture, &caption))?;
+    println!("{drawn} of {all} events are drawn in {}", out.display());
+    Ok(true)
+}
+
+fn caption(given: &ArgMatches, scenario: &Scenario, report: &Report, program: &str) -> Caption {
+    let Scenario { seed, nodes, faults, .. } = scenario;
+    let (count, effective) = (faults.len(), report.effects.effective());
+    let Report { simulated, requests, replies, violation, .. } = report;
+    let command = match path(given, "file") {
+        Some(file) => format!("{program} replay {}", file.display()),
+        None => format!("{program} run --seed {seed}"),
+    };
+    let about = vec![
+        format!("{nodes} nodes; {count} faults, of which {effective} had an effect"),
+        format!("{replies} of {requests} requests were answered in {simulated:.1?} of simulated time"),
+    ];
+    let verdict = violation.as_ref();
+    let verdict = verdict.map(|found| Verdict { rule: found.rule.clone(), text: found.what.clone() });
+    Caption { title: format!("seed {seed}"), command, about, verdict }
+}
+
+/// Searches for the time from which a violation was inevitable, and prints the result. Returns true as [`draw`] does.
+pub(super) fn ask<P: Protocol + Sync>(
+    protocol: &P,
+    scenario: &Scenario,
+    given: &ArgMatches,
+) -> Result<bool, String> {
+    let (_, picture) = picture_of(protocol, scenario, usize::MAX);
+    let question = Question::from_arg_matches(given).map_err(|error| error.to_string())?;
+    match inevitable(protocol, scenario, &question) {
+        Some(answer) => print!("{}", answer.to_text(&lock(&picture))),
+        None => println!("no violation: there is nothing to analyze"),
+    }
+    Ok(true)
+}

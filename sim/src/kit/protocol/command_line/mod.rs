@@ -1,0 +1,198 @@
+//! The command line for a user's protocol, with commands like those of `rivven-sim`.
+
+#![expect(clippy::disallowed_types, reason = "it writes traces, and says how long a sweep took")]
+#![expect(clippy::disallowed_methods, reason = "it reads and writes scenario files")]
+
+mod arguments;
+mod explain;
+mod explore;
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{BufWriter, Write};
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Instant;
+
+use clap::ArgMatches;
+
+use self::arguments::{commands, path, save};
+use super::{
+    KINDS, Protocol, Report, Scenario, Seeds, Shrunk, Summary, Trace, Violation, as_test, run, shrink, sweep,
+};
+use crate::kit::faults::Window;
+use crate::kit::search::value;
+
+/// Runs the command line of a protocol. Call it from your own `main`.
+///
+/// The commands are `run`, `replay`, `sweep`, `shrink`, `report`, `inevitable` and `explore`.
+///
+/// # Panics
+///
+/// If a range in the [setting](Protocol::setting) of the protocol is empty, or its phases are not in order.
+pub fn main<P: Protocol + Sync>(protocol: &P) -> ExitCode {
+    ExitCode::from(command_line(protocol, std::env::args_os()))
+}
+
+/// Runs the command line of a protocol with the given arguments, and returns the exit code.
+///
+/// The first argument is the name of the binary.
+///
+/// # Panics
+///
+/// In the same cases as [`main`].
+pub fn command_line<P: Protocol + Sync>(protocol: &P, arguments: impl IntoIterator<Item = OsString>) -> u8 {
+    protocol.setting().assert_sound();
+    let mut arguments: Vec<OsString> = arguments.into_iter().collect();
+    let program = arguments.first().map(|program| program.to_string_lossy().into_owned()).unwrap_or_default();
+    if arguments.iter().skip(1).all(|argument| argument == "--") {
+        arguments = vec![program.clone().into(), "sweep".into()];
+    }
+    let given = match commands().try_get_matches_from(arguments) {
+        Ok(given) => given,
+        Err(error) => {
+            let _ = error.print();
+            return if error.use_stderr() { 2 } else { 0 };
+        }
+    };
+    if std::env::var_os("RUST_BACKTRACE").is_none() {
+        // A panic of a node is reported as a violation, so the usual message of a panic is not printed.
+        std::panic::set_hook(Box::new(|_| {}));
+    }
+    match execute(protocol, &given, &program) {
+        Ok(true) => 0,
+        Ok(false) => 1,
+        Err(error) => {
+            eprintln!("error: {error}");
+            2
+        }
+    }
+}
+
+/// Runs the command. Returns whether it succeeds, which for most commands means that no invariant is violated.
+fn execute<P: Protocol + Sync>(protocol: &P, given: &ArgMatches, program: &str) -> Result<bool, String> {
+    let (command, given) = given.subcommand().ok_or("specify a command; see --help")?;
+    match command {
+        "run" => {
+            let scenario = Scenario::draw(protocol, value(given, "seed"));
+            write(path(given, "save"), &scenario)?;
+            play(protocol, &scenario, path(given, "trace"))
+        }
+        "replay" => play(protocol, &load(protocol, given)?, path(given, "trace")),
+        "sweep" => Ok(run_sweep(protocol, given, program)),
+        "shrink" => {
+            let scenario = load(protocol, given)?;
+            let Some(shrunk) = shrink(protocol, &scenario, value(given, "runs")) else {
+                println!("no violation: there is nothing to shrink");
+                return Ok(true);
+            };
+            write(path(given, "save"), &shrunk.scenario)?;
+            print_shrunk(&shrunk, scenario.faults.len());
+            if let Some(path) = path(given, "save") {
+                println!("replay: {program} replay {}", path.display());
+            }
+            Ok(false)
+        }
+        "report" => explain::draw(protocol, &load(protocol, given)?, given, program),
+        "inevitable" => explain::ask(protocol, &load(protocol, given)?, given),
+        "explore" => explore::explore(protocol, given),
+        _ => unreachable!("clap rejects other commands"),
+    }
+}
+
+/// Returns the scenario of the given file or seed.
+fn load<P: Protocol>(protocol: &P, given: &ArgMatches) -> Result<Scenario, String> {
+    let Some(path) = path(given, "file") else { return Ok(Scenario::draw(protocol, value(given, "seed"))) };
+    let text = fs::read_to_string(path);
+    let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    Scenario::parse(protocol, &text).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+/// Writes a scenario to a file, if there is a path.
+fn write(path: Option<&Path>, scenario: &Scenario) -> Result<(), String> {
+    path.map_or(Ok(()), |path| save(path, &(scenario.to_text() + "\n")))
+}
+
+fn play<P: Protocol>(protocol: &P, scenario: &Scenario, trace: Option<&Path>) -> Result<bool, String> {
+    let file = trace.map(|path| {
+        let file = File::create(path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        Ok::<Box<dyn Write + Send>, String>(Box::new(BufWriter::new(file)))
+    });
+    let report = run(protocol, scenario, Trace::new(file.transpose()?, None));
+    let Scenario { seed, nodes, faults, .. } = scenario;
+    println!("seed: {seed}, nodes: {nodes}, faults: {} (- had no effect)", faults.len());
+    for window in faults {
+        let effect = if report.effects.had(window.id) { ' ' } else { '-' };
+        println!(" {effect}{}", describe(window));
+    }
+    let Report { simulated, requests, replies, .. } = &report;
+    println!("{replies} of {requests} requests were answered in {simulated:.1?} of simulated time");
+    match &report.violation {
+        None => println!("no violation"),
+        Some(violation) => println!("VIOLATION {violation}"),
+    }
+    println!("trace-hash: {:016x}", report.hash);
+    Ok(report.violation.is_none())
+}
+
+fn describe(Window { id, begins, ends, fault }: &Window) -> String {
+    format!("{id:>3} {begins:>6} to {ends:>6} ms  {fault}")
+}
+
+fn run_sweep<P: Protocol + Sync>(protocol: &P, given: &ArgMatches, program: &str) -> bool {
+    let (from, count): (u64, u64) = (value(given, "from"), value(given, "seeds"));
+    let range = from..from.saturating_add(count);
+    let seeds = Seeds { range, shard: value(given, "shard"), jobs: value(given, "jobs") };
+    #[cfg(feature = "cli")]
+    let bar = indicatif::ProgressBar::new(count / seeds.shard.1);
+    let started = Instant::now();
+    let summary = sweep(protocol, seeds, move |Scenario { seed, .. }, report| {
+        if let Some(violation) = &report.violation {
+            let print =
+                || println!("seed {seed}: VIOLATION {violation}\n  replay: {program} run --seed {seed}");
+            #[cfg(feature = "cli")]
+            let print = || bar.suspend(print);
+            print();
+        }
+        #[cfg(feature = "cli")]
+        bar.inc(1);
+        true
+    });
+    println!("{} seeds in {:.1?}", summary.seeds, started.elapsed());
+    print(protocol, &summary);
+    summary.violations.is_empty() && summary.missed_marks().is_empty()
+}
+
+fn print<P: Protocol>(protocol: &P, summary: &Summary) {
+    let Summary { simulated, requests, replies, .. } = summary;
+    println!("{replies} of {requests} requests were answered in {simulated:.0?} of simulated time");
+    println!("effects of the faults:");
+    for kind in KINDS.iter().filter(|kind| protocol.survives(**kind)) {
+        println!("  {:<18} {:>12}", kind.name(), summary.effects.of(*kind));
+    }
+    if !summary.marks.is_empty() {
+        println!("marks:");
+    }
+    for (mark, count) in &summary.marks {
+        println!("  {mark:<40} {count:>12}");
+    }
+    for mark in summary.missed_marks() {
+        println!("NOT COVERED: {mark}");
+    }
+    if summary.undecided > 0 {
+        println!("in {} runs the linearizability check reached its step limit", summary.undecided);
+    }
+    let failing: Vec<String> = summary.violations.iter().map(|(seed, _)| seed.to_string()).collect();
+    match failing.len() {
+        0 => println!("no violation"),
+        count => println!("{count} seeds violate an invariant: {}", failing.join(", ")),
+    }
+}
+
+fn print_shrunk(shrunk: &Shrunk<Scenario, Violation>, faults_before: usize) {
+    let Shrunk { scenario: Scenario { nodes, faults, .. }, violation, runs } = shrunk;
+    println!("VIOLATION {violation}");
+    println!("after {runs} runs, nodes: {nodes}, faults: {} of {faults_before}", faults.len());
+    faults.iter().for_each(|window| println!("  {}", describe(window)));
+    println!("\n{}", as_test(shrunk));
+}

@@ -1,0 +1,118 @@
+//! The disk of a node: its records, and how many of them are durable.
+//!
+//! It loses data as Linux does. If a process is killed, its records stay in the page cache, where the next process
+//! finds them. A loss of power destroys the records that no sync has covered.
+
+use rivven_cluster::rng::Stream;
+
+use crate::kit::faults::Cut;
+
+/// Records of one node, in the order in which they were written.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Disk<R> {
+    records: Vec<R>,
+    /// Number of records, from the first one on, that survive a loss of power.
+    durable: usize,
+}
+
+impl<R> Default for Disk<R> {
+    fn default() -> Disk<R> {
+        Disk { records: Vec::new(), durable: 0 }
+    }
+}
+
+impl<R> Disk<R> {
+    pub(super) fn records(&self) -> &[R] {
+        &self.records
+    }
+
+    pub(super) fn write(&mut self, record: R) {
+        self.records.push(record);
+    }
+
+    /// Marks the first `records` records as durable, because a sync has ended that covered them.
+    pub(super) fn synced(&mut self, records: usize) {
+        assert!(records <= self.records.len(), "a sync covers records that are not there");
+        self.durable = self.durable.max(records);
+    }
+
+    /// Returns the number of records that a loss of power can destroy.
+    pub(super) fn at_risk(&self) -> usize {
+        self.records.len() - self.durable
+    }
+
+    /// Removes the last `lost` records, because the node lost power.
+    pub(super) fn lose(&mut self, lost: usize) {
+        assert!(lost <= self.at_risk(), "a loss of power takes durable records");
+        self.records.truncate(self.records.len() - lost);
+        // The page cache is gone, so the remaining records are on the disk itself.
+        self.durable = self.records.len();
+    }
+
+    /// Removes the records that are lost when the process ends.
+    ///
+    /// A killed process loses none. A loss of power destroys records that are not durable: all of them ([`Cut::Lost`]),
+    /// all from a random one on ([`Cut::Torn`]), or a random subset ([`Cut::Reordered`]).
+    pub(super) fn cut(&mut self, cut: Cut, choices: &mut Stream) {
+        let durable = self.durable;
+        let at_risk = self.at_risk();
+        match cut {
+            Cut::Killed => {}
+            Cut::Lost => self.lose(at_risk),
+            Cut::Torn => {
+                let kept = choices.below(u64::try_from(at_risk).unwrap_or(u64::MAX).saturating_add(1));
+                self.lose(at_risk - usize::try_from(kept).unwrap_or_default());
+            }
+            Cut::Reordered => {
+                let mut place = 0;
+                self.records.retain(|_| {
+                    place += 1;
+                    place <= durable || choices.chance(1, 2)
+                });
+                self.durable = self.records.len();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::rng::Seed;
+
+    use super::*;
+
+    /// Creates a disk with the records 1 to 9. The first 4 are durable.
+    fn disk() -> Disk<u64> {
+        let mut disk = Disk::default();
+        (1..=9).for_each(|record| disk.write(record));
+        disk.synced(4);
+        disk.synced(2);
+        disk
+    }
+
+    #[test]
+    fn unsynced_records_survive_a_kill_but_not_a_later_power_loss() {
+        let (mut disk, mut choices) = (disk(), Seed::new(1).stream("cut", 0));
+        disk.cut(Cut::Killed, &mut choices);
+        assert_eq!(disk.records(), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
+        disk.cut(Cut::Lost, &mut choices);
+        assert_eq!(disk.records(), [1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn power_loss_preserves_durable_records() {
+        let (mut has_gap, mut has_tail) = (false, false);
+        for seed in 0..100 {
+            let mut choices = Seed::new(seed).stream("cut", 0);
+            let (mut torn, mut reordered) = (disk(), disk());
+            torn.cut(Cut::Torn, &mut choices);
+            reordered.cut(Cut::Reordered, &mut choices);
+            assert!((4..=9).contains(&torn.records().len()));
+            assert!((1..).zip(torn.records()).all(|(place, record)| place == *record), "no gaps");
+            assert!(reordered.records().starts_with(&[1, 2, 3, 4]));
+            has_tail |= torn.records().len() > 4;
+            has_gap |= reordered.records().ends_with(&[9]) && reordered.records().len() < 9;
+        }
+        assert!(has_gap && has_tail);
+    }
+}

@@ -1,0 +1,116 @@
+//! Draws a run for the [report](crate::kit::report): the actions of each node, and the messages.
+//!
+//! These functions do nothing unless the trace has a picture.
+
+use core::fmt::Debug;
+
+use super::{Action, RequestId, Trace};
+use crate::kit::faults::Host;
+use crate::kit::report::in_words::MessageId;
+use crate::kit::report::{Kind, Lane, brief};
+
+/// Reason why a node gets an input.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Cause {
+    /// A message or a request arrives.
+    Message(Message),
+    /// A sync has ended.
+    Sync,
+    /// A timer is due.
+    Timer,
+}
+
+/// A message between two hosts. Each message of a run has its own number.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Message {
+    pub(super) number: u64,
+    pub(super) from: Host,
+}
+
+impl Message {
+    fn to(self, to: Host) -> MessageId {
+        MessageId { number: self.number, from: lane_of(self.from), to: lane_of(to) }
+    }
+}
+
+fn lane_of(host: Host) -> Lane {
+    if host == Host::CLIENTS { Lane::Clients } else { Lane::Node(host.0) }
+}
+
+/// Draws the start of a process.
+pub(super) fn start(trace: &Trace, now: u64, node: u64, records: usize) {
+    trace.draw(|picture| {
+        let text = format!("a process starts with {records} records");
+        picture.event(now, Lane::Node(node), Kind::Start, text);
+    });
+}
+
+/// Draws an input of a node.
+pub(super) fn input(trace: &Trace, now: u64, node: u64, cause: Cause, input: &impl Debug) {
+    let lane = Lane::Node(node);
+    trace.draw(|picture| match cause {
+        Cause::Message(message) => {
+            let text = format!("from {}: {}", lane_of(message.from), brief(input));
+            picture.arrives(now, message.to(Host(node)), text);
+        }
+        Cause::Sync => picture.event(now, lane, Kind::Input, format!("the sync is done: {}", brief(input))),
+        Cause::Timer => picture.event(now, lane, Kind::Timeout, brief(input)),
+    });
+}
+
+/// Draws a timeout of a machine, which is due at its deadline.
+pub(super) fn deadline(trace: &Trace, now: u64, node: u64) {
+    trace.draw(|picture| {
+        picture.event(now, Lane::Node(node), Kind::Timeout, "a deadline has come".to_owned());
+    });
+}
+
+/// Draws an output that the protocol translates into no action.
+pub(super) fn idle_output(trace: &Trace, now: u64, node: u64, output: Option<String>) {
+    let Some(text) = output else { return };
+    trace.draw(|picture| picture.event(now, Lane::Node(node), Kind::Output, text));
+}
+
+/// Returns the text for an output, or `None` if the trace has no picture.
+pub(super) fn describe(trace: &Trace, output: &impl Debug) -> Option<String> {
+    let mut text = None;
+    trace.draw(|_| text = Some(brief(output)));
+    text
+}
+
+/// Draws an action of a node, unless it sends something.
+pub(super) fn action<I: Debug, R: Debug, A>(trace: &Trace, now: u64, node: u64, action: &Action<I, R, A>) {
+    trace.draw(|picture| {
+        let text = match action {
+            // `send` and `reply` draw them.
+            Action::Send { .. } | Action::Reply { .. } => return,
+            Action::Write(record) => format!("writes {}", brief(record)),
+            Action::Sync(input) => format!("syncs, then {}", brief(input)),
+            Action::Wait { after, input } => format!("waits {after:?}, then {}", brief(input)),
+            Action::Mark(mark) => format!("mark: {mark}"),
+        };
+        picture.event(now, Lane::Node(node), Kind::Output, text);
+    });
+}
+
+/// Draws a message that a node sends, or a request that a client sends.
+pub(super) fn send(trace: &Trace, now: u64, message: Message, to: u64, input: &impl Debug) {
+    trace.draw(|picture| {
+        picture.sends(now, message.to(Host(to)), format!("to node {to}: {}", brief(input)));
+    });
+}
+
+/// Draws an answer that a node sends to a client.
+pub(super) fn reply(trace: &Trace, now: u64, message: Message, to: RequestId, reply: &impl Debug) {
+    trace.draw(|picture| {
+        picture.sends(now, message.to(Host::CLIENTS), format!("reply to request {}: {}", to.0, brief(reply)));
+    });
+}
+
+/// Draws the arrival of an answer at the client.
+pub(super) fn answer(trace: &Trace, now: u64, message: Message, to: RequestId, reply: &impl Debug) {
+    trace.draw(|picture| {
+        let text = format!("request {} is answered: {}", to.0, brief(reply));
+        picture.arrives(now, message.to(Host::CLIENTS), text);
+    });
+}

@@ -1,0 +1,235 @@
+//! Runs a scenario with one event queue for all nodes, disks, timers, clients and faults.
+
+use core::time::Duration;
+use std::collections::BTreeMap;
+
+use rivven_cluster::rng::Seed;
+
+use super::drawing::{self, Message};
+use super::network::Network;
+use super::world::{Node, NodeEvent};
+use super::{Protocol, Request, RequestId, Scenario, Setting, Trace, Verdict, Violation, World, registers};
+use crate::kit::faults::{Effects, Host};
+use crate::kit::linearizability::Undecided;
+use crate::kit::runtime::MILLISECOND;
+use crate::kit::runtime::choice::Choices;
+use crate::kit::runtime::event_queue::Queue;
+use crate::kit::runtime::panics::caught;
+
+/// Maximum number of events at one instant. A run with more is stuck.
+const EVENTS_AT_ONCE_MAX: u64 = 1_000_000;
+
+/// Result of a run.
+#[derive(Clone, Debug, Default)]
+pub struct Report {
+    /// The violation that ended the run, if any.
+    pub violation: Option<Violation>,
+    /// Time that passed in the simulation.
+    pub simulated: Duration,
+    /// Number of requests that clients sent.
+    pub requests: u64,
+    /// Number of requests that were answered.
+    pub replies: u64,
+    /// Effects of the faults.
+    pub effects: Effects,
+    /// Number of times that each [mark](super::Action::Mark) was reached.
+    pub marks: BTreeMap<&'static str, u64>,
+    /// Whether the linearizability check gave up on a register, because the search took too many steps.
+    pub undecided: bool,
+    /// Number of records in the trace.
+    pub records: u64,
+    /// Hash of the trace. The same scenario always has the same hash.
+    pub hash: u64,
+}
+
+/// Runs a scenario. Records all events in `trace`, unless it is [off](Trace::off).
+pub fn run<P: Protocol>(protocol: &P, scenario: &Scenario, trace: Trace) -> Report {
+    run_with(protocol, scenario, trace, None)
+}
+
+/// Runs a scenario as [`run`] does. `redraw` is a time and the seed for all random draws from then on.
+pub(super) fn run_with<P: Protocol>(
+    protocol: &P,
+    scenario: &Scenario,
+    trace: Trace,
+    redraw: Option<(Duration, Seed)>,
+) -> Report {
+    let mut run = Run::new(protocol.clone(), scenario, trace);
+    let verdict = caught(|| run.play(redraw));
+    let verdict = verdict.unwrap_or_else(|text| Err(Violation::new(Violation::PANIC, text)));
+    Report {
+        violation: verdict.err(),
+        simulated: Duration::from_nanos(run.world.now),
+        records: run.trace.records(),
+        hash: run.trace.hash(),
+        ..run.report
+    }
+}
+
+/// A future event.
+pub(super) enum Event<P: Protocol> {
+    /// The first process of a node starts.
+    Start { node: u64 },
+    /// A node gets a message, the end of a sync, or a timer.
+    Node { node: u64, event: NodeEvent<P> },
+    /// A client sends a request, if the protocol has one for it.
+    Request { number: u64 },
+    /// A client gets an answer.
+    Reply { message: Message, to: RequestId, reply: P::Reply },
+    /// A fault begins or ends. `place` is its index in the plan, here and below.
+    Fault { place: usize, begins: bool },
+    /// A node loses power, if this fault is still waiting for a write.
+    PowerLoss { node: u64, place: usize },
+}
+
+/// State of a run.
+pub(super) struct Run<'a, P: Protocol> {
+    pub(super) protocol: P,
+    pub(super) setting: Setting,
+    pub(super) scenario: &'a Scenario,
+    pub(super) seed: Seed,
+    pub(super) queue: Queue<Event<P>>,
+    pub(super) world: World<P>,
+    pub(super) network: Network,
+    pub(super) choices: Choices,
+    pub(super) trace: Trace,
+    pub(super) report: Report,
+    /// Number of messages that were sent so far.
+    messages: u64,
+}
+
+impl<P: Protocol> Run<'_, P> {
+    fn new(protocol: P, scenario: &Scenario, trace: Trace) -> Run<'_, P> {
+        let (setting, seed) = (protocol.setting(), scenario.root());
+        Run {
+            network: Network::new(seed.child("network", 0), scenario.nodes, &setting),
+            protocol,
+            setting,
+            scenario,
+            seed,
+            queue: Queue::default(),
+            world: World::new((0..scenario.nodes).map(|_| Node::new()).collect()),
+            choices: Choices::new(seed.child("choices", 0)),
+            trace,
+            report: Report::default(),
+            messages: 0,
+        }
+    }
+
+    fn play(&mut self, redraw: Option<(Duration, Seed)>) -> Verdict {
+        for node in 1..=self.scenario.nodes {
+            self.queue.push(0, Event::Start { node });
+        }
+        for (place, window) in self.scenario.faults.iter().enumerate() {
+            self.queue.push(window.begins * MILLISECOND, Event::Fault { place, begins: true });
+            self.queue.push(window.ends * MILLISECOND, Event::Fault { place, begins: false });
+        }
+        self.queue.push(0, Event::Request { number: 1 });
+        let ends = self.setting.ends * MILLISECOND;
+        if let Some((at, seed)) = redraw {
+            let at = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
+            self.play_until(at.min(ends))?;
+            self.redraw(seed);
+        }
+        self.play_until(ends + 1)?;
+        self.world.now = ends;
+        self.judge_end()
+    }
+
+    /// Replaces the seed of all later random draws: those of the network, the disks and the clients, and the seeds of
+    /// processes that start later. The plan of faults stays, and so does the state of running processes.
+    fn redraw(&mut self, seed: Seed) {
+        self.seed = seed;
+        self.network.redraw(seed.child("network", 0));
+        self.choices = Choices::new(seed.child("choices", 0));
+    }
+
+    /// Processes all events that are due before `until`, in nanoseconds.
+    fn play_until(&mut self, until: u64) -> Verdict {
+        let mut at_once = 0;
+        while self.queue.next_at().is_some_and(|at| at < until) {
+            let Some((at, event)) = self.queue.pop() else { break };
+            at_once = if at == self.world.now { at_once + 1 } else { 0 };
+            assert!(
+                at_once < EVENTS_AT_ONCE_MAX,
+                "time does not advance; `handle_timeout` must move or clear the deadline"
+            );
+            self.world.now = at;
+            self.happen(event)?;
+        }
+        Ok(())
+    }
+
+    fn happen(&mut self, event: Event<P>) -> Verdict {
+        match event {
+            Event::Start { node } => self.start(node),
+            Event::Node { node, event } => self.reach(node, event),
+            Event::Request { number } => {
+                self.request(number);
+                Ok(())
+            }
+            Event::Reply { message, to, reply } => {
+                drawing::answer(&self.trace, self.world.now, message, to, &reply);
+                self.reply(to, reply);
+                Ok(())
+            }
+            Event::Fault { place, begins } => self.switch(place, begins),
+            Event::PowerLoss { node, place } => {
+                if self.world.node(node).pending_crash == Some(place) {
+                    self.stop(node, place);
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Sends a request of a client, and schedules the next one.
+    fn request(&mut self, number: u64) {
+        let now = self.world.now;
+        let mut choices = self.seed.stream("request", number);
+        let interval = &self.setting.request_interval;
+        let next = now + choices.between(interval.start, interval.end) * MILLISECOND;
+        if next < self.setting.requests_until * MILLISECOND {
+            self.queue.push(next, Event::Request { number: number + 1 });
+        }
+        let id = RequestId(self.report.requests + 1);
+        let Some((to, input)) = self.protocol.request(id, self.scenario.nodes, &mut choices) else { return };
+        self.report.requests += 1;
+        self.trace.record_text(now, format_args!("request {} to node {to}: {input:?}", id.0));
+        self.world.requests.push(Request { input: input.clone(), called: self.world.now(), reply: None });
+        self.send(Host::CLIENTS, to, input);
+    }
+
+    fn reply(&mut self, to: RequestId, reply: P::Reply) {
+        let now = self.world.now();
+        if let Some(request) = self.world.unanswered(to) {
+            self.trace.record_text(now.as_nanos(), format_args!("reply to request {}: {reply:?}", to.0));
+            request.reply = Some((now, reply));
+            self.report.replies += 1;
+        }
+    }
+
+    /// Returns the next message number, with the sender.
+    pub(super) fn message(&mut self, from: Host) -> Message {
+        self.messages += 1;
+        Message { number: self.messages, from }
+    }
+
+    /// Checks the rules for the end of a run: those of the protocol, linearizability, and liveness.
+    fn judge_end(&mut self) -> Verdict {
+        self.protocol.check_end(&self.world)?;
+        match registers::judge(registers::calls(&self.protocol, &self.world)) {
+            Ok(verdict) => verdict?,
+            Err(Undecided { .. }) => self.report.undecided = true,
+        }
+        let recovered_by = self.setting.recovered_by * MILLISECOND;
+        for (number, request) in (1..).zip(&self.world.requests) {
+            if request.reply.is_none() && request.called.as_nanos() >= recovered_by {
+                let (at, input) = (request.called, &request.input);
+                let what = format!("request {number}, sent at {at}, was never answered: {input:?}");
+                return Err(Violation::new(Violation::LIVENESS, what));
+            }
+        }
+        Ok(())
+    }
+}

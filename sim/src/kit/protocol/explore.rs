@@ -1,0 +1,507 @@
+//! Tries every order of events in a small world of a protocol, without a seed.
+//!
+//! The nodes, disks and processes are the same as in the engine. Instead of a queue that is ordered by time, there is a
+//! set of events that can happen next. The [search](crate::kit::search::explore) tries each of them from each state. This
+//! covers slow messages, too: other events happen before they arrive.
+
+use core::hash::{Hash, Hasher};
+use std::collections::VecDeque;
+use std::panic::resume_unwind;
+use std::rc::Rc;
+
+use rivven_cluster::machine::Machine;
+use rivven_cluster::rng::Seed;
+use rivven_cluster::time::Instant;
+
+use super::process::{OUTPUTS_MAX, has_too_many_outputs};
+use super::scenario::NODES_MAX;
+use super::world::{Node, Running};
+use super::{
+    Action, ActionOf, Explored, FaultKind, Input, Protocol, Request, RequestId, Verdict, Violation, World,
+    registers,
+};
+use crate::kit::runtime::panics::caught;
+use crate::kit::search::explore::{self, Fingerprint, SmallWorld};
+
+/// Number of random draws from which the possible requests of a client are collected.
+const DRAWS: u64 = 8;
+
+/// A protocol whose states can be cloned and hashed, as [`explore()`] requires.
+///
+/// It is implemented automatically if the protocol and all its types implement `Clone` and `Hash`.
+pub trait Explorable:
+    Hash + Protocol<Machine: Machine<Input: Hash> + Clone + Hash, Record: Hash, Reply: Hash>
+{
+}
+
+impl<P> Explorable for P where
+    P: Hash + Protocol<Machine: Machine<Input: Hash> + Clone + Hash, Record: Hash, Reply: Hash>
+{
+}
+
+/// The function [`explore()`] for a protocol, or `None` if the protocol does not support it.
+pub type Explorer<P> = Option<fn(&P, u64, Limits, u64) -> Explored<String>>;
+
+/// How often [`explore()`] lets each kind of event happen. The number of states grows quickly with each limit.
+#[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
+pub struct Limits {
+    /// Number of requests.
+    pub requests: u8,
+    /// Number of timers that fire.
+    pub timers: u8,
+    /// Number of messages that are lost.
+    pub losses: u8,
+    /// Number of messages that arrive twice.
+    pub copies: u8,
+    /// Number of processes that are killed.
+    pub kills: u8,
+    /// Number of times that a node loses power.
+    pub power_losses: u8,
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits { requests: 2, timers: 2, losses: 0, copies: 0, kills: 1, power_losses: 1 }
+    }
+}
+
+/// Tries every order of events, until an invariant is violated or `states_max` states have been visited.
+///
+/// For a violation, the result describes the shortest sequence of events that the search found.
+///
+/// Random seeds find likely bugs. This search also finds very unlikely ones, but only within small limits. From each
+/// state, it tries every event that can happen next:
+///
+/// | event | its limit |
+/// |---|---|
+/// | a client sends a request, and a node gets it | [`requests`](Limits::requests) |
+/// | a message between nodes arrives, in any order if the protocol survives reordering | |
+/// | a message is lost | [`losses`](Limits::losses) |
+/// | a message arrives, and arrives again later | [`copies`](Limits::copies) |
+/// | a sync ends | |
+/// | the earliest timer fires | [`timers`](Limits::timers) |
+/// | a process is killed, and starts again | [`kills`](Limits::kills) |
+/// | a node loses power and records that are not durable, and starts again | [`power_losses`](Limits::power_losses) |
+///
+/// The search omits faults that the protocol does not [tolerate](Protocol::survives). Replies to clients arrive
+/// immediately, and so do messages from a node to itself. Time passes only when a timer fires, and all clocks run at
+/// the same rate. The processes use a fixed seed for their random choices.
+///
+/// [`Protocol::check`] and the linearizability check run after each event. [`Protocol::check_end`] runs once all
+/// requests have been sent and no message, sync or timer is pending.
+///
+/// # Panics
+///
+/// If there are no nodes, or more than 60.
+#[must_use]
+pub fn explore<P: Explorable>(protocol: &P, nodes: u64, limits: Limits, states_max: u64) -> Explored<String> {
+    assert!((1..=NODES_MAX).contains(&nodes), "{nodes} nodes; a world has 1 to {NODES_MAX}");
+    if limits.requests > 1 {
+        // A bug that needs fewer requests has a shorter explanation.
+        let fewer = Limits { requests: limits.requests - 1, ..limits };
+        let explored = explore(protocol, nodes, fewer, states_max);
+        if explored.violation.is_some() {
+            return explored;
+        }
+    }
+    let small = Small::new(protocol, nodes, limits);
+    let Explored { states, steps, is_all, violation } = explore::explore(&small, states_max);
+    let violation = violation.map(|(path, text)| (small.tell(&path), text));
+    Explored { states, steps, is_all, violation }
+}
+
+/// An event that can happen next. Messages and requests are identified by their hashes, and nodes by their numbers.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Event {
+    /// All nodes start for the first time.
+    Start,
+    /// A client sends this request.
+    Request(u64),
+    /// This message arrives.
+    Arrive(u64),
+    /// This message arrives, and a copy of it stays in the network.
+    Repeat(u64),
+    /// This message is lost.
+    Lose(u64),
+    /// The first sync of this node ends.
+    Sync(u64),
+    /// The earliest timer of all nodes fires. It belongs to this node.
+    Timer(u64),
+    /// The process of this node is killed, and a new one starts.
+    Kill(u64),
+    /// This node loses power and this number of its last records. Then it starts again.
+    PowerLoss(u64, usize),
+}
+
+/// A message between nodes, or a request of a client. The sender of a request is 0.
+struct Packet<I> {
+    from: u64,
+    to: u64,
+    input: I,
+    hash: u64,
+}
+
+impl<I: Hash> Packet<I> {
+    fn new(from: u64, to: u64, input: I) -> Rc<Packet<I>> {
+        let mut state = Fingerprint::default();
+        (from, to, &input).hash(&mut state);
+        Rc::new(Packet { from, to, input, hash: state.finish() })
+    }
+}
+
+/// A sync in progress. It covers the first `records` records of the disk.
+#[derive(Clone, Hash)]
+struct PendingSync<I> {
+    node: u64,
+    records: usize,
+    input: I,
+}
+
+/// A state of the small world: the nodes, the messages and syncs in progress, and the remaining limits.
+struct Small<P: Protocol> {
+    protocol: P,
+    world: World<P>,
+    /// Messages in the network, sorted by path.
+    wire: Vec<Rc<Packet<Input<P>>>>,
+    /// Syncs in progress, by node, and then in the order in which they began.
+    syncs: Vec<PendingSync<Input<P>>>,
+    left: Limits,
+}
+
+impl<P: Explorable> Clone for Small<P> {
+    fn clone(&self) -> Small<P> {
+        // The other fields of a node belong to the plan of faults. There is none here, so they keep their first values.
+        let copy = |node: &Node<P>| Node {
+            running: node.running.clone(),
+            started: node.started,
+            disk: node.disk.clone(),
+            clock: node.clock,
+            ..Node::new()
+        };
+        let World { now, nodes, requests } = &self.world;
+        Small {
+            protocol: self.protocol.clone(),
+            world: World { now: *now, nodes: nodes.iter().map(copy).collect(), requests: requests.clone() },
+            wire: self.wire.clone(),
+            syncs: self.syncs.clone(),
+            left: self.left,
+        }
+    }
+}
+
+impl<P: Explorable> Small<P> {
+    fn new(protocol: &P, nodes: u64, limits: Limits) -> Small<P> {
+        let allow = |kind: FaultKind, limit: u8| if protocol.survives(kind) { limit } else { 0 };
+        let left = Limits {
+            losses: allow(FaultKind::Loss, limits.losses),
+            copies: allow(FaultKind::Duplication, limits.copies),
+            kills: allow(FaultKind::Restart, limits.kills),
+            power_losses: allow(FaultKind::PowerLoss, limits.power_losses),
+            ..limits
+        };
+        let world = World::new((0..nodes).map(|_| Node::new()).collect());
+        Small { protocol: protocol.clone(), world, wire: Vec::new(), syncs: Vec::new(), left }
+    }
+
+    fn nodes(&self) -> u64 {
+        u64::try_from(self.world.nodes.len()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the requests that a client may send next, without duplicates.
+    fn requests(&self) -> Vec<Rc<Packet<Input<P>>>> {
+        if self.left.requests == 0 {
+            return Vec::new();
+        }
+        let number = u64::try_from(self.world.requests.len()).unwrap_or(u64::MAX) + 1;
+        let draw = |draw: u64| {
+            let mut choices = Seed::new(number).stream("request", draw);
+            let (to, input) = self.protocol.request(RequestId(number), self.nodes(), &mut choices)?;
+            Some(Packet::new(0, to, input))
+        };
+        let mut requests: Vec<_> = (0..DRAWS).filter_map(draw).collect();
+        requests.sort_by_key(|request| request.hash);
+        requests.dedup_by_key(|request| request.hash);
+        requests
+    }
+
+    fn request(&self, hash: u64) -> Rc<Packet<Input<P>>> {
+        let request = self.requests().into_iter().find(|request| request.hash == hash);
+        request.expect("a client may send it")
+    }
+
+    /// Returns the messages that may arrive next. If the protocol needs messages in order, only the first one of each
+    /// path may.
+    fn next_messages(&self) -> Vec<u64> {
+        let overtakes = self.protocol.survives(FaultKind::Reordering);
+        let mut next: Vec<&Rc<Packet<Input<P>>>> = self.wire.iter().collect();
+        next.dedup_by_key(|packet| (packet.from, packet.to, if overtakes { packet.hash } else { 0 }));
+        next.into_iter().map(|packet| packet.hash).collect()
+    }
+
+    /// Returns the time of the earliest timer, and all nodes that have a timer at that time.
+    fn next_timers(&self) -> Option<(u64, Vec<u64>)> {
+        let due = |(number, node): (u64, &Node<P>)| {
+            let due = node.running.as_ref()?.due()?;
+            Some((node.clock.world(due).max(self.world.now), number))
+        };
+        let timers: Vec<(u64, u64)> = (1..).zip(&self.world.nodes).filter_map(due).collect();
+        let first = timers.iter().map(|(at, _)| *at).min()?;
+        Some((first, timers.into_iter().filter(|(at, _)| *at == first).map(|(_, node)| node).collect()))
+    }
+
+    /// Returns the time for the next request or answer.
+    ///
+    /// Each time is later than the one before. So two calls overlap in the history only if the second one began before
+    /// the first one was answered.
+    fn client_time(&self) -> Instant {
+        let answered = self.world.requests.iter().filter(|request| request.reply.is_some()).count();
+        let events = u64::try_from(self.world.requests.len() + answered).unwrap_or(u64::MAX);
+        Instant::from_nanos(self.world.now + events)
+    }
+
+    /// Carries out an event, and checks the rules.
+    fn carry_out(&mut self, event: Event) -> Verdict {
+        match event {
+            Event::Start => (1..=self.nodes()).try_for_each(|node| self.start(node))?,
+            Event::Request(hash) => {
+                let (request, called) = (self.request(hash), self.client_time());
+                self.left.requests -= 1;
+                self.world.requests.push(Request { input: request.input.clone(), called, reply: None });
+                self.world.assert_has(request.to);
+                self.handle(request.to, request.input.clone())?;
+            }
+            Event::Arrive(hash) | Event::Repeat(hash) | Event::Lose(hash) => self.deliver(event, hash)?,
+            Event::Sync(node) => {
+                let place = self.syncs.iter().position(|sync| sync.node == node);
+                let PendingSync { records, input, .. } = self.syncs.remove(place.expect("it has begun"));
+                self.world.node(node).disk.synced(records);
+                self.handle(node, input)?;
+            }
+            Event::Timer(node) => self.fire(node)?,
+            Event::Kill(node) => {
+                self.left.kills -= 1;
+                self.start(node)?;
+            }
+            Event::PowerLoss(node, lost) => {
+                self.left.power_losses -= 1;
+                self.world.node(node).disk.lose(lost);
+                self.start(node)?;
+            }
+        }
+        self.judge()
+    }
+
+    /// Checks the history of the registers, and the rules for the end of a run if this state can be the end.
+    fn judge(&self) -> Verdict {
+        // The check does not give up on so few calls.
+        registers::judge(registers::calls(&self.protocol, &self.world)).unwrap_or(Ok(()))?;
+        let is_quiet = self.wire.is_empty() && self.syncs.is_empty() && self.next_timers().is_none();
+        if is_quiet && self.requests().is_empty() {
+            // The check may change the protocol. It gets a clone, so that this does not affect runs that continue from
+            // here.
+            self.protocol.clone().check_end(&self.world)?;
+        }
+        Ok(())
+    }
+
+    /// Delivers a message, delivers it and keeps a copy, or loses it.
+    fn deliver(&mut self, event: Event, hash: u64) -> Verdict {
+        let place = self.wire.iter().position(|packet| packet.hash == hash).expect("it is on its way");
+        if matches!(event, Event::Repeat(_)) {
+            self.left.copies -= 1;
+            let packet = Rc::clone(&self.wire[place]);
+            return self.handle(packet.to, packet.input.clone());
+        }
+        let packet = self.wire.remove(place);
+        if matches!(event, Event::Lose(_)) {
+            self.left.losses -= 1;
+            return Ok(());
+        }
+        self.handle(packet.to, packet.input.clone())
+    }
+
+    /// Starts a process. The syncs and timers of the previous one are gone.
+    fn start(&mut self, number: u64) -> Verdict {
+        let (now, nodes) = (self.world.now, self.nodes());
+        self.syncs.retain(|sync| sync.node != number);
+        self.world.node(number).start(&self.protocol, (number, nodes), now, Seed::new(0));
+        self.drain(number)
+    }
+
+    fn handle(&mut self, number: u64, input: Input<P>) -> Verdict {
+        let (running, now) = self.running(number);
+        running.machine.handle(now, input);
+        self.drain(number)
+    }
+
+    fn fire(&mut self, number: u64) -> Verdict {
+        self.left.timers -= 1;
+        self.world.now = self.next_timers().map_or(self.world.now, |(at, _)| at);
+        let (running, now) = self.running(number);
+        match running.take_due(now) {
+            Some(input) => running.machine.handle(now, input),
+            None => running.machine.handle_timeout(now),
+        }
+        self.drain(number)
+    }
+
+    /// Returns the process of a node, and the time on its clock.
+    fn running(&mut self, number: u64) -> (&mut Running<P>, Instant) {
+        let now = self.world.now;
+        let node = self.world.node(number);
+        let local = node.clock.local(now);
+        (node.running.as_mut().expect("the next process starts at once"), local)
+    }
+
+    /// Performs the actions of a node until its machine has no more outputs. Then checks the rules.
+    ///
+    /// Messages from the node to itself are handled here, too, because they arrive at once.
+    fn drain(&mut self, number: u64) -> Verdict {
+        let mut own = VecDeque::new();
+        for _ in 0..OUTPUTS_MAX {
+            if let Some(output) = self.running(number).0.machine.poll() {
+                for action in self.protocol.actions(number, output) {
+                    self.perform(number, action, &mut own);
+                }
+                continue;
+            }
+            self.protocol.check(&self.world)?;
+            let Some(input) = own.pop_front() else { return Ok(()) };
+            let (running, now) = self.running(number);
+            running.machine.handle(now, input);
+        }
+        has_too_many_outputs(number)
+    }
+
+    fn perform(&mut self, number: u64, action: ActionOf<P>, own: &mut VecDeque<Input<P>>) {
+        match action {
+            Action::Send { to, input } if to == number => own.push_back(input),
+            Action::Send { to, input } => {
+                self.world.assert_has(to);
+                self.wire.push(Packet::new(number, to, input));
+                // If messages may overtake each other, their order does not matter. Sorting them makes equal states
+                // look equal.
+                let overtakes = self.protocol.survives(FaultKind::Reordering);
+                let key = |packet: &Rc<Packet<_>>| if overtakes { packet.hash } else { 0 };
+                self.wire.sort_by_key(|packet| (packet.from, packet.to, key(packet)));
+            }
+            Action::Write(record) => self.world.node(number).disk.write(record),
+            Action::Sync(input) => {
+                let records = self.world.records(number).len();
+                self.syncs.push(PendingSync { node: number, records, input });
+                self.syncs.sort_by_key(|sync| sync.node);
+            }
+            Action::Wait { after, input } => {
+                let (running, now) = self.running(number);
+                running.wait(now + after, input);
+            }
+            Action::Reply { to, reply } => {
+                let now = self.client_time();
+                if let Some(request) = self.world.unanswered(to) {
+                    request.reply = Some((now, reply));
+                }
+            }
+            Action::Mark(_) => {}
+        }
+    }
+
+    /// Returns a description of each event in a sequence.
+    fn tell(&self, path: &[Event]) -> Vec<String> {
+        let mut small = self.clone();
+        let tell = |event: &Event| {
+            let text = small.describe(*event);
+            // The last event breaks a rule.
+            let _ = caught(|| small.carry_out(*event));
+            text
+        };
+        path.iter().map(tell).collect()
+    }
+
+    fn describe(&self, event: Event) -> String {
+        let message = |hash: u64, fate: &str| {
+            let packet = self.wire.iter().find(|packet| packet.hash == hash).expect("it is on its way");
+            format!("a message from node {} to node {} {fate}: {:?}", packet.from, packet.to, packet.input)
+        };
+        match event {
+            Event::Start => "all nodes start".to_owned(),
+            Event::Request(hash) => {
+                let (request, number) = (self.request(hash), self.world.requests.len() + 1);
+                format!("request {number} arrives at node {}: {:?}", request.to, request.input)
+            }
+            Event::Arrive(hash) => message(hash, "arrives"),
+            Event::Repeat(hash) => message(hash, "arrives, and will arrive again"),
+            Event::Lose(hash) => message(hash, "is lost"),
+            Event::Sync(node) => format!("a sync of node {node} ends"),
+            Event::Timer(node) => format!("a timer of node {node} fires"),
+            Event::Kill(node) => format!("node {node} is killed, and starts again"),
+            Event::PowerLoss(node, 0) => format!("node {node} loses power but no record, and starts again"),
+            Event::PowerLoss(node, 1) => {
+                format!("node {node} loses power and its last record, and starts again")
+            }
+            Event::PowerLoss(node, lost) => {
+                format!("node {node} loses power and its last {lost} records, and starts again")
+            }
+        }
+    }
+}
+
+impl<P: Explorable> SmallWorld for Small<P> {
+    type Event = Event;
+
+    fn events(&self) -> Vec<Event> {
+        if self.world.processes().next().is_none() {
+            return vec![Event::Start];
+        }
+        let (left, mut events) = (self.left, Vec::new());
+        let tears = self.protocol.survives(FaultKind::TornWrites);
+        for (number, node) in (1..).zip(&self.world.nodes) {
+            if left.kills > 0 {
+                events.push(Event::Kill(number));
+            }
+            if left.power_losses > 0 {
+                let at_risk = node.disk.at_risk();
+                let lost_min = if tears { 0 } else { at_risk };
+                events.extend((lost_min..=at_risk).map(|lost| Event::PowerLoss(number, lost)));
+            }
+            if self.syncs.iter().any(|sync| sync.node == number) {
+                events.push(Event::Sync(number));
+            }
+        }
+        if let Some((_, nodes)) = self.next_timers().filter(|_| left.timers > 0) {
+            events.extend(nodes.into_iter().map(Event::Timer));
+        }
+        for hash in self.next_messages() {
+            events.extend((left.losses > 0).then_some(Event::Lose(hash)));
+            events.extend((left.copies > 0).then_some(Event::Repeat(hash)));
+            events.push(Event::Arrive(hash));
+        }
+        events.extend(self.requests().iter().map(|request| Event::Request(request.hash)));
+        events
+    }
+
+    fn happen(&mut self, event: &Event) {
+        let verdict = caught(|| self.carry_out(*event));
+        let verdict = verdict.unwrap_or_else(|text| Err(Violation::new(Violation::PANIC, text)));
+        if let Err(violation) = verdict {
+            // The search expects a panic for a broken rule. `resume_unwind` prints no message on standard error.
+            resume_unwind(Box::new(violation.to_string()));
+        }
+    }
+
+    fn fingerprint(&self) -> u64 {
+        let mut state = Fingerprint::default();
+        (&self.protocol, self.left, self.world.now, &self.syncs).hash(&mut state);
+        for node in &self.world.nodes {
+            (node.started, &node.disk).hash(&mut state);
+            let Some(running) = &node.running else { continue };
+            (node.clock.local(self.world.now), &running.machine, running.timers.len()).hash(&mut state);
+            running.timers.iter().for_each(|((due, _), input)| (due, input).hash(&mut state));
+        }
+        self.wire.len().hash(&mut state);
+        self.wire.iter().for_each(|packet| packet.hash.hash(&mut state));
+        for Request { input, called, reply } in &self.world.requests {
+            (input, called, reply).hash(&mut state);
+        }
+        state.finish()
+    }
+}

@@ -1,0 +1,52 @@
+//! The network between nodes and clients: decides whether a message arrives, when, and how often.
+
+use rivven_cluster::rng::Seed;
+
+use super::Setting;
+use crate::kit::faults::{Effects, Fate, Host, NetworkFaults, Window};
+use crate::kit::runtime::MICROSECOND;
+use crate::kit::runtime::arrivals::Arrivals;
+
+/// The network faults, and the order of the messages on each path.
+pub(super) struct Network {
+    faults: NetworkFaults,
+    arrivals: Arrivals,
+}
+
+impl Network {
+    pub(super) fn new(seed: Seed, nodes: u64, setting: &Setting) -> Network {
+        let faults =
+            NetworkFaults::new(seed, nodes, setting.message_micros.clone()).without_copies_for_clients();
+        Network { faults, arrivals: Arrivals::default() }
+    }
+
+    /// Replaces the seed of all later random draws. Active faults and sent messages do not change.
+    pub(super) fn redraw(&mut self, seed: Seed) {
+        self.faults.redraw(seed);
+    }
+
+    /// Begins or ends a fault. Ignores faults that do not affect the network.
+    pub(super) fn set(&mut self, window: &Window, begins: bool) {
+        self.faults.set(window, begins);
+    }
+
+    /// Sends a message at `now`. Returns the arrival times of the message and of its second copy, in nanoseconds.
+    ///
+    /// Both are `None` if the message is lost. A message from a node to itself arrives at once.
+    pub(super) fn send(
+        &mut self,
+        (from, to): (Host, Host),
+        now: u64,
+        effects: &mut Effects,
+    ) -> [Option<u64>; 2] {
+        if from == to {
+            return [Some(now), None];
+        }
+        let Fate::Delivered { delay, overtakes, again, .. } = self.faults.fate(from, to, 0, now, effects)
+        else {
+            return [None, None];
+        };
+        let arrives = self.arrivals.schedule((from, to), now + delay * MICROSECOND, overtakes);
+        [Some(arrives), again.map(|again| now + again * MICROSECOND)]
+    }
+}

@@ -1,0 +1,119 @@
+//! Applies the plan of faults to processes, disks and clocks. The module `network` applies the faults of the network.
+
+use super::engine::{Event, Run};
+use super::{Protocol, Verdict};
+use crate::kit::faults::{Cut, Fault, FaultKind, Window};
+use crate::kit::runtime::choice::Draw;
+use crate::kit::runtime::{MICROSECOND, MILLISECOND};
+use crate::kit::trace::Record;
+
+/// Maximum time that a loss of power waits for a write, in nanoseconds.
+///
+/// It waits because it does the most harm while a record is not durable.
+const WRITE_PATIENCE: u64 = 200 * MILLISECOND;
+
+impl<P: Protocol> Run<'_, P> {
+    /// Begins or ends a fault of the plan.
+    pub(super) fn switch(&mut self, place: usize, begins: bool) -> Verdict {
+        let scenario = self.scenario;
+        let window = &scenario.faults[place];
+        let verb = if begins { "begins" } else { "ends" };
+        self.trace.record_text(self.world.now, format_args!("fault {} {verb}: {}", window.id, window.fault));
+        let record = Record::Fault { id: window.id, fault: &window.fault, begins };
+        self.trace.draw(|picture| picture.record(self.world.now, &record));
+        self.network.set(window, begins);
+        let Some(node) = window.fault.target() else { return Ok(()) };
+        if begins {
+            self.begin(node, place, window);
+            return Ok(());
+        }
+        self.end(node, place, window)
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds hit the network")]
+    fn begin(&mut self, number: u64, place: usize, window: &Window) {
+        let now = self.world.now;
+        let node = self.world.node(number);
+        match &window.fault {
+            Fault::Restart { .. } => return self.stop(number, place),
+            Fault::PowerLoss { .. } | Fault::TornWrites { .. } | Fault::ReorderedWrites { .. } => {
+                node.pending_crash = Some(place);
+                let half = (window.ends - window.begins) * MILLISECOND / 2;
+                let event = Event::PowerLoss { node: number, place };
+                return self.queue.push(now + half.min(WRITE_PATIENCE), event);
+            }
+            Fault::Pause { .. } => {
+                if let Some(running) = &mut node.running {
+                    running.paused.get_or_insert_default();
+                }
+            }
+            Fault::ClockJump { ahead, .. } => node.clock.jump(now, ahead * MILLISECOND),
+            Fault::ClockDrift { ppm, .. } => node.clock.drift(now, *ppm),
+            Fault::SlowSync { .. } => {
+                // Its effect is counted later, at each slow sync.
+                node.slow = Some(place);
+                return;
+            }
+            _ => return,
+        }
+        if node.running.is_some() {
+            self.report.effects.count(window.id, window.fault.kind());
+        }
+        self.set_timer(number);
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other kinds are over when they have begun")]
+    fn end(&mut self, number: u64, place: usize, window: &Window) -> Verdict {
+        let now = self.world.now;
+        let node = self.world.node(number);
+        match &window.fault {
+            Fault::Restart { .. }
+            | Fault::PowerLoss { .. }
+            | Fault::TornWrites { .. }
+            | Fault::ReorderedWrites { .. } => {
+                node.pending_crash = node.pending_crash.filter(|pending_crash| *pending_crash != place);
+                node.down.remove(&place);
+                return self.start(number);
+            }
+            Fault::Pause { .. } => {
+                let waiting = node.running.as_mut().and_then(|running| running.paused.take());
+                for event in waiting.into_iter().flatten() {
+                    self.reach(number, event)?;
+                }
+            }
+            Fault::ClockDrift { .. } => {
+                node.clock.drift(now, 0);
+                self.set_timer(number);
+            }
+            Fault::SlowSync { .. } => node.slow = None,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Triggers a pending loss of power after every second write on average, while the record may not be durable yet.
+    pub(super) fn endanger(&mut self, number: u64) {
+        let Some(place) = self.world.node(number).pending_crash else { return };
+        let choices = self.choices.stream(Draw::PowerLoss, self.scenario.faults[place].id);
+        if choices.chance(1, 2) {
+            let delay = choices.below(self.setting.sync_micros.end) * MICROSECOND;
+            self.queue.push(self.world.now + delay, Event::PowerLoss { node: number, place });
+        }
+    }
+
+    /// Stops the process of a node, and keeps the node down until the fault ends.
+    pub(super) fn stop(&mut self, number: u64, place: usize) {
+        let window = &self.scenario.faults[place];
+        let kind = window.fault.kind();
+        let cut = if kind == FaultKind::Restart { Cut::Killed } else { window.fault.power_cut() };
+        self.trace.record_text(self.world.now, format_args!("node {number} stops"));
+        let node = self.world.node(number);
+        node.pending_crash = None;
+        node.down.insert(place);
+        node.disk.cut(cut, self.choices.stream(Draw::PowerLoss, window.id));
+        if node.running.take().is_some() {
+            self.trace.draw(|picture| picture.stops(self.world.now, number));
+            self.report.effects.count(window.id, kind);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The state that a protocol's checks can inspect: nodes, disks, and client requests with their replies.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rivven_cluster::machine::Machine;
+use rivven_cluster::rng::Seed;
+use rivven_cluster::time::Instant;
+
+use super::disk::Disk;
+use super::drawing::Message;
+use super::{Input, Protocol, RequestId, Start};
+use crate::kit::runtime::clock::Skew;
+
+/// The nodes, disks and client requests of a run, as [`Protocol::check`] sees them.
+pub struct World<P: Protocol> {
+    /// Time since the start of the run, in nanoseconds.
+    pub(super) now: u64,
+    pub(super) nodes: Vec<Node<P>>,
+    pub(super) requests: Vec<Request<P>>,
+}
+
+/// A running process.
+pub struct Process<'a, M> {
+    /// Number of the node, from 1.
+    pub node: u64,
+    /// The machine of the process.
+    pub machine: &'a M,
+    /// Time on the clock of the process. Clocks of different processes are not comparable.
+    pub now: Instant,
+}
+
+/// A client request, with its reply if one has arrived.
+#[derive(Clone)]
+pub struct Request<P: Protocol> {
+    /// Input for the node that receives the request. The network may lose it.
+    pub input: Input<P>,
+    /// Time at which the client sent the request, since the start of the run.
+    pub called: Instant,
+    /// The arrival time of the first reply, since the start of the run, and that reply.
+    pub reply: Option<(Instant, P::Reply)>,
+}
+
+impl<P: Protocol> World<P> {
+    /// Returns the time since the start of the run. Nodes cannot see it, because they have clocks of their own.
+    #[must_use]
+    pub fn now(&self) -> Instant {
+        Instant::from_nanos(self.now)
+    }
+
+    /// Returns all running processes, including paused ones.
+    pub fn processes(&self) -> impl Iterator<Item = Process<'_, P::Machine>> {
+        (1..).zip(&self.nodes).filter_map(|(number, node)| {
+            let machine = &node.running.as_ref()?.machine;
+            Some(Process { node: number, machine, now: node.clock.local(self.now) })
+        })
+    }
+
+    /// Returns the records on the disk of a node, durable or not.
+    ///
+    /// # Panics
+    ///
+    /// If there is no such node.
+    #[must_use]
+    pub fn records(&self, node: u64) -> &[P::Record] {
+        self.nodes[place(node)].disk.records()
+    }
+
+    /// Returns all requests so far, in the order of their IDs. The first one has the ID 1.
+    #[must_use]
+    pub fn requests(&self) -> &[Request<P>] {
+        &self.requests
+    }
+
+    pub(super) fn new(nodes: Vec<Node<P>>) -> World<P> {
+        World { now: 0, nodes, requests: Vec::new() }
+    }
+
+    /// Returns a request, or `None` if it was already answered. Only the first answer counts.
+    pub(super) fn unanswered(&mut self, id: RequestId) -> Option<&mut Request<P>> {
+        let place = usize::try_from(id.0).ok().and_then(|id| id.checked_sub(1));
+        let Some(request) = place.and_then(|place| self.requests.get_mut(place)) else {
+            panic!("a node answers request {}, which no client has sent", id.0);
+        };
+        request.reply.is_none().then_some(request)
+    }
+
+    /// Asserts that the receiver of a message exists.
+    pub(super) fn assert_has(&self, node: u64) {
+        let nodes = self.nodes.len();
+        assert!(
+            usize::try_from(node).is_ok_and(|node| (1..=nodes).contains(&node)),
+            "a message goes to node {node}, but there are {nodes} nodes"
+        );
+    }
+
+    pub(super) fn node(&mut self, node: u64) -> &mut Node<P> {
+        &mut self.nodes[place(node)]
+    }
+}
+
+fn place(node: u64) -> usize {
+    usize::try_from(node).ok().and_then(|node| node.checked_sub(1)).expect("nodes are numbered from 1")
+}
+
+/// The hardware of a node. It outlives the processes that run on it.
+pub(super) struct Node<P: Protocol> {
+    pub(super) running: Option<Running<P>>,
+    /// Number of processes that were started so far.
+    pub(super) started: u64,
+    pub(super) disk: Disk<P::Record>,
+    /// Time at which the last sync ends, in nanoseconds since the start of the run. Syncs end in the order in which
+    /// they began.
+    pub(super) last_sync: u64,
+    pub(super) clock: Skew,
+    /// Faults that keep the node down. A fault is identified by its index in the plan, here and below.
+    pub(super) down: BTreeSet<usize>,
+    /// Loss of power that has begun, and waits for a write before it stops the node.
+    pub(super) pending_crash: Option<usize>,
+    /// Fault that slows down syncs.
+    pub(super) slow: Option<usize>,
+}
+
+impl<P: Protocol> Node<P> {
+    pub(super) fn new() -> Node<P> {
+        Node {
+            running: None,
+            started: 0,
+            disk: Disk::default(),
+            last_sync: 0,
+            clock: Skew::start(0),
+            down: BTreeSet::new(),
+            pending_crash: None,
+            slow: None,
+        }
+    }
+
+    /// Starts a process. The seed of each process is derived from `seed`.
+    pub(super) fn start(&mut self, protocol: &P, (node, nodes): (u64, u64), now: u64, seed: Seed) {
+        self.started += 1;
+        self.clock.restart(now);
+        let seed = seed.child("node", node).child("process", self.started);
+        let machine = protocol.start(&Start { node, nodes, records: self.disk.records(), seed });
+        self.running = Some(Running::new(machine));
+    }
+}
+
+/// A process, and all state that is lost when it ends.
+#[derive(Clone)]
+pub(super) struct Running<P: Protocol> {
+    pub(super) machine: P::Machine,
+    /// Inputs of its timers, by due time on the clock of the process, and then by the order in which they were set.
+    pub(super) timers: BTreeMap<(Instant, u64), Input<P>>,
+    pub(super) timers_set: u64,
+    /// Time of the queued event for the next timer, in nanoseconds since the start of the run.
+    pub(super) wakes_at: Option<u64>,
+    /// Events that wait until the process resumes. `None` if it is not paused.
+    pub(super) paused: Option<Vec<NodeEvent<P>>>,
+}
+
+impl<P: Protocol> Running<P> {
+    pub(super) fn new(machine: P::Machine) -> Running<P> {
+        Running { machine, timers: BTreeMap::new(), timers_set: 0, wakes_at: None, paused: None }
+    }
+
+    /// Sets a timer. The process gets the input when its clock shows `due`.
+    pub(super) fn wait(&mut self, due: Instant, input: Input<P>) {
+        self.timers_set += 1;
+        self.timers.insert((due, self.timers_set), input);
+    }
+
+    /// Returns the time on the clock of the process at which the next timer or the deadline of the machine is due.
+    pub(super) fn due(&self) -> Option<Instant> {
+        let first = self.timers.first_key_value().map(|((due, _), _)| *due);
+        first.into_iter().chain(self.machine.deadline()).min()
+    }
+
+    /// Removes the first timer that is due at `now`, and returns its input.
+    pub(super) fn take_due(&mut self, now: Instant) -> Option<Input<P>> {
+        let timer = self.timers.first_entry().filter(|timer| timer.key().0 <= now)?;
+        Some(timer.remove())
+    }
+}
+
+/// An event for the process of a node.
+#[derive(Clone)]
+pub(super) enum NodeEvent<P: Protocol> {
+    /// A message or a request arrives.
+    Input { message: Message, input: Input<P> },
+    /// A sync of a process ends. It makes the first `records` records of the disk durable.
+    Synced { process: u64, records: usize, input: Input<P> },
+    /// The next timer of a process is due, unless the process has set an earlier or later one since.
+    Timer { process: u64, at: u64 },
+}

@@ -1,0 +1,94 @@
+//! TLS with seeded random numbers, so that every run of a seed sends the same bytes.
+//!
+//! It is not enough that packets have the same times and sizes. If a late packet belongs to a connection that the
+//! receiver has forgotten, quinn removes its header protection with the wrong keys. The resulting bits decide whether
+//! quinn drops the packet at once or first passes it to the application. That is one more poll of one task, and it
+//! changes the order in which two other tasks run.
+//!
+//! A simulation runs on one thread, so the random stream is a thread-local. All other primitives come from ring.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use rivven_cluster::rng::{Seed, Stream};
+use rustls::crypto::{
+    ActiveKeyExchange, CryptoProvider, GetRandomFailed, SecureRandom, SharedSecret, SupportedKxGroup, ring,
+};
+use rustls::ffdhe_groups::FfdheGroup;
+use rustls::{Error, NamedGroup, PeerMisbehaved};
+use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
+
+thread_local! {
+    static STREAM: RefCell<Option<Stream>> = const { RefCell::new(None) };
+}
+
+/// Seeds the random stream of a run. It determines all random numbers of TLS on this thread.
+pub(crate) fn begin(seed: Seed) {
+    STREAM.set(Some(seed.stream("tls", 0)));
+}
+
+/// Returns a rustls crypto provider that takes its random numbers from the seed of the run.
+///
+/// Build your own TLS configurations with it to keep them deterministic. Use Ed25519 keys, because RSA and ECDSA
+/// signatures take random numbers from the operating system.
+pub fn provider() -> Arc<CryptoProvider> {
+    let crypto =
+        CryptoProvider { secure_random: &Seeded, kx_groups: vec![&SeededX25519], ..ring::default_provider() };
+    Arc::new(crypto)
+}
+
+#[derive(Debug)]
+struct Seeded;
+
+impl SecureRandom for Seeded {
+    fn fill(&self, bytes: &mut [u8]) -> Result<(), GetRandomFailed> {
+        STREAM.with_borrow_mut(|stream| {
+            stream.as_mut().ok_or(GetRandomFailed)?.fill(bytes);
+            Ok(())
+        })
+    }
+}
+
+/// X25519 key exchange (RFC 7748) with a private key from the seeded random stream.
+#[derive(Debug)]
+struct SeededX25519;
+
+impl SupportedKxGroup for SeededX25519 {
+    fn start(&self) -> Result<Box<dyn ActiveKeyExchange>, Error> {
+        let mut private = [0; 32];
+        Seeded.fill(&mut private)?;
+        Ok(Box::new(Exchange { private, public: x25519(private, X25519_BASEPOINT_BYTES) }))
+    }
+
+    fn ffdhe_group(&self) -> Option<FfdheGroup<'static>> {
+        None
+    }
+
+    fn name(&self) -> NamedGroup {
+        NamedGroup::X25519
+    }
+}
+
+struct Exchange {
+    private: [u8; 32],
+    public: [u8; 32],
+}
+
+impl ActiveKeyExchange for Exchange {
+    fn complete(self: Box<Self>, peer: &[u8]) -> Result<SharedSecret, Error> {
+        let peer = <[u8; 32]>::try_from(peer).map_err(|_| Error::from(PeerMisbehaved::InvalidKeyShare))?;
+        Ok(SharedSecret::from(&x25519(self.private, peer)[..]))
+    }
+
+    fn ffdhe_group(&self) -> Option<FfdheGroup<'static>> {
+        None
+    }
+
+    fn group(&self) -> NamedGroup {
+        NamedGroup::X25519
+    }
+
+    fn pub_key(&self) -> &[u8] {
+        &self.public
+    }
+}

@@ -1,0 +1,130 @@
+//! A socket whose datagrams also cross turmoil's network, so that its partitions, holds and latencies apply to QUIC.
+//!
+//! ```text
+//!   quinn ─► faults of the plan ─► turmoil's link ─► mailbox, until the datagram is due ─► quinn
+//! ```
+
+use core::pin::Pin;
+use core::task::{Context, Poll};
+use std::fmt;
+use std::io::{self, IoSliceMut};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::runtime::Handle;
+use turmoil::net::UdpSocket;
+
+use super::clock::sim_nanos;
+use super::plan::Plan;
+use super::socket::{AlwaysWritable, Datagrams, SimSocket};
+use crate::kit::faults::Host;
+use crate::kit::runtime::lock::lock;
+
+/// Maximum length of a packet on turmoil's network: the time of sending and the delay, 8 bytes each, then the datagram.
+const PACKET_BYTES_MAX: usize = 16 + 65_535;
+
+/// UDP socket for quinn on a turmoil host.
+pub(super) struct LinkSocket {
+    mailbox: SimSocket,
+    datagrams: Datagrams,
+    plan: Arc<Plan>,
+    link: Arc<UdpSocket>,
+    arrivals: Mutex<Arrivals>,
+}
+
+/// Receives the packets that turmoil has delivered.
+struct Arrivals {
+    /// Completes when a packet can be read.
+    next: Pin<Box<dyn Future<Output = io::Result<()>> + Send>>,
+    buffer: Vec<u8>,
+}
+
+impl LinkSocket {
+    /// Binds `port` (0 for any free port) on the current turmoil host, which `datagrams` knows as `host` at `address`.
+    pub(super) async fn bind(
+        host: Host,
+        address: IpAddr,
+        port: u16,
+        datagrams: Datagrams,
+        plan: Arc<Plan>,
+    ) -> io::Result<LinkSocket> {
+        let any: IpAddr =
+            if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let link = Arc::new(UdpSocket::bind((any, port)).await?);
+        let mailbox = SimSocket::bind(host, link.local_addr()?.port(), datagrams.clone())?;
+        let arrivals = Arrivals { next: readable(&link), buffer: vec![0; PACKET_BYTES_MAX] };
+        Ok(LinkSocket { mailbox, datagrams, plan, link, arrivals: Mutex::new(arrivals) })
+    }
+
+    /// Puts a packet that turmoil has delivered into the mailbox.
+    ///
+    /// Ignores a packet that is too short. Any socket of the simulation can have sent it, not only a [`LinkSocket`].
+    fn accept(&self, from: SocketAddr, packet: &[u8]) {
+        let Some((sent, packet)) = packet.split_first_chunk::<8>() else { return };
+        let Some((delay, datagram)) = packet.split_first_chunk::<8>() else { return };
+        let (sent, delay) = (u64::from_le_bytes(*sent), u64::from_le_bytes(*delay));
+        // The hosts run one after the other in each tick, so a datagram can arrive before the time when it was sent.
+        let due = sent.max(sim_nanos()).saturating_add(delay.saturating_mul(1000));
+        self.datagrams.deliver(from, self.mailbox.address, due, datagram);
+    }
+}
+
+/// Waits until `link` has a packet to read. While the future waits, it holds turmoil's lock, so all other reads fail.
+fn readable(link: &Arc<UdpSocket>) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
+    let link = Arc::clone(link);
+    Box::pin(async move { link.readable().await })
+}
+
+impl AsyncUdpSocket for LinkSocket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(AlwaysWritable)
+    }
+
+    /// Sends a datagram. Never fails, because a UDP sender does not learn that its datagram was lost.
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        // When a host crashes, quinn is dropped and refuses pending connections. A crashed process must not send that.
+        if !turmoil::in_simulation() || Handle::try_current().is_err() {
+            return Ok(());
+        }
+        let now = sim_nanos();
+        self.plan.advance(now);
+        let to = transmit.destination;
+        self.datagrams.send(self.mailbox.address, to, transmit.contents, |delay, datagram| {
+            let packet = [&now.to_le_bytes()[..], &delay.to_le_bytes(), datagram].concat();
+            let _ = self.link.try_send_to(&packet, to);
+        });
+        Ok(())
+    }
+
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        bufs: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let mut arrivals = lock(&self.arrivals);
+        while arrivals.next.as_mut().poll(cx).is_ready() {
+            while let Ok((length, from)) = self.link.try_recv_from(&mut arrivals.buffer) {
+                self.accept(from, &arrivals.buffer[..length]);
+            }
+            arrivals.next = readable(&self.link);
+        }
+        self.mailbox.poll_recv(cx, bufs, meta)
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.mailbox.address)
+    }
+
+    fn may_fragment(&self) -> bool {
+        false
+    }
+}
+
+impl fmt::Debug for LinkSocket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LinkSocket").field("address", &self.mailbox.address).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,263 @@
+//! Deterministic QUIC on [turmoil]'s simulated network, for any application that uses quinn.
+//!
+//! A [`Network`] opens ordinary `quinn::Endpoint`s on the hosts of a simulation. quinn and rustls run unmodified, and
+//! only the socket, the clock and the source of randomness are simulated. The seed therefore determines every key,
+//! every connection ID and every byte of every packet.
+//!
+//! ```
+//! use rivven_sim::kit::faults::Fault;
+//! use rivven_sim::quic::Network;
+//!
+//! # fn main() -> turmoil::Result {
+//! let network = Network::new(7, ["server", "client"]).with_fault(0..5000, Fault::Loss { permille: 100 });
+//! let mut simulation = network.simulation().build();
+//! let server = network.clone();
+//! simulation.host("server", move || {
+//!     let network = server.clone();
+//!     async move {
+//!         let endpoint = network.endpoint("server", 443).await?;
+//!         while let Some(incoming) = endpoint.accept().await {
+//!             let (mut reply, mut request) = incoming.await?.accept_bi().await?;
+//!             reply.write_all(&request.read_to_end(1024).await?).await?;
+//!             reply.finish()?;
+//!             reply.stopped().await?;
+//!         }
+//!         Ok(())
+//!     }
+//! });
+//! let client = network.clone();
+//! simulation.client("client", async move {
+//!     let endpoint = client.endpoint("client", 0).await?;
+//!     let server = (turmoil::lookup("server"), 443).into();
+//!     let (mut request, mut reply) = endpoint.connect(server, "server")?.await?.open_bi().await?;
+//!     request.write_all(b"hello").await?;
+//!     request.finish()?;
+//!     assert_eq!(reply.read_to_end(1024).await?, b"hello");
+//!     Ok(())
+//! });
+//! simulation.run()?;
+//! println!("trace {:016x}", network.trace_hash());
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! `sim/examples/quic_echo.rs` is a complete example.
+//!
+//! # Faults
+//!
+//! | Source | Faults |
+//! |---|---|
+//! | [`Network::with_fault`] | one network [`Fault`], such as loss, delay, duplication, corruption or a partition |
+//! | [`Network::with_random_faults`] | random network faults, derived from the seed |
+//! | [turmoil] | `partition`, `hold`, latencies and failing links between named hosts; `crash` and `bounce` of a host |
+//!
+//! # Keeping your code deterministic
+//!
+//! - Use `biased;` in every `tokio::select!`, take the time from tokio, and do not depend on the iteration order of a
+//!   `HashMap`.
+//! - Build your own TLS configurations with [`provider`], and convert them with [`Network::server_config`] and
+//!   [`Network::client_config`].
+//! - Do not use quinn's BBR congestion controller, which takes random numbers from the operating system.
+//! - Run only one simulation at a time on a thread, because the random numbers for TLS are thread-local.
+
+pub(crate) mod clock;
+pub(crate) mod entropy;
+mod link;
+mod plan;
+pub(crate) mod socket;
+pub(crate) mod tls;
+
+use core::ops::Range;
+use core::time::Duration;
+use std::io::{self, Write};
+use std::sync::{Arc, Mutex, Once};
+use std::time::UNIX_EPOCH;
+
+use quinn::{Endpoint, TokioRuntime};
+use rivven_cluster::rng::Seed;
+
+pub use self::entropy::provider;
+use self::link::LinkSocket;
+use self::plan::Plan;
+use self::socket::Datagrams;
+use crate::kit::faults::{self, Effects, Fault, FaultKind, Host, NODES_MAX_LARGE, NetworkFaults, WorldKind};
+use crate::kit::runtime::lock::lock;
+use crate::kit::trace::Trace;
+
+/// Latency of a datagram without faults, in microseconds.
+const LATENCY_MICROS: Range<u64> = 300..3000;
+
+/// Maximum number of datagrams that wait to be read from a socket. turmoil delivers all datagrams of a tick at once.
+const WAITING_MAX: usize = 4096;
+
+/// Opens QUIC endpoints on the hosts of one simulation.
+///
+/// Clones belong to the same simulation. Create a new network for each run.
+#[derive(Clone)]
+pub struct Network {
+    seed: Seed,
+    /// Names of the hosts. Faults refer to them by number, from 1.
+    hosts: Arc<[String]>,
+    datagrams: Datagrams,
+    plan: Arc<Plan>,
+    effects: Arc<Mutex<Effects>>,
+    trace: Arc<Mutex<Trace>>,
+    /// Number of endpoints and client configurations so far. Each has its own random numbers.
+    configured: Arc<Mutex<u64>>,
+    /// Seeds the random numbers of TLS when the first endpoint is opened.
+    start: Arc<Once>,
+}
+
+impl Network {
+    /// Creates a network between `hosts`. Use the same host names in the turmoil simulation.
+    ///
+    /// Faults refer to a host by its position in `hosts`, counted from 1.
+    ///
+    /// # Panics
+    ///
+    /// If there are more than 60 hosts.
+    #[must_use]
+    pub fn new<Name: Into<String>>(seed: u64, hosts: impl IntoIterator<Item = Name>) -> Network {
+        let (seed, hosts) = (Seed::new(seed), hosts.into_iter().map(Into::into).collect::<Arc<[String]>>());
+        let nodes = u64::try_from(hosts.len()).unwrap_or(u64::MAX);
+        assert!(nodes <= NODES_MAX_LARGE, "{nodes} hosts exceed the limit of {NODES_MAX_LARGE}");
+        let network_faults =
+            Arc::new(Mutex::new(NetworkFaults::new(seed.child("weather", 0), nodes, LATENCY_MICROS)));
+        let effects = Arc::default();
+        let trace = Arc::new(Mutex::new(Trace::new(None, None)));
+        let datagrams = Datagrams::new(Arc::clone(&network_faults), Arc::clone(&effects), Arc::clone(&trace));
+        let plan = Arc::new(Plan::new(network_faults, Arc::clone(&trace)));
+        let start = Arc::new(Once::new());
+        Network { seed, hosts, datagrams, plan, effects, trace, configured: Arc::default(), start }
+    }
+
+    /// Adds a fault that is active `during` this range, in milliseconds since the start of the simulation.
+    ///
+    /// # Panics
+    ///
+    /// If the fault does not affect datagrams, has a number that is out of range, or names a host that does not exist.
+    #[must_use]
+    pub fn with_fault(self, during: Range<u64>, fault: Fault) -> Network {
+        assert!(affects_datagrams(fault.kind()), "{} is not a datagram fault", fault.kind());
+        assert!(fault.has_sound_sizes(), "a number of {fault:?} is out of range");
+        let nodes = 1..=self.nodes();
+        assert!(
+            fault.nodes().iter().all(|node| nodes.contains(node)),
+            "{fault:?} names a host that is not among {nodes:?}"
+        );
+        self.plan.add(during.start, during.end, fault);
+        self
+    }
+
+    /// Adds bursts of random faults, derived from the seed. All of them end by `until` milliseconds after the start.
+    #[must_use]
+    pub fn with_random_faults(self, until: u64) -> Network {
+        let plan = faults::bursts::Plan::new(WorldKind::Turmoil, self.nodes(), self.nodes(), until);
+        // Which kinds are drawn and then dropped determines the faults of a seed, so this set must not change.
+        let is_drawn = |kind: FaultKind| kind.is_of(WorldKind::Turmoil) && !kind.needs_segments();
+        let mut faults = plan.complete(self.seed.stream("plan", 0), is_drawn, until);
+        faults.retain(|window| affects_datagrams(window.fault.kind()));
+        for window in faults.into_iter().filter(|window| window.begins < window.ends) {
+            self.plan.add(window.begins, window.ends, window.fault);
+        }
+        self
+    }
+
+    /// Writes a line for each datagram and each fault to `text`. The first line that differs between two runs shows
+    /// where they diverge.
+    #[must_use]
+    pub fn with_trace(self, text: Box<dyn Write + Send>) -> Network {
+        *lock(&self.trace) = Trace::new(Some(text), None);
+        self
+    }
+
+    /// Returns a seeded turmoil builder. Its own latency is zero, because the network adds the latencies.
+    #[must_use]
+    pub fn simulation(&self) -> turmoil::Builder {
+        let mut builder = turmoil::Builder::new();
+        builder
+            .rng_seed(self.seed.stream("turmoil", 0).draw())
+            .epoch(UNIX_EPOCH)
+            .udp_capacity(WAITING_MAX)
+            .max_message_latency(Duration::ZERO);
+        builder
+    }
+
+    /// Opens a client and server endpoint. Call it from the turmoil host named `host`. Port 0 selects a free port.
+    ///
+    /// All hosts share one certificate, which contains their names, and trust it. To use other certificates, call
+    /// `Endpoint::set_server_config` and `Endpoint::set_default_client_config`.
+    ///
+    /// # Errors
+    ///
+    /// If the network has no such host, the port is taken, or the name of a host is not valid in a certificate.
+    ///
+    /// # Panics
+    ///
+    /// If it is called outside of a simulation.
+    pub async fn endpoint(&self, host: &str, port: u16) -> io::Result<Endpoint> {
+        let number = (1..).zip(&*self.hosts).find(|(_, name)| *name == host).map(|(number, _)| number);
+        let number = number.ok_or_else(|| {
+            let reason = format!("{host} is not among the hosts of the network: {}", self.hosts.join(", "));
+            io::Error::new(io::ErrorKind::NotFound, reason)
+        })?;
+        for (number, name) in (1..).zip(&*self.hosts) {
+            self.datagrams.place(turmoil::lookup(name.as_str()), Host(number));
+        }
+        self.start.call_once(|| entropy::begin(self.seed));
+        let (server, client) = tls::configure(self.seed, &self.hosts)?;
+        let (server, client) = (self.server_config(server)?, self.client_config(client)?);
+        let (datagrams, plan) = (self.datagrams.clone(), Arc::clone(&self.plan));
+        let socket = LinkSocket::bind(Host(number), turmoil::lookup(host), port, datagrams, plan).await?;
+        let config = tls::endpoint_config(self.seed, number, self.next_number());
+        let (socket, runtime) = (Arc::new(socket), Arc::new(TokioRuntime));
+        let mut endpoint = Endpoint::new_with_abstract_socket(config, Some(server), socket, runtime)?;
+        endpoint.set_default_client_config(client);
+        Ok(endpoint)
+    }
+
+    /// Converts a TLS configuration into a quinn server configuration whose tokens are derived from the seed.
+    ///
+    /// # Errors
+    ///
+    /// If the configuration has no cipher suite for QUIC.
+    pub fn server_config(&self, tls: rustls::ServerConfig) -> io::Result<quinn::ServerConfig> {
+        tls::server_config(self.seed, tls)
+    }
+
+    /// Converts a TLS configuration into a quinn client configuration whose connection IDs are derived from the seed.
+    ///
+    /// # Errors
+    ///
+    /// If the configuration has no cipher suite for QUIC.
+    pub fn client_config(&self, tls: rustls::ClientConfig) -> io::Result<quinn::ClientConfig> {
+        tls::client_config(self.seed, self.next_number(), tls)
+    }
+
+    /// Returns the hash of all datagrams and faults so far. It is the same in each run of a seed.
+    #[must_use]
+    pub fn trace_hash(&self) -> u64 {
+        lock(&self.trace).hash()
+    }
+
+    /// Returns how often each kind of fault had an effect.
+    #[must_use]
+    pub fn effects(&self) -> Effects {
+        lock(&self.effects).clone()
+    }
+
+    fn nodes(&self) -> u64 {
+        u64::try_from(self.hosts.len()).unwrap_or(u64::MAX)
+    }
+
+    fn next_number(&self) -> u64 {
+        let mut configured = lock(&self.configured);
+        *configured += 1;
+        *configured
+    }
+}
+
+/// Checks that faults of this kind affect datagrams, and not whole messages, processes or disks.
+fn affects_datagrams(kind: FaultKind) -> bool {
+    kind.is_of_network() && kind.is_of(WorldKind::Turmoil) && kind != FaultKind::Unreachable
+}

@@ -1,0 +1,219 @@
+//! The simulated UDP socket under quinn, and the network of such sockets.
+//!
+//! Only the socket is simulated. quinn, TLS and everything above them are the production code.
+//!
+//! Each datagram waits in the mailbox of its destination until it is due, even if its sender crashes in the meantime.
+//! So a vote can arrive after its voter has lost power. Because of this case, a node must persist its vote before it
+//! sends it.
+
+use core::pin::Pin;
+use core::task::{Context, Poll, Waker};
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::io::{self, IoSliceMut};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
+
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::time::{Instant, Sleep, sleep_until};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::clock::sim_nanos;
+use crate::kit::faults::{Effects, Fate, Host, NetworkFaults};
+use crate::kit::runtime::lock::lock;
+use crate::kit::trace::{Record, Trace};
+
+/// First port that is tried for a socket that is bound to port 0.
+const FIRST_PORT: u16 = 40_000;
+
+/// The network that all sockets of a run share: its faults, its trace, and the datagrams in flight.
+#[derive(Clone)]
+pub(crate) struct Datagrams {
+    network_faults: Arc<Mutex<NetworkFaults>>,
+    effects: Arc<Mutex<Effects>>,
+    trace: Arc<Mutex<Trace>>,
+    post: Arc<Mutex<Post>>,
+}
+
+/// Addresses of the hosts and sockets, and the datagrams in flight to each socket.
+#[derive(Default)]
+struct Post {
+    hosts: BTreeMap<IpAddr, Host>,
+    bound: BTreeSet<SocketAddr>,
+    mailboxes: BTreeMap<SocketAddr, Mailbox>,
+    sent: u64,
+}
+
+/// Datagrams in flight to one socket, ordered by the time when they are due. Those of the same time keep their order.
+#[derive(Default)]
+struct Mailbox {
+    arriving: BTreeMap<(u64, u64), (SocketAddr, Vec<u8>)>,
+    /// Wakes the task that waits for the next datagram.
+    waker: Option<Waker>,
+}
+
+impl Datagrams {
+    pub(crate) fn new(
+        network_faults: Arc<Mutex<NetworkFaults>>,
+        effects: Arc<Mutex<Effects>>,
+        trace: Arc<Mutex<Trace>>,
+    ) -> Datagrams {
+        Datagrams { network_faults, effects, trace, post: Arc::default() }
+    }
+
+    /// Sets the IP address of a host.
+    pub(crate) fn place(&self, address: IpAddr, host: Host) {
+        lock(&self.post).hosts.insert(address, host);
+    }
+
+    /// Decides whether and when a datagram arrives, and adds it to the trace.
+    ///
+    /// Calls `carry` for each copy that arrives, with its delay in microseconds.
+    pub(super) fn send(
+        &self,
+        from: SocketAddr,
+        to: SocketAddr,
+        datagram: &[u8],
+        mut carry: impl FnMut(u64, &[u8]),
+    ) {
+        let (source, destination) = {
+            let post = lock(&self.post);
+            let host = |address: SocketAddr| post.hosts.get(&address.ip()).copied().unwrap_or(Host::CLIENTS);
+            (host(from), host(to))
+        };
+        let (length, bytes) = (datagram.len(), xxh3_64(datagram));
+        let now = sim_nanos();
+        let fate =
+            lock(&self.network_faults).fate(source, destination, length, now, &mut lock(&self.effects));
+        let record = Record::Datagram { from: source, to: destination, length, bytes, fate };
+        lock(&self.trace).record(now, &record);
+        let Fate::Delivered { delay, again, damage, .. } = fate else { return };
+        let mut datagram = datagram.to_vec();
+        if let Some(damage) = damage {
+            damage.apply(&mut datagram);
+        }
+        for delay in [again, Some(delay)].into_iter().flatten() {
+            carry(delay, &datagram);
+        }
+    }
+
+    /// Puts a datagram into the mailbox of its destination, which can read it from the time `due` on, in nanoseconds.
+    pub(super) fn deliver(&self, from: SocketAddr, to: SocketAddr, due: u64, datagram: &[u8]) {
+        let mut post = lock(&self.post);
+        post.sent += 1;
+        let due = (due, post.sent);
+        let mailbox = post.mailboxes.entry(to).or_default();
+        mailbox.arriving.insert(due, (from, datagram.to_vec()));
+        if let Some(waker) = mailbox.waker.take() {
+            waker.wake();
+        }
+    }
+
+    fn bind(&self, host: Host, port: u16) -> io::Result<SocketAddr> {
+        let mut post = lock(&self.post);
+        let placed = post.hosts.iter().find(|(_, placed)| **placed == host);
+        let ip = placed.map(|(ip, _)| *ip).ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let free = |port: &u16| !post.bound.contains(&SocketAddr::new(ip, *port));
+        let port = if port == 0 { (FIRST_PORT..u16::MAX).find(free) } else { Some(port).filter(free) };
+        let address = SocketAddr::new(ip, port.ok_or(io::ErrorKind::AddrInUse)?);
+        post.bound.insert(address);
+        // Datagrams that were due while no socket was bound to the address are lost.
+        let mailbox = post.mailboxes.entry(address).or_default();
+        mailbox.arriving = mailbox.arriving.split_off(&(sim_nanos(), 0));
+        Ok(address)
+    }
+}
+
+/// UDP socket for quinn on a simulated host.
+pub(crate) struct SimSocket {
+    pub(super) address: SocketAddr,
+    datagrams: Datagrams,
+    /// Wakes the reader when the next datagram is due.
+    alarm: Mutex<Pin<Box<Sleep>>>,
+}
+
+impl SimSocket {
+    /// Binds `port` (0 for any free port) on a host.
+    pub(crate) fn bind(host: Host, port: u16, datagrams: Datagrams) -> io::Result<SimSocket> {
+        let address = datagrams.bind(host, port)?;
+        let alarm = Mutex::new(Box::pin(sleep_until(Instant::now())));
+        Ok(SimSocket { address, datagrams, alarm })
+    }
+}
+
+impl AsyncUdpSocket for SimSocket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(AlwaysWritable)
+    }
+
+    /// Sends a datagram. Never fails, because a UDP sender does not learn that its datagram was lost.
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let (from, to, now) = (self.address, transmit.destination, sim_nanos());
+        self.datagrams.send(from, to, transmit.contents, |delay, datagram| {
+            self.datagrams.deliver(from, to, now + delay * 1000, datagram);
+        });
+        Ok(())
+    }
+
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        bufs: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let mut post = lock(&self.datagrams.post);
+        let mailbox = post.mailboxes.entry(self.address).or_default();
+        let now = sim_nanos();
+        let Some((&(due, number), _)) = mailbox.arriving.first_key_value() else {
+            mailbox.waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        if due > now {
+            mailbox.waker = Some(cx.waker().clone());
+            let mut alarm = lock(&self.alarm);
+            alarm.as_mut().reset(Instant::now() + Duration::from_nanos(due - now));
+            // If the timer has already fired, wake quinn, so that it polls again.
+            if alarm.as_mut().poll(cx).is_ready() {
+                cx.waker().wake_by_ref();
+            }
+            return Poll::Pending;
+        }
+        let (from, datagram) = mailbox.arriving.remove(&(due, number)).expect("it is the first");
+        let length = datagram.len().min(bufs[0].len());
+        bufs[0][..length].copy_from_slice(&datagram[..length]);
+        meta[0] = RecvMeta { addr: from, len: length, stride: length, ..RecvMeta::default() };
+        Poll::Ready(Ok(1))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.address.port()))
+    }
+
+    fn may_fragment(&self) -> bool {
+        false
+    }
+}
+
+impl Drop for SimSocket {
+    fn drop(&mut self) {
+        lock(&self.datagrams.post).bound.remove(&self.address);
+    }
+}
+
+impl fmt::Debug for SimSocket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SimSocket").field("address", &self.address).finish_non_exhaustive()
+    }
+}
+
+/// Poller of a simulated socket, which can always send.
+#[derive(Debug)]
+pub(crate) struct AlwaysWritable;
+
+impl UdpPoller for AlwaysWritable {
+    fn poll_writable(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,69 @@
+//! Draws protocols whose types this module does not know. Their world describes each event and each state in words.
+//!
+//! The world also numbers the messages, so each arrow ends at the arrival of exactly the message that was sent. Times
+//! are in nanoseconds.
+
+use super::node_view::{NodeView, Role};
+use super::picture::{Lane, Picture};
+use super::words::{Kind, TEXT_MAX, cut};
+
+/// Identifies a message of a run.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct MessageId {
+    /// Number of the message. No other message of the run has it.
+    pub number: u64,
+    /// Sender.
+    pub from: Lane,
+    /// Receiver.
+    pub to: Lane,
+}
+
+impl Picture {
+    /// Adds an event.
+    pub fn event(&mut self, at: u64, lane: Lane, kind: Kind, text: String) {
+        self.push(at / 1000, lane, kind, cut(text, TEXT_MAX));
+    }
+
+    /// Adds the sending of a message.
+    ///
+    /// Unless the message [arrives](Picture::arrives), it is drawn as lost, or as in flight at the end of the run.
+    pub fn sends(&mut self, at: u64, message: MessageId, text: String) {
+        let event = self.push(at / 1000, message.from, Kind::Sent, cut(text, TEXT_MAX));
+        self.send(event, (message.from, message.to, message.number));
+    }
+
+    /// Adds the arrival of a message. A second arrival is drawn as the arrival of a copy.
+    pub fn arrives(&mut self, at: u64, message: MessageId, text: String) {
+        let event = self.push(at / 1000, message.to, Kind::Arrived, cut(text, TEXT_MAX));
+        self.arrive(event, (message.from, message.to, message.number));
+    }
+
+    /// Adds the state of a running node, if it has changed.
+    pub fn runs(&mut self, at: u64, node: u64, state: String) {
+        self.settled(at, node, NodeView::in_words(Role::Running, cut(state, TEXT_MAX)));
+    }
+
+    /// Adds the end of a node's process.
+    pub fn stops(&mut self, at: u64, node: u64) {
+        self.event(at, Lane::Node(node), Kind::End, "the process ends".to_owned());
+        self.settled(at, node, NodeView::in_words(Role::Down, "does not run".to_owned()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::picture::End;
+    use super::*;
+
+    #[test]
+    fn arrivals_are_matched_by_message_id_not_by_text() {
+        let mut picture = Picture::new(100);
+        let message = |number| MessageId { number, from: Lane::Clients, to: Lane::Node(1) };
+        (1..=3).for_each(|number| picture.sends(number * 1000, message(number), "the same".to_owned()));
+        for number in [3, 1, 3] {
+            picture.arrives(4000, message(number), "the same".to_owned());
+        }
+        let ends: Vec<(usize, End)> = picture.arrows.iter().map(|arrow| (arrow.from, arrow.end)).collect();
+        assert_eq!(ends, [(0, End::Arrived(4)), (1, End::Open), (2, End::Arrived(3)), (2, End::Copied(5))]);
+    }
+}

@@ -1,0 +1,379 @@
+//! Writes a picture as one HTML file without external resources.
+//!
+//! The data are in the page as JSON columns, because a hundred thousand separate objects would take ten times as long
+//! to read. Events are numbered from the first one that is kept. Arrows from earlier events are left out. Each
+//! different text is written only once.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::node_view::{NodeView, Role};
+use super::picture::{Arrow, Band, End, Event, Lane, Picture};
+use super::words;
+use super::words::Kind;
+
+const PAGE: &str = include_str!("page.html");
+/// Lists the scripts of the page, each with its placeholder in the HTML.
+macro_rules! scripts {
+    ($($name:literal)*) => {
+        &[$((concat!("/*SCRIPT:", $name, "*/"), include_str!($name)),)*]
+    };
+}
+
+const SCRIPTS: &[(&str, &str)] = scripts!(
+    "page.js" "data.js" "messages.js" "past.js" "search.js" "theme.js" "view.js" "draw_lanes.js" "draw_events.js"
+    "draw_messages.js" "draw_head.js" "draw.js" "panel.js" "actions.js" "link.js" "keys.js" "pointer.js" "main.js"
+);
+const STYLE: (&str, &str) = ("/*STYLE*/", include_str!("style.css"));
+const RUN: &str = "/*RUN*/";
+/// Version of the data format.
+const FORMAT: u32 = 1;
+/// Approximate limit on the texts of a page, in bytes. Beyond it, each text is truncated.
+const TEXTS_MAX: usize = 10 * 1024 * 1024;
+/// Time before the end of a run, in microseconds. Messages that were sent in this time may still be in flight.
+const UNDER_WAY: u64 = 500_000;
+
+/// Text above the picture.
+#[derive(Clone, Debug, Default)]
+pub struct Caption {
+    /// Name of the run.
+    pub title: String,
+    /// Command that replays the run.
+    pub command: String,
+    /// Further lines about the run.
+    pub about: Vec<String>,
+    /// The violation, if there is one. It occurred at the last event.
+    pub verdict: Option<Verdict>,
+}
+
+/// A violation.
+#[derive(Clone, Debug, Serialize)]
+pub struct Verdict {
+    /// Name of the rule.
+    pub rule: String,
+    /// How the run broke it.
+    pub text: String,
+}
+
+/// Data for the scripts of the page.
+#[derive(Serialize)]
+struct Data<'a> {
+    format: u32,
+    title: &'a str,
+    command: &'a str,
+    about: &'a [String],
+    verdict: Option<Marked<'a>>,
+    end: u64,
+    lanes: Vec<LaneData>,
+    kinds: &'static [&'static str],
+    strings: Vec<&'a str>,
+    events: EventColumns,
+    messages: MessageColumns,
+    faults: Vec<FaultData<'a>>,
+    states: Vec<StateColumns>,
+}
+
+#[derive(Serialize)]
+struct Marked<'a> {
+    #[serde(flatten)]
+    verdict: &'a Verdict,
+    /// Number of the event that showed the violation.
+    event: usize,
+}
+
+#[derive(Serialize)]
+struct LaneData {
+    name: String,
+    kind: &'static str,
+}
+
+/// The events. `at` is the time since the previous event.
+#[derive(Default, Serialize)]
+struct EventColumns {
+    at: Vec<u64>,
+    lane: Vec<usize>,
+    kind: Vec<usize>,
+    text: Vec<usize>,
+}
+
+#[derive(Default, Serialize)]
+struct MessageColumns {
+    from: Vec<usize>,
+    to: Vec<i64>,
+    fate: Vec<u8>,
+    lane: Vec<usize>,
+}
+
+#[derive(Serialize)]
+struct FaultData<'a> {
+    kind: &'a str,
+    begins: u64,
+    ends: Option<u64>,
+    lanes: Vec<usize>,
+    text: &'a str,
+}
+
+#[derive(Default, Serialize)]
+struct StateColumns {
+    at: Vec<u64>,
+    role: Vec<u8>,
+    term: Vec<i64>,
+    leader: Vec<i64>,
+    commit: Vec<i64>,
+    applied: Vec<i64>,
+    epoch: Vec<i64>,
+    high_watermark: Vec<i64>,
+    text: Vec<usize>,
+}
+
+/// All texts of the page, without duplicates.
+#[derive(Default)]
+struct Texts<'a> {
+    places: BTreeMap<&'a str, usize>,
+    all: Vec<&'a str>,
+}
+
+impl<'a> Texts<'a> {
+    fn place(&mut self, text: &'a str) -> usize {
+        *self.places.entry(text).or_insert_with(|| {
+            self.all.push(text);
+            self.all.len() - 1
+        })
+    }
+}
+
+/// Formats a picture as an HTML page.
+#[must_use]
+pub fn html(picture: &Picture, caption: &Caption) -> String {
+    let mut short;
+    let mut picture = picture;
+    let bytes: usize = picture.events.iter().map(|event| event.text.len()).sum();
+    if bytes > TEXTS_MAX {
+        short = picture.shortened(TEXTS_MAX / picture.events.len().max(1));
+        short.first = picture.first;
+        picture = &short;
+    }
+    let data = serde_json::to_string(&data(picture, caption)).expect("the data are numbers and texts");
+    // No text may close the HTML element that contains the data.
+    let data = data.replace("</", "<\\/").replace("<!--", "<\\u0021--");
+    let parts = SCRIPTS.iter().chain([&STYLE]);
+    let page = parts.fold(PAGE.to_owned(), |page, (place, part)| page.replace(place, part));
+    page.replace(RUN, &data)
+}
+
+fn data<'a>(picture: &'a Picture, caption: &'a Caption) -> Data<'a> {
+    let lanes = lanes_of(picture);
+    let place_of: BTreeMap<Lane, usize> =
+        lanes.iter().enumerate().map(|(place, lane)| (*lane, place)).collect();
+    let mut texts = Texts::default();
+    let events = events(picture, &place_of, &mut texts);
+    let states = lanes.iter().map(|lane| states(picture.node_views.get(lane), &mut texts)).collect();
+    let end = picture.events.back().map_or(0, |event| event.at);
+    let verdict = caption.verdict.as_ref();
+    let last = picture.events.len().saturating_sub(1);
+    Data {
+        format: FORMAT,
+        title: &caption.title,
+        command: &caption.command,
+        about: &caption.about,
+        verdict: verdict.map(|verdict| Marked { verdict, event: last }),
+        end,
+        lanes: lanes.iter().map(LaneData::of).collect(),
+        kinds: &Kind::NAMES,
+        events,
+        messages: messages(picture, &place_of, end),
+        faults: picture.bands.iter().map(|band| FaultData::of(band, &place_of)).collect(),
+        states,
+        strings: texts.all,
+    }
+}
+
+/// Returns the lanes from top to bottom: nodes, clients, faults.
+fn lanes_of(picture: &Picture) -> Vec<Lane> {
+    let mut lanes: Vec<Lane> = picture.events.iter().map(|event| event.lane).collect();
+    lanes.extend(picture.node_views.keys());
+    lanes.extend(picture.arrows.iter().map(|arrow| arrow.to));
+    lanes.push(Lane::World);
+    lanes.sort_unstable();
+    lanes.dedup();
+    lanes
+}
+
+fn events<'a>(picture: &'a Picture, lanes: &BTreeMap<Lane, usize>, texts: &mut Texts<'a>) -> EventColumns {
+    let mut columns = EventColumns::default();
+    let mut before = 0;
+    for Event { at, lane, kind, text } in &picture.events {
+        columns.at.push(at - before);
+        columns.lane.push(lanes[lane]);
+        columns.kind.push(kind.number());
+        columns.text.push(texts.place(text));
+        before = *at;
+    }
+    columns
+}
+
+fn messages(picture: &Picture, lanes: &BTreeMap<Lane, usize>, end: u64) -> MessageColumns {
+    let mut columns = MessageColumns::default();
+    for Arrow { from, to, end: arrival } in &picture.arrows {
+        let Some(from) = from.checked_sub(picture.first) else { continue };
+        let sent = picture.events[from].at;
+        let (arrival, fate) = match arrival {
+            End::Arrived(event) => (Some(*event), 0),
+            End::Copied(event) => (Some(*event), 2),
+            End::Open if sent + UNDER_WAY > end => (None, 3),
+            End::Open => (None, 1),
+        };
+        // An arrival is later than its sending. So if the sending is kept, the arrival is kept, too.
+        let arrival = arrival.and_then(|event| i64::try_from(event - picture.first).ok());
+        columns.from.push(from);
+        columns.to.push(arrival.unwrap_or(-1));
+        columns.fate.push(fate);
+        columns.lane.push(lanes[to]);
+    }
+    columns
+}
+
+fn states<'a>(node_views: Option<&'a Vec<(u64, NodeView)>>, texts: &mut Texts<'a>) -> StateColumns {
+    let mut columns = StateColumns::default();
+    for (at, node_view) in node_views.into_iter().flatten() {
+        columns.at.push(*at);
+        columns.role.push(match node_view.role {
+            Role::Down => 0,
+            Role::Follower => 1,
+            Role::PreCandidate => 2,
+            Role::Candidate => 3,
+            Role::Leader => 4,
+            Role::Running => 5,
+        });
+        columns.term.push(node_view.term);
+        columns.leader.push(node_view.leader);
+        columns.commit.push(node_view.commit);
+        columns.applied.push(node_view.applied);
+        columns.epoch.push(node_view.epoch);
+        columns.high_watermark.push(node_view.high_watermark);
+        columns.text.push(texts.place(&node_view.text));
+    }
+    columns
+}
+
+impl LaneData {
+    fn of(lane: &Lane) -> LaneData {
+        let kind = match lane {
+            Lane::Node(_) => "node",
+            Lane::Client(_) | Lane::Clients => "client",
+            Lane::World => "world",
+        };
+        LaneData { name: lane.to_string(), kind }
+    }
+}
+
+impl FaultData<'_> {
+    fn of<'a>(band: &'a Band, lanes: &BTreeMap<Lane, usize>) -> FaultData<'a> {
+        let Band { kind, begins, ends, lanes: affected, text, .. } = band;
+        let lanes = affected.iter().filter_map(|lane| lanes.get(lane).copied()).collect();
+        FaultData { kind, begins: *begins, ends: *ends, lanes, text }
+    }
+}
+
+impl Picture {
+    /// Returns the same picture with texts of at most `most` bytes.
+    fn shortened(&self, most: usize) -> Picture {
+        let cut = |event: &Event| Event { text: words::cut(event.text.clone(), most), ..event.clone() };
+        let events = self.events.iter().map(cut).collect();
+        let mut short = Picture::new(self.events.len());
+        short.events = events;
+        short.arrows.clone_from(&self.arrows);
+        short.bands.clone_from(&self.bands);
+        short.node_views.clone_from(&self.node_views);
+        short
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::id::NodeId;
+    use rivven_cluster::node::{Input, Message, Output, Peer};
+
+    use super::*;
+    use crate::kit::record::Record;
+
+    fn node(number: u64) -> NodeId {
+        NodeId::new(number).unwrap()
+    }
+
+    fn drawn(most: usize) -> Picture {
+        let mut picture = Picture::new(most);
+        let message = || Message::Dismissed { node: node(9) };
+        for at in 1..=3 {
+            let output = Output::Send { to: Peer::Node(node(2)), message: message() };
+            picture.record(at * 1_000_000_000, &Record::Output { node: 1, output: &output });
+        }
+        let input = Input::Message { from: node(1), message: message() };
+        picture.record(4_000_000_000, &Record::Input { node: 2, now: 0, input: &input });
+        picture.settled(4_000_000_000, 2, NodeView { term: 7, ..NodeView::down() });
+        picture
+    }
+
+    fn data_of(page: &str) -> serde_json::Value {
+        let (_, rest) = page.split_once(r#"<script type="application/json" id="run">"#).unwrap();
+        let (data, _) = rest.split_once("</script>").unwrap();
+        serde_json::from_str(data).unwrap()
+    }
+
+    #[test]
+    fn page_is_complete_and_self_contained() {
+        let page = html(&drawn(10), &Caption::default());
+        for part in ["/*SCRIPT", "/*STYLE*/", RUN, "src=", "@import", "url(", "http://", "https://"] {
+            assert!(!page.contains(part), "the page contains {part}");
+        }
+        assert_eq!(page.matches("href=").count(), page.matches("href=\"data:").count());
+        let scripts = page.matches("<script").count();
+        assert_eq!((scripts, page.matches("</script>").count()), (SCRIPTS.len() + 1, SCRIPTS.len() + 1));
+    }
+
+    #[test]
+    fn page_data_contains_lanes_events_messages_and_states() {
+        let verdict = Verdict { rule: "committed".to_owned(), text: "it </script> is not".to_owned() };
+        let caption = Caption { title: "a run".to_owned(), verdict: Some(verdict), ..Caption::default() };
+        let data = data_of(&html(&drawn(10), &caption));
+        assert_eq!(data["title"], "a run");
+        assert_eq!(
+            (&data["verdict"]["event"], &data["verdict"]["text"]),
+            (&3.into(), &"it </script> is not".into())
+        );
+        let names: Vec<&str> =
+            data["lanes"].as_array().unwrap().iter().map(|lane| lane["name"].as_str().unwrap()).collect();
+        assert_eq!(names, ["node 1", "node 2", "faults"]);
+        assert_eq!(data["events"]["at"], serde_json::json!([1_000_000, 1_000_000, 1_000_000, 1_000_000]));
+        assert_eq!(data["events"]["lane"], serde_json::json!([0, 0, 0, 1]));
+        assert_eq!(data["messages"]["from"], serde_json::json!([0, 1, 2]));
+        assert_eq!(data["messages"]["to"], serde_json::json!([3, -1, -1]));
+        assert_eq!(data["messages"]["fate"], serde_json::json!([0, 1, 1]));
+        assert_eq!(data["states"][1]["term"], serde_json::json!([7]));
+        let texts = data["strings"].as_array().unwrap().len();
+        assert_eq!(texts, 3, "what is said three times is written down once");
+    }
+
+    #[test]
+    fn textual_state_has_no_numeric_fields() {
+        let mut picture = Picture::new(10);
+        picture.event(1000, Lane::Node(1), Kind::Start, "it starts".to_owned());
+        picture.runs(1000, 1, "has 3 votes".to_owned());
+        picture.stops(2000, 1);
+        let data = data_of(&html(&picture, &Caption::default()));
+        let states = &data["states"][0];
+        assert_eq!(states["role"], serde_json::json!([5, 0]));
+        for name in ["term", "leader", "commit", "applied", "epoch", "high_watermark"] {
+            assert_eq!(states[name], serde_json::json!([-1, -1]), "{name}");
+        }
+        assert!(data["strings"].to_string().contains("has 3 votes"));
+    }
+
+    #[test]
+    fn page_has_no_references_to_dropped_events() {
+        let data = data_of(&html(&drawn(2), &Caption::default()));
+        assert_eq!(data["messages"]["from"], serde_json::json!([0]));
+        assert_eq!(data["messages"]["to"], serde_json::json!([-1]), "the first of the three arrived");
+    }
+}

@@ -1,0 +1,396 @@
+//! The contents of a picture: events in lanes, arrows between them, faults, and the states of nodes.
+
+use core::fmt::{self, Debug};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+
+use rivven_cluster::id::NodeId;
+use rivven_cluster::node::{Input, Output, Peer};
+use rivven_cluster::swim;
+use rivven_cluster::wire::codec;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::node_view::NodeView;
+use super::words;
+use super::words::Kind;
+use crate::kit::record::Record;
+
+/// A picture that a world draws and its caller reads.
+pub type SharedPicture = Arc<Mutex<Picture>>;
+
+/// Row of the picture. It shows the events of one node, one client, or the environment.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub enum Lane {
+    /// A node.
+    Node(u64),
+    /// A client.
+    Client(u64),
+    /// All clients, if they share a lane.
+    Clients,
+    /// The environment, with its faults.
+    World,
+}
+
+impl fmt::Display for Lane {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Lane::Node(number) => f.pad(&format!("node {number}")),
+            Lane::Client(number) => f.pad(&format!("client {number}")),
+            Lane::Clients => f.pad("clients"),
+            Lane::World => f.pad("faults"),
+        }
+    }
+}
+
+/// An event. Events are numbered from the first one of the run, even if it is not kept.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Event {
+    /// Time in microseconds.
+    pub(super) at: u64,
+    pub(super) lane: Lane,
+    pub(super) kind: Kind,
+    pub(super) text: String,
+}
+
+/// The fate of a message.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum End {
+    /// It arrived with this event.
+    Arrived(usize),
+    /// A copy of it arrived with this event.
+    Copied(usize),
+    /// It has not arrived so far.
+    Open,
+}
+
+/// A message. `from` is the event of its sending.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Arrow {
+    pub(super) from: usize,
+    pub(super) to: Lane,
+    pub(super) end: End,
+}
+
+/// A fault with its start and end, in microseconds.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct Band {
+    pub(super) id: u64,
+    pub(super) kind: String,
+    pub(super) begins: u64,
+    pub(super) ends: Option<u64>,
+    pub(super) lanes: Vec<Lane>,
+    pub(super) text: String,
+}
+
+/// Identifies a message: its sender, its receiver, and the hash of its bytes.
+///
+/// For requests of clients and their answers, the number identifies the request. The sender of such an answer is always
+/// [`Lane::World`]. Messages of [other protocols](super::in_words) have numbers of their own.
+pub(super) type Key = (Lane, Lane, u64);
+
+/// The picture of a run so far.
+#[derive(Debug)]
+pub struct Picture {
+    /// The latest events. `first` is the number of the first of them.
+    pub(super) events: VecDeque<Event>,
+    pub(super) first: usize,
+    most: usize,
+    pub(super) arrows: Vec<Arrow>,
+    /// Arrows that have not arrived, by message.
+    open: BTreeMap<Key, VecDeque<usize>>,
+    /// The last arrow that arrived, by message. Further arrivals are copies of it.
+    arrived: BTreeMap<Key, usize>,
+    /// Client request that arrives with the next input.
+    expected: Option<Key>,
+    pub(super) bands: Vec<Band>,
+    pub(super) node_views: BTreeMap<Lane, Vec<(u64, NodeView)>>,
+}
+
+impl Picture {
+    /// Creates an empty picture that keeps the last `most` events.
+    #[must_use]
+    pub fn new(most: usize) -> Picture {
+        Picture {
+            events: VecDeque::new(),
+            first: 0,
+            most: most.max(1),
+            arrows: Vec::new(),
+            open: BTreeMap::new(),
+            arrived: BTreeMap::new(),
+            expected: None,
+            bands: Vec::new(),
+            node_views: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the number of all events, including those that are not kept.
+    #[must_use]
+    pub fn events(&self) -> usize {
+        self.first + self.events.len()
+    }
+
+    /// Returns the time of the last event, in microseconds.
+    #[must_use]
+    pub fn last_at(&self) -> u64 {
+        self.events.back().map_or(0, |event| event.at)
+    }
+
+    /// Returns the events between two times as lines of text. Times are in microseconds.
+    #[must_use]
+    pub fn lines(&self, from: u64, to: u64) -> Vec<String> {
+        let events = self.events.iter().filter(|event| (from..to).contains(&event.at));
+        let line = |event: &Event| {
+            let (seconds, micros) = (event.at / 1_000_000, event.at % 1_000_000);
+            format!("{seconds:>4}.{micros:06} s  {:<9} {:<8} {}", event.lane, event.kind.name(), event.text)
+        };
+        events.map(line).collect()
+    }
+
+    /// Adds a record of a trace. `at` is its simulated time in nanoseconds.
+    pub fn record(&mut self, at: u64, record: &Record<'_>) {
+        let at = at / 1000;
+        match record {
+            // Datagrams are not drawn. The fate of messages in the pure world follows from their arrivals.
+            Record::Datagram { .. } | Record::Message { .. } => {}
+            Record::Start { node, process, refused } => {
+                let text = refused.map_or_else(
+                    || format!("process {process} starts"),
+                    |why| format!("process {process} does not start: {why}"),
+                );
+                self.push(at, Lane::Node(*node), Kind::Start, text);
+            }
+            Record::Input { node, input, .. } => self.input(at, *node, input),
+            Record::Timeout { node, .. } => {
+                self.push(at, Lane::Node(*node), Kind::Timeout, "a deadline has come".to_owned());
+            }
+            Record::Output { node, output } => self.output(at, *node, output),
+            Record::Fault { id, fault, begins } => self.fault(at, *id, fault, *begins),
+            Record::Outcome { client, operation, outcome } => {
+                let text = format!("command {operation}: {outcome}");
+                self.push(at, Lane::Client(*client), Kind::Outcome, text);
+            }
+        }
+    }
+
+    /// Adds the state of a node, if it has changed.
+    pub fn settled(&mut self, at: u64, node: u64, node_view: NodeView) {
+        let node_views = self.node_views.entry(Lane::Node(node)).or_default();
+        if node_views.last().is_none_or(|(_, last)| *last != node_view) {
+            node_views.push((at / 1000, node_view));
+        }
+    }
+
+    /// Adds the end of a node's process.
+    pub fn ended(&mut self, at: u64, node: u64) {
+        self.push(at / 1000, Lane::Node(node), Kind::End, "the process ends".to_owned());
+        self.settled(at, node, NodeView::down());
+    }
+
+    /// Adds the start of a node's process.
+    pub fn started(&mut self, at: u64, node: u64) {
+        self.push(at / 1000, Lane::Node(node), Kind::Start, "a process starts".to_owned());
+    }
+
+    /// Adds a request that a client sends to a node. `tells` identifies it among the requests of the client.
+    pub fn client_sends(&mut self, at: u64, client: u64, node: u64, tells: u64, what: &impl Debug) {
+        let text = format!("to node {node}: {}", words::brief(what));
+        let event = self.push(at / 1000, Lane::Client(client), Kind::Sent, text);
+        self.send(event, (Lane::Client(client), Lane::Node(node), tells));
+    }
+
+    /// Announces that the next input of the node is this request.
+    pub fn client_reaches(&mut self, client: u64, node: u64, tells: u64) {
+        self.expected = Some((Lane::Client(client), Lane::Node(node), tells));
+    }
+
+    /// Marks the last event, an output of a node, as the answer to this request.
+    pub fn client_is_answered(&mut self, client: u64, tells: u64) {
+        if self.events() > 0 {
+            self.send(self.events() - 1, (Lane::World, Lane::Client(client), tells));
+        }
+    }
+
+    /// Adds the result that the client gets. It ends an arrow if a node has answered.
+    pub fn client_hears(&mut self, at: u64, client: u64, tells: u64, what: &impl Debug) {
+        let event = self.push(at / 1000, Lane::Client(client), Kind::Arrived, words::brief(what));
+        self.arrive(event, (Lane::World, Lane::Client(client), tells));
+    }
+
+    fn input(&mut self, at: u64, node: u64, input: &Input) {
+        let lane = Lane::Node(node);
+        let expected = self.expected.take();
+        let key = arrival_key(lane, input).or(expected);
+        let (kind, text) = words::input(input);
+        let event = self.push(at, lane, kind, text);
+        if let Some(key) = key {
+            self.arrive(event, key);
+        }
+    }
+
+    fn output(&mut self, at: u64, node: u64, output: &Output) {
+        let lane = Lane::Node(node);
+        let (kind, text) = words::output(output);
+        let event = self.push(at, lane, kind, text);
+        if let Some(key) = sending_key(lane, output) {
+            self.send(event, key);
+        }
+    }
+
+    fn fault(&mut self, at: u64, id: u64, fault: &crate::kit::faults::Fault, begins: bool) {
+        let verb = if begins { "begins" } else { "ends" };
+        self.push(at, Lane::World, Kind::Fault, format!("{fault} {verb}"));
+        if begins {
+            let lanes = fault.target().map_or_else(|| fault.nodes(), |node| vec![node]);
+            let lanes = lanes.into_iter().map(Lane::Node).collect();
+            let (kind, text) = (fault.kind().to_string(), fault.to_string());
+            self.bands.push(Band { id, kind, begins: at, ends: None, lanes, text });
+        } else if let Some(band) = self.bands.iter_mut().rfind(|band| band.id == id) {
+            band.ends = Some(at);
+        }
+    }
+
+    pub(super) fn push(&mut self, at: u64, lane: Lane, kind: Kind, text: String) -> usize {
+        // While a host is dropped, its time may be unknown, and is then 0.
+        let at = self.events.back().map_or(at, |last| last.at.max(at));
+        if self.events.len() == self.most {
+            self.events.pop_front();
+            self.first += 1;
+        }
+        self.events.push_back(Event { at, lane, kind, text });
+        self.first + self.events.len() - 1
+    }
+
+    pub(super) fn send(&mut self, from: usize, key: Key) {
+        self.open.entry(key).or_default().push_back(self.arrows.len());
+        self.arrows.push(Arrow { from, to: key.1, end: End::Open });
+    }
+
+    /// Ends the oldest open arrow of this message. If there is none, adds a copy of the last one.
+    pub(super) fn arrive(&mut self, event: usize, key: Key) {
+        let mut is_done = false;
+        if let Some(open) = self.open.get_mut(&key) {
+            if let Some(arrow) = open.pop_front() {
+                self.arrows[arrow].end = End::Arrived(event);
+                self.arrived.insert(key, arrow);
+                is_done = true;
+            }
+            if open.is_empty() {
+                self.open.remove(&key);
+            }
+        }
+        if is_done {
+            return;
+        }
+        if let Some(arrow) = self.arrived.get(&key) {
+            let copy = Arrow { end: End::Copied(event), ..self.arrows[*arrow] };
+            self.arrows.push(copy);
+        }
+    }
+}
+
+/// Identifies the message in an input, if it comes from another node.
+#[expect(clippy::wildcard_enum_match_arm, reason = "nothing else comes from another node")]
+fn arrival_key(lane: Lane, input: &Input) -> Option<Key> {
+    match input {
+        Input::Message { from, message } => Some((node(*from), lane, xxh3_64(&codec::encode(message)))),
+        Input::Gossip(swim::Input::Datagram { from, bytes, .. }) => Some((node(*from), lane, xxh3_64(bytes))),
+        _ => None,
+    }
+}
+
+/// Identifies the message in an output, if it goes to another node.
+#[expect(clippy::wildcard_enum_match_arm, reason = "nothing else goes to another node")]
+fn sending_key(lane: Lane, output: &Output) -> Option<Key> {
+    match output {
+        Output::Send { to: Peer::Node(to), message } => {
+            Some((lane, node(*to), xxh3_64(&codec::encode(message))))
+        }
+        Output::Gossip(swim::Output::Datagram { to, bytes }) => Some((lane, node(to.id?), xxh3_64(bytes))),
+        _ => None,
+    }
+}
+
+fn node(id: NodeId) -> Lane {
+    Lane::Node(id.value())
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::node::Message;
+
+    use super::*;
+
+    fn id(number: u64) -> NodeId {
+        NodeId::new(number).unwrap()
+    }
+
+    fn message() -> Message {
+        Message::Dismissed { node: id(9) }
+    }
+
+    fn sends(picture: &mut Picture, at: u64, from: u64, to: u64) {
+        let output = Output::Send { to: Peer::Node(id(to)), message: message() };
+        picture.record(at * 1000, &Record::Output { node: from, output: &output });
+    }
+
+    fn hears(picture: &mut Picture, at: u64, from: u64, to: u64) {
+        let input = Input::Message { from: id(from), message: message() };
+        picture.record(at * 1000, &Record::Input { node: to, now: 0, input: &input });
+    }
+
+    #[test]
+    fn arrival_matches_the_earliest_send_and_an_extra_one_is_a_duplicate() {
+        let mut picture = Picture::new(100);
+        sends(&mut picture, 1, 1, 2);
+        sends(&mut picture, 2, 1, 2);
+        sends(&mut picture, 3, 1, 3);
+        hears(&mut picture, 4, 1, 2);
+        hears(&mut picture, 5, 1, 2);
+        hears(&mut picture, 6, 1, 2);
+        let ends: Vec<(usize, End)> = picture.arrows.iter().map(|arrow| (arrow.from, arrow.end)).collect();
+        assert_eq!(ends, [(0, End::Arrived(3)), (1, End::Arrived(4)), (2, End::Open), (1, End::Copied(5))]);
+    }
+
+    #[test]
+    fn a_request_is_an_arrow_from_its_client_and_back() {
+        let mut picture = Picture::new(100);
+        picture.client_sends(1000, 7, 2, 42, &"wants");
+        picture.client_reaches(7, 2, 42);
+        let input = Input::SnapshotSaved;
+        picture.record(2000, &Record::Input { node: 2, now: 0, input: &input });
+        picture.record(2000, &Record::Input { node: 2, now: 0, input: &input });
+        sends(&mut picture, 3, 2, 1);
+        picture.client_is_answered(7, 42);
+        picture.client_hears(4000, 7, 42, &"done");
+        let ends: Vec<(usize, Lane, End)> =
+            picture.arrows.iter().map(|arrow| (arrow.from, arrow.to, arrow.end)).collect();
+        assert_eq!(
+            ends,
+            [
+                (0, Lane::Node(2), End::Arrived(1)),
+                (3, Lane::Node(1), End::Open),
+                (3, Lane::Client(7), End::Arrived(4)),
+            ]
+        );
+    }
+
+    #[test]
+    fn only_recent_events_are_kept_and_their_numbers_are_stable() {
+        let mut picture = Picture::new(2);
+        for at in 0..5 {
+            sends(&mut picture, at, 1, 2);
+        }
+        assert_eq!((picture.first, picture.events.len(), picture.events()), (3, 2, 5));
+        hears(&mut picture, 9, 1, 2);
+        assert_eq!(picture.arrows[0].end, End::Arrived(5));
+    }
+
+    #[test]
+    fn state_is_recorded_when_it_changes() {
+        let mut picture = Picture::new(2);
+        picture.settled(1000, 1, NodeView::down());
+        picture.settled(2000, 1, NodeView::down());
+        picture.settled(3000, 1, NodeView { term: 1, ..NodeView::down() });
+        assert_eq!(picture.node_views[&Lane::Node(1)].len(), 2);
+    }
+}

@@ -1,0 +1,119 @@
+//! Describes inputs and outputs in one line of text.
+
+use core::fmt::Debug;
+
+use rivven_cluster::node::{Input, Output};
+use rivven_cluster::swim;
+
+/// Maximum length of a text, in bytes.
+pub(super) const TEXT_MAX: usize = 400;
+
+/// Formats a value with `Debug`, and truncates the text to a limited length.
+pub fn brief(value: &impl Debug) -> String {
+    cut(format!("{value:?}"), TEXT_MAX)
+}
+
+/// Truncates a text to at most `most` bytes, between two characters.
+pub(super) fn cut(mut text: String, most: usize) -> String {
+    if text.len() > most {
+        let end = (0..=most).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
+        text.truncate(end);
+        text.push('…');
+    }
+    text
+}
+
+/// Describes an input of a node.
+#[expect(clippy::wildcard_enum_match_arm, reason = "all others are written down as they are")]
+pub(super) fn input(input: &Input) -> (Kind, String) {
+    match input {
+        Input::Message { from, message } => (Kind::Arrived, format!("from node {from}: {}", brief(message))),
+        Input::Gossip(swim::Input::Datagram { from, bytes, .. }) => {
+            (Kind::Arrived, format!("from node {from}: {}", datagram(bytes)))
+        }
+        Input::Gossip(input) => (Kind::Input, format!("gossip: {}", brief(input))),
+        Input::Request { id, from, request } => {
+            (Kind::Arrived, format!("request {id} of {from:?}: {}", brief(request)))
+        }
+        other => (Kind::Input, brief(other)),
+    }
+}
+
+/// Describes an output of a node.
+#[expect(clippy::wildcard_enum_match_arm, reason = "all others are written down as they are")]
+pub(super) fn output(output: &Output) -> (Kind, String) {
+    match output {
+        Output::Send { to, message } => (Kind::Sent, format!("to {to:?}: {}", brief(message))),
+        Output::Gossip(swim::Output::Datagram { to, bytes }) => {
+            (Kind::Sent, format!("to {}: {}", brief(to), datagram(bytes)))
+        }
+        Output::Gossip(output) => (Kind::Output, format!("gossip: {}", brief(output))),
+        Output::Reply { id, reply } => (Kind::Sent, format!("reply to request {id}: {}", brief(reply))),
+        other => (Kind::Output, brief(other)),
+    }
+}
+
+fn datagram(bytes: &[u8]) -> String {
+    let kind = swim::Kind::of_datagram(bytes);
+    let kind = kind.map_or_else(|| "datagram".to_owned(), |kind| format!("{kind:?}"));
+    format!("{kind}, {} bytes", bytes.len())
+}
+
+/// Kind of an event. The page has a symbol for each.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Kind {
+    /// A process starts.
+    Start,
+    /// A process ends.
+    End,
+    /// A node gets an input that is not a message.
+    Input,
+    /// A timer of a node fires.
+    Timeout,
+    /// A node returns an output that is not a message.
+    Output,
+    /// A message is sent.
+    Sent,
+    /// A message arrives.
+    Arrived,
+    /// The outcome of a client's command is known.
+    Outcome,
+    /// A fault begins or ends.
+    Fault,
+}
+
+impl Kind {
+    /// Names of the kinds on the page, in the order of their numbers.
+    pub(super) const NAMES: [&'static str; 9] =
+        ["start", "end", "input", "timeout", "output", "sent", "arrived", "outcome", "fault"];
+
+    pub(super) fn name(self) -> &'static str {
+        Kind::NAMES[self.number()]
+    }
+
+    /// Returns the index of the kind in [`Kind::NAMES`].
+    pub(super) fn number(self) -> usize {
+        match self {
+            Kind::Start => 0,
+            Kind::End => 1,
+            Kind::Input => 2,
+            Kind::Timeout => 3,
+            Kind::Output => 4,
+            Kind::Sent => 5,
+            Kind::Arrived => 6,
+            Kind::Outcome => 7,
+            Kind::Fault => 8,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_text_is_truncated_at_a_character_boundary() {
+        assert_eq!(cut("äöü".to_owned(), 3), "ä…");
+        assert_eq!(cut("abc".to_owned(), 3), "abc");
+    }
+}

@@ -1,0 +1,164 @@
+//! Runs several threads one at a time. A seed decides which thread continues, so the schedule is deterministic.
+//!
+//! A thread yields with [`Turns::pass`]. It must not yield while it holds a lock that another thread may need, because
+//! that thread would block without yielding and deadlock the run.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Condvar, Mutex};
+
+use rivven_cluster::rng::Stream;
+
+use crate::kit::runtime::lock::lock;
+use crate::kit::runtime::panics::caught;
+
+std::thread_local! {
+    /// Number of this thread among those that take turns. The first one is 0, as are threads that take no part.
+    static OWN: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Threads that take turns.
+#[derive(Clone)]
+pub struct Turns(Arc<Inner>);
+
+struct Inner {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+struct State {
+    choices: Stream,
+    /// The thread that runs.
+    running: u64,
+    /// Threads that have not ended.
+    threads: BTreeSet<u64>,
+    last: u64,
+    /// Text of the first panic of a thread.
+    panic: Option<String>,
+}
+
+impl State {
+    /// Gives the turn to a random thread. Returns whether it was given to another one than `own`.
+    fn next(&mut self, own: u64) -> bool {
+        let place = self.choices.below(u64::try_from(self.threads.len()).unwrap_or(u64::MAX));
+        let next = self.threads.iter().nth(usize::try_from(place).unwrap_or_default());
+        self.running = next.copied().unwrap_or_default();
+        self.running != own
+    }
+}
+
+impl Turns {
+    /// Gives the first turn to the calling thread.
+    #[must_use]
+    pub fn new(choices: Stream) -> Turns {
+        OWN.set(0);
+        let threads = BTreeSet::from([0]);
+        let state = State { choices, running: 0, threads, last: 0, panic: None };
+        Turns(Arc::new(Inner { state: Mutex::new(state), changed: Condvar::new() }))
+    }
+
+    /// Offers the turn to the other threads. In one of three cases a random thread goes on.
+    pub fn pass(&self) {
+        let mut state = lock(&self.0.state);
+        if state.threads.len() > 1 && state.choices.chance(1, 3) && state.next(OWN.get()) {
+            drop(state);
+            self.await_turn();
+        }
+    }
+
+    /// Lets the other threads go on until `is_over`, which they must bring about.
+    pub fn wait_until(&self, is_over: impl Fn() -> bool) {
+        while !is_over() {
+            assert!(lock(&self.0.state).threads.len() > 1, "a thread waits for others, and there are none");
+            if lock(&self.0.state).next(OWN.get()) {
+                self.await_turn();
+            }
+        }
+    }
+
+    /// Waits until all other threads have ended.
+    pub fn wait_for_all(&self) {
+        self.wait_until(|| lock(&self.0.state).threads.len() == 1);
+    }
+
+    /// Starts a thread. It gets its first turn later.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the system cannot start a thread.
+    pub fn start(&self, work: impl FnOnce() + Send + 'static) {
+        let own = {
+            let mut state = lock(&self.0.state);
+            state.last += 1;
+            let own = state.last;
+            state.threads.insert(own);
+            own
+        };
+        let turns = self.clone();
+        let run = move || {
+            OWN.set(own);
+            turns.await_turn();
+            let panic = caught(work).err();
+            let mut state = lock(&turns.0.state);
+            if let Some(panic) = panic {
+                state.panic.get_or_insert(panic);
+            }
+            state.threads.remove(&own);
+            state.next(own);
+            turns.0.changed.notify_all();
+        };
+        std::thread::Builder::new().spawn(run).expect("the system can start a thread");
+    }
+
+    /// Returns the text of the first panic of a thread that was started.
+    #[must_use]
+    pub fn panic(&self) -> Option<String> {
+        lock(&self.0.state).panic.clone()
+    }
+
+    fn await_turn(&self) {
+        self.0.changed.notify_all();
+        let mut state = lock(&self.0.state);
+        while state.running != OWN.get() {
+            state = self.0.changed.wait(state).unwrap_or_else(std::sync::PoisonError::into_inner);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rivven_cluster::rng::Seed;
+
+    use super::*;
+
+    fn order(seed: u64) -> Vec<u64> {
+        let turns = Turns::new(Seed::new(seed).stream("turns", 0));
+        let order = Arc::new(Mutex::new(Vec::new()));
+        for thread in 0..3 {
+            let (own, order) = (turns.clone(), Arc::clone(&order));
+            turns.start(move || {
+                for _ in 0..10 {
+                    lock(&order).push(thread);
+                    own.pass();
+                }
+            });
+        }
+        turns.wait_for_all();
+        lock(&order).clone()
+    }
+
+    #[test]
+    fn a_seed_decides_the_order_of_the_threads() {
+        let orders: BTreeSet<Vec<u64>> = (0..20).map(order).collect();
+        assert!(orders.len() > 15, "{} orders", orders.len());
+        assert!((0..20).all(|seed| order(seed) == order(seed)));
+    }
+
+    #[test]
+    fn a_panic_ends_only_its_thread_and_is_reported() {
+        let turns = Turns::new(Seed::new(1).stream("turns", 0));
+        turns.start(|| panic!("on purpose"));
+        turns.wait_for_all();
+        assert_eq!(turns.panic().as_deref(), Some("on purpose"));
+    }
+}

@@ -1,0 +1,248 @@
+//! Finds the time from which a violation was inevitable.
+//!
+//! The cause of a violation usually precedes the event that reveals it. For example, a vote that was not durable does
+//! no harm for seconds, until the wrong node crashes. The search replays the run up to a time t, and continues it
+//! under the same fault plan but with different random delays, losses, pauses and client calls.
+//!
+//! It repeats this many times and measures the share of runs that violate the invariant. As t moves from the start to
+//! the end, the share rises to 100%. The event at the steepest rise is the likely cause. A rise that is not
+//! statistically significant is ignored.
+//!
+//! ```text
+//!   share │                      ┌────────
+//!         │                  ┌───┘
+//!         │      ┌───────────┘ ◄── look for the cause here
+//!         │──────┘
+//!         └──────────────────────────── t
+//! ```
+//!
+//! The first values of t are evenly spaced. Then the interval with the steepest rise is divided, and so on, as long as
+//! one of its parts has a significant rise.
+//!
+//! Values that a process has drawn from its own seed before t stay the same. For example, the next election timeout of
+//! a node is part of its state.
+
+use core::fmt::Write;
+use core::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use clap::{ArgMatches, Args, Command, FromArgMatches, arg, value_parser};
+
+use super::{each_seed, jobs_flag, value};
+use crate::kit::report::Picture;
+use crate::kit::rule::Rule;
+
+/// Parameters of the search.
+#[derive(Clone, Debug)]
+pub struct Question {
+    /// Number of intervals into which the run is divided at first.
+    pub intervals: u32,
+    /// Maximum number of times that the interval with the steepest rise is divided into [`PIECES`] parts.
+    pub cuts: u32,
+    /// Number of runs for each time.
+    pub draws: u64,
+    /// Number of runs in parallel.
+    pub jobs: usize,
+    /// Invariants of a cluster that are not checked.
+    pub ignored: BTreeSet<Rule>,
+}
+
+// Written by hand, like the rest of the kit's command line, so that the kit does not need clap's derive macro.
+impl Args for Question {
+    fn augment_args(command: Command) -> Command {
+        command.args([
+            arg!(--times <TIMES> "Number of intervals into which the run is divided at first")
+                .default_value("16").value_parser(value_parser!(u32).range(2..=1000)),
+            arg!(--cuts <CUTS> "Number of times that the interval with the steepest rise is divided into four")
+                .default_value("4").value_parser(value_parser!(u32).range(0..=16)),
+            arg!(--draws <DRAWS> "Number of continuations from each time, with different random choices")
+                .default_value("60").value_parser(value_parser!(u64).range(1..=10_000)),
+            jobs_flag(),
+        ])
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Question::augment_args(command)
+    }
+}
+
+impl FromArgMatches for Question {
+    fn from_arg_matches(given: &ArgMatches) -> Result<Question, clap::Error> {
+        let (intervals, cuts, draws) = (value(given, "times"), value(given, "cuts"), value(given, "draws"));
+        Ok(Question { intervals, cuts, draws, jobs: value(given, "jobs"), ignored: BTreeSet::new() })
+    }
+
+    fn update_from_arg_matches(&mut self, given: &ArgMatches) -> Result<(), clap::Error> {
+        Question::from_arg_matches(given).map(|question| *self = question)
+    }
+}
+
+/// Number of parts into which an interval is divided.
+pub const PIECES: u32 = 4;
+
+/// Number of runs that break the rule when their random draws change at this time.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Share {
+    /// Time from which the draws differ.
+    pub at: Duration,
+    /// Number of failing runs.
+    pub failed: u64,
+}
+
+/// Width of the plot in characters.
+const WIDTH: u64 = 50;
+/// Maximum number of events that are described.
+const EVENTS_MAX: usize = 40;
+
+/// Result of the search.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    /// Failing runs for each time, in the order of time.
+    pub shares: Vec<Share>,
+    /// The two neighbouring times between which the share rises most, if it rises by more than chance.
+    ///
+    /// They were neighbours when the step was found. Later divisions may have added times between them.
+    pub step: Option<(Share, Share)>,
+    /// Number of runs for each time.
+    pub draws: u64,
+}
+
+/// Replays any kind of failing run with other random draws from a series of times on.
+///
+/// The run breaks a rule at the time `end`. `breaks` gets a time and the number of the attempt, which decides the draws
+/// from that time on. It replays the run with them, and returns whether the run breaks the same rule.
+#[must_use]
+pub fn search(
+    end: Duration,
+    question: &Question,
+    breaks: &(impl Fn(Duration, u64) -> bool + Sync),
+) -> Answer {
+    let times = (0..=question.intervals).map(|place| end * place / question.intervals.max(1));
+    let mut shares = play_all(&times.collect::<Vec<_>>(), question, breaks);
+    let mut step = highest_step(&shares, question.draws);
+    for _ in 0..question.cuts {
+        let Some((before, after)) = step else { break };
+        let width = after.at - before.at;
+        let times: Vec<Duration> = (1..PIECES).map(|place| before.at + width * place / PIECES).collect();
+        let between = play_all(&times, question, breaks);
+        let pieces: Vec<Share> = [&[before], &between[..], &[after]].concat();
+        shares.extend(between);
+        match highest_step(&pieces, question.draws) {
+            Some(higher) => step = Some(higher),
+            // The rise is spread over the parts, and none of them rises by more than chance.
+            None => break,
+        }
+    }
+    shares.sort_by_key(|share| share.at);
+    shares.dedup_by_key(|share| share.at);
+    Answer { shares, step, draws: question.draws }
+}
+
+impl Answer {
+    /// Formats the result: a plot of the shares, and the events at the steepest rise. `picture` has the events of the
+    /// run.
+    #[must_use]
+    pub fn to_text(&self, picture: &Picture) -> String {
+        let draws = self.draws;
+        let mut text = format!(
+            "share of {draws} runs that violate the same invariant if the random choices change from this time on:\n"
+        );
+        for share in &self.shares {
+            let bar = "█".repeat(usize::try_from(share.failed * WIDTH / draws.max(1)).unwrap_or_default());
+            let (seconds, percent) = (share.at.as_secs_f64(), self.percent(*share));
+            let _ = writeln!(text, "{seconds:>12.6} s {percent:>4} %  {bar}");
+        }
+        match self.step {
+            Some((before, after)) => self.describe_step(before, after, picture, &mut text),
+            None => text.push_str(
+                "the failure rate has no significant rise: either timing does not matter with this fault plan, or more\n\
+                 --draws are needed to see it\n",
+            ),
+        }
+        text
+    }
+
+    fn describe_step(&self, before: Share, after: Share, picture: &Picture, text: &mut String) {
+        let _ = writeln!(
+            text,
+            "the failure rate rises most between {:.6} s and {:.6} s, from {} % to {} %; events in this interval:",
+            before.at.as_secs_f64(),
+            after.at.as_secs_f64(),
+            self.percent(before),
+            self.percent(after)
+        );
+        let micros = |share: Share| u64::try_from(share.at.as_micros()).unwrap_or(u64::MAX);
+        let lines = picture.lines(micros(before), micros(after));
+        for line in lines.iter().take(EVENTS_MAX) {
+            let _ = writeln!(text, "  {line}");
+        }
+        if lines.len() > EVENTS_MAX {
+            let more = lines.len() - EVENTS_MAX;
+            let _ = writeln!(text, "  and {more} more events; more --cuts name fewer");
+        }
+    }
+
+    fn percent(&self, share: Share) -> u64 {
+        share.failed * 100 / self.draws.max(1)
+    }
+}
+
+/// Returns the neighbours between which the share rises most, if by more than chance. Of equal rises, the first counts.
+fn highest_step(shares: &[Share], draws: u64) -> Option<(Share, Share)> {
+    let rises = shares.windows(2).map(|pair| (pair[0], pair[1]));
+    let rise = |(before, after): &(Share, Share)| after.failed.saturating_sub(before.failed);
+    rises.rev().max_by_key(rise).filter(|(before, after)| is_beyond_chance(*before, *after, draws))
+}
+
+/// Checks that a rise is larger than chance: more than three standard deviations of the difference between two samples
+/// with the same share. About thirty pairs are compared, so a lower limit would find steps where there are none.
+fn is_beyond_chance(before: Share, after: Share, draws: u64) -> bool {
+    let wide = u128::from;
+    let (rise, both) = (wide(after.failed.saturating_sub(before.failed)), wide(before.failed + after.failed));
+    let all = 2 * wide(draws);
+    rise * rise * all > 9 * both * all.saturating_sub(both)
+}
+
+/// Counts the failing runs for each time, with several runs in parallel.
+fn play_all(
+    times: &[Duration],
+    question: &Question,
+    breaks: &(impl Fn(Duration, u64) -> bool + Sync),
+) -> Vec<Share> {
+    let failed: Vec<AtomicU64> = times.iter().map(|_| AtomicU64::new(0)).collect();
+    each_seed(
+        0..u64::try_from(times.len()).unwrap_or(u64::MAX) * question.draws,
+        (1, 1),
+        question.jobs,
+        |run| {
+            let place = usize::try_from(run / question.draws).unwrap_or(usize::MAX);
+            failed[place].fetch_add(breaks(times[place], run % question.draws).into(), Ordering::Relaxed);
+            true
+        },
+    );
+    let share = |(at, failed): (&Duration, AtomicU64)| Share { at: *at, failed: failed.into_inner() };
+    times.iter().zip(failed).map(share).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn share(at: u64, failed: u64) -> Share {
+        Share { at: Duration::from_secs(at), failed }
+    }
+
+    #[test]
+    fn the_highest_step_is_the_first_of_the_largest_rises() {
+        let shares = [share(0, 1), share(1, 0), share(2, 9), share(3, 7), share(4, 16), share(5, 20)];
+        assert_eq!(highest_step(&shares, 20), Some((share(1, 0), share(2, 9))));
+    }
+
+    #[test]
+    fn statistically_insignificant_rise_is_not_a_step() {
+        assert_eq!(highest_step(&[share(0, 14), share(1, 17), share(2, 20)], 20), None);
+        assert_eq!(highest_step(&[share(0, 60), share(1, 60)], 60), None);
+        assert_eq!(highest_step(&[share(0, 0), share(1, 60)], 60), Some((share(0, 0), share(1, 60))));
+    }
+}

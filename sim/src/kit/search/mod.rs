@@ -1,0 +1,63 @@
+//! Tools that find and explain violations: sweeps, exhaustive search, shrinking, and locating the time of the cause.
+
+pub mod explore;
+pub mod inevitable;
+pub mod shrink;
+
+use core::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use clap::{Arg, ArgMatches, arg, value_parser};
+
+/// Minimum number of seeds at which a sweep must cover every kind of fault and every coverage mark.
+pub const COVERING_SEEDS: u64 = 800;
+
+/// Calls `work` for each seed of a shard (the i-th of n), on `jobs` threads. Stops when `work` returns `false`.
+pub fn each_seed(seeds: Range<u64>, shard: (u64, u64), jobs: usize, work: impl Fn(u64) -> bool + Sync) {
+    let next = AtomicU64::new(seeds.start);
+    let is_done = AtomicBool::new(false);
+    let run = || {
+        while !is_done.load(Ordering::Relaxed) {
+            let seed = next.fetch_add(1, Ordering::Relaxed);
+            if seed >= seeds.end {
+                return;
+            }
+            if seed % shard.1 == shard.0 % shard.1 && !work(seed) {
+                is_done.store(true, Ordering::Relaxed);
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..jobs.max(1) {
+            scope.spawn(run);
+        }
+    });
+}
+
+/// Parses the number of a shard and the number of all shards, as in `1/4`.
+///
+/// # Errors
+///
+/// A message for the user.
+pub fn parse_shard(text: &str) -> Result<(u64, u64), String> {
+    let parts = text.split_once('/').and_then(|(i, n)| Some((i.parse().ok()?, n.parse().ok()?)));
+    match parts {
+        Some((i, n)) if 1 <= i && i <= n => Ok((i, n)),
+        Some(_) | None => Err(format!("{text:?} is no part: say 1/4 for the first of four")),
+    }
+}
+
+/// Returns the number of CPUs, which is the default number of runs in parallel.
+pub fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
+pub(super) fn jobs_flag() -> Arg {
+    let flag = arg!(--jobs <JOBS> "Number of runs in parallel").value_parser(value_parser!(usize));
+    flag.default_value(processors().to_string())
+}
+
+/// Returns the value of an argument that is required or has a default.
+pub(super) fn value<T: Clone + Send + Sync + 'static>(given: &ArgMatches, name: &str) -> T {
+    given.get_one(name).cloned().expect("clap has checked the argument")
+}

@@ -1,0 +1,97 @@
+//! The trace of a run: all events in order, and a running hash of them.
+//!
+//! Two runs of the same seed must give the same hash. If they do not, the first different record shows where something
+//! depended on more than the seed. In the turmoil world the trace includes the bytes of each packet, because TLS draws
+//! its random numbers from the seed, too.
+
+use std::fmt;
+use std::io::Write;
+
+use rivven_cluster::wire::codec;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+pub use super::record::Record;
+use crate::kit::report::{Picture, SharedPicture};
+use crate::kit::runtime::lock::lock;
+
+/// Format of the trace. It is the first part of the hash, so a new format changes every hash.
+pub const TRACE_FORMAT: u64 = 3;
+
+/// Collects the trace.
+pub struct Trace {
+    hash: u64,
+    records: u64,
+    /// Whether events are recorded at all.
+    is_on: bool,
+    text: Option<Box<dyn Write + Send>>,
+    picture: Option<SharedPicture>,
+}
+
+impl Trace {
+    /// Creates an empty trace. `text` gets a line for each record, and `picture` gets all records.
+    pub fn new(text: Option<Box<dyn Write + Send>>, picture: Option<SharedPicture>) -> Trace {
+        Trace { hash: xxh3_64_with_seed(&[], TRACE_FORMAT), records: 0, is_on: true, text, picture }
+    }
+
+    /// Creates a trace that records nothing.
+    pub fn off() -> Trace {
+        Trace { is_on: false, ..Trace::new(None, None) }
+    }
+
+    /// Turns the trace off if `is_off`.
+    pub fn off_if(self, is_off: bool) -> Trace {
+        Trace { is_on: self.is_on && !is_off, ..self }
+    }
+
+    /// Returns a copy that continues from here, without the text and the picture.
+    pub fn fork(&self) -> Trace {
+        Trace { hash: self.hash, records: self.records, is_on: self.is_on, text: None, picture: None }
+    }
+
+    /// Adds something to the picture, if there is one, that is not part of the trace.
+    pub fn draw(&self, draw: impl FnOnce(&mut Picture)) {
+        if let Some(picture) = &self.picture {
+            draw(&mut lock(picture));
+        }
+    }
+
+    /// Adds a record for an event at the simulated time `at`, in nanoseconds.
+    pub fn record(&mut self, at: u64, record: &Record<'_>) {
+        if !self.is_on {
+            return;
+        }
+        self.draw(|picture| picture.record(at, record));
+        self.add(at, &codec::encode(&(at, record)), format_args!("{record:?}"));
+    }
+
+    /// Adds a record in words, for protocols whose types are not known here.
+    pub fn record_text(&mut self, at: u64, words: fmt::Arguments<'_>) {
+        if !self.is_on {
+            return;
+        }
+        let words = words.to_string();
+        self.add(at, &codec::encode(&(at, &words)), format_args!("{words}"));
+    }
+
+    fn add(&mut self, at: u64, encoded: &[u8], words: fmt::Arguments<'_>) {
+        self.hash = xxh3_64_with_seed(encoded, self.hash);
+        self.records += 1;
+        if let Some(text) = &mut self.text {
+            let written = writeln!(text, "{at:>14} {:016x} {words}", self.hash);
+            if let Err(error) = written {
+                tracing::error!("the trace cannot be written: {error}");
+                self.text = None;
+            }
+        }
+    }
+
+    /// Returns the hash of all records so far.
+    pub fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    /// Returns the number of records.
+    pub fn records(&self) -> u64 {
+        self.records
+    }
+}
