@@ -22,7 +22,7 @@ use rivven_cluster::driver::redb;
 use rivven_cluster::quic::Environment;
 use rivven_cluster::state_machine::{DatabaseResult, Stored};
 use rivven_cluster::wire::codec;
-use rivven_cluster::{Client, ClientConfig};
+use rivven_cluster::{Client, ClientConfig, RaftNode};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::store::{Command, Store};
@@ -46,7 +46,7 @@ fn open(directory: &Path, checks: bool) -> DatabaseResult<Stored> {
 
 async fn run(file: NodeFile, state: Stored) -> DatabaseResult<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    let mut node = file.start(state, ()).await?;
+    let mut node = RaftNode::from_file(file.path, state).await?;
     Ok(tokio::select! {
         stopped = node.stopped() => stopped,
         _ = terminate.recv() => node.shutdown().await,

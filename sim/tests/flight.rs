@@ -24,6 +24,7 @@ use rivven_cluster::kv::KeyValue;
 use rivven_cluster::node::{Caller, Config, Input, Partitioning};
 use rivven_cluster::quic::{Authority, Environment, Identity, NodeBuilder, Parts, RaftConfig, RaftNode};
 use rivven_cluster::time::{Instant, WallSeconds};
+use rivven_sim::cluster::observe::recording::decode_flight;
 use rivven_sim::flight::branch::{Turn, branch};
 use rivven_sim::flight::{Ending, replay};
 use rivven_sim::observe::trace::Trace;
@@ -109,7 +110,7 @@ fn flight_recordings_of_a_cluster_replay_to_the_same_outputs() {
                 "{} tells the secret: {is_told}",
                 path.display()
             );
-            let flight = Flight::decode(&bytes).expect("a flight");
+            let flight = decode_flight(&bytes).expect("a flight");
             let played = replay(&flight, &mut Trace::off());
             assert!(played.is_same() && played.outputs > 50, "{}: {played:?}", path.display());
         }
@@ -196,7 +197,7 @@ fn a_flight(folder: &Path, base_port: u16) -> PathBuf {
 fn branching_can_drop_some_inputs_but_not_a_completed_write() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = a_flight(folder.path(), 27_420);
-    let flight = Flight::decode(&std::fs::read(&path).expect("a flight")).expect("a flight");
+    let flight = decode_flight(&std::fs::read(&path).expect("a flight")).expect("a flight");
     let inputs: Vec<&Input> = flight.steps.iter().filter_map(as_input).collect();
     let command_line = |number: usize| {
         let path = path.display().to_string();
@@ -233,25 +234,25 @@ fn invalid_or_altered_flight_recording_is_rejected_or_diverges() {
     let folder = tempfile::tempdir().expect("a folder");
     let path = a_flight(folder.path(), 27_430);
     let bytes = std::fs::read(&path).expect("a flight");
-    assert_eq!(Flight::decode(b"something else").unwrap_err(), FlightError::NoFlight);
+    assert_eq!(decode_flight(b"something else").unwrap_err(), FlightError::NoFlight);
     let mut later = bytes.clone();
     later[8] += 1;
-    assert!(matches!(Flight::decode(&later), Err(FlightError::OtherVersion { .. })));
+    assert!(matches!(decode_flight(&later), Err(FlightError::OtherVersion { .. })));
     for place in [21, bytes.len() / 2, bytes.len() - 1] {
         let mut rotten = bytes.clone();
         rotten[place] ^= 1;
-        assert!(Flight::decode(&rotten).is_err(), "the byte at {place}");
+        assert!(decode_flight(&rotten).is_err(), "the byte at {place}");
     }
     for length in (0..bytes.len()).step_by(997) {
-        assert!(Flight::decode(&bytes[..length]).is_err(), "the first {length}");
+        assert!(decode_flight(&bytes[..length]).is_err(), "the first {length}");
     }
     // It is written in rows of steps: so are many.
-    let mut flight = Flight::decode(&bytes).expect("a flight");
+    let mut flight = decode_flight(&bytes).expect("a flight");
     let mut long = flight.clone();
     long.steps = flight.steps.iter().cycle().take(200_000).cloned().collect();
     let written = long.encode();
     assert!(written.len() > 1024 * 1024);
-    assert_eq!(Flight::decode(&written).expect("a flight").steps, long.steps);
+    assert_eq!(decode_flight(&written).expect("a flight").steps, long.steps);
     // A node that was told something else says something else: the comparison bites.
     let written = flight.steps.iter().position(|step| matches!(as_input(step), Some(Input::Written(_))));
     flight.steps.remove(written.expect("there is one"));

@@ -8,8 +8,10 @@
 //! [`decode_prefix`] have the much higher bound [`STATE_BYTES_MAX`], so use them only on trusted input.
 
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
+use bincode::de::{BorrowDecode, BorrowDecoder};
 use bincode::enc::write::SizeWriter;
-use bincode::error::EncodeError;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::serde::BorrowCompat;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::de::{DeserializeOwned, DeserializeSeed};
 use serde::{Deserialize, Serialize};
@@ -19,9 +21,6 @@ pub const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Maximum size in bytes of a value that [`decode_state`] and [`decode_prefix`] accept.
 pub const STATE_BYTES_MAX: usize = 64 * 1024 * 1024 * 1024;
-
-const STATE_FORMAT: Configuration<LittleEndian, Varint, Limit<STATE_BYTES_MAX>> =
-    bincode::config::standard().with_limit::<STATE_BYTES_MAX>();
 
 const FORMAT: Configuration<LittleEndian, Varint, Limit<VALUE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<VALUE_BYTES_MAX>();
@@ -61,7 +60,9 @@ pub fn encode_into<T: Serialize>(value: &T, bytes: &mut Vec<u8>) {
 
 /// Encodes a value of a user's type, which bincode may be unable to encode.
 pub(crate) fn try_encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
-    bincode::serde::encode_to_vec(value, FORMAT).map_err(|error| CodecError::Malformed(error.to_string()))
+    let mut bytes = Vec::new();
+    bincode::serde::encode_into_writer(value, Appender(&mut bytes), FORMAT).map_err(malformed)?;
+    Ok(bytes)
 }
 
 /// Returns whether a value is encoded as these bytes.
@@ -75,8 +76,7 @@ pub(crate) fn decode_seed<'a, S: DeserializeSeed<'a>>(
     seed: S,
     bytes: &'a [u8],
 ) -> Result<(S::Value, usize), CodecError> {
-    bincode::serde::seed_decode_from_slice(seed, bytes, FORMAT)
-        .map_err(|error| CodecError::Malformed(error.to_string()))
+    bincode::serde::seed_decode_from_slice(seed, bytes, FORMAT).map_err(malformed)
 }
 
 /// Encodes a short value into memory of exactly its length.
@@ -162,9 +162,7 @@ impl<B: BufMut> bincode::enc::write::Writer for Appender<'_, B> {
 ///
 /// Fails unless the bytes are exactly one value of this type.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    let (value, used) = bincode::serde::decode_from_slice(bytes, FORMAT)
-        .map_err(|error| CodecError::Malformed(error.to_string()))?;
-    if used == bytes.len() { Ok(value) } else { Err(CodecError::Trailing(bytes.len() - used)) }
+    decode_borrowed(bytes)
 }
 
 /// Decodes a trusted value from the start of `bytes`, and returns it with its encoded length.
@@ -173,8 +171,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
 ///
 /// Fails unless the bytes begin with a value of this type.
 pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), CodecError> {
-    bincode::serde::decode_from_slice(bytes, STATE_FORMAT)
-        .map_err(|error| CodecError::Malformed(error.to_string()))
+    decode_borrowed_prefix(bytes)
 }
 
 /// Decodes a trusted value that may be larger than any message, such as the state of a state machine.
@@ -191,8 +188,28 @@ pub fn decode_state<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecE
 pub(crate) fn decode_borrowed_prefix<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
 ) -> Result<(T, usize), CodecError> {
-    bincode::serde::borrow_decode_from_slice(bytes, STATE_FORMAT)
-        .map_err(|error| CodecError::Malformed(error.to_string()))
+    decode_within(bytes, STATE_BYTES_MAX)
+}
+
+/// Decodes a prefix with a limit of `bytes_max`. bincode's limit is part of a decoder's type, so each limit would compile
+/// every `Deserialize` implementation again. Instead, the decoder with the highest limit first uses up the difference.
+fn decode_within<'a, T: Deserialize<'a>>(
+    bytes: &'a [u8],
+    bytes_max: usize,
+) -> Result<(T, usize), CodecError> {
+    let format = FORMAT.with_limit::<STATE_BYTES_MAX>();
+    let decoded = bincode::borrow_decode_from_slice_with_context(bytes, format, bytes_max);
+    decoded.map(|(Limited(value), used)| (value, used)).map_err(malformed)
+}
+
+struct Limited<T>(T);
+
+impl<'a, T: Deserialize<'a>> BorrowDecode<'a, usize> for Limited<T> {
+    fn borrow_decode<D: BorrowDecoder<'a, Context = usize>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let unavailable = STATE_BYTES_MAX - *decoder.context();
+        decoder.claim_bytes_read(unavailable)?;
+        BorrowCompat::borrow_decode(decoder).map(|BorrowCompat(value)| Limited(value))
+    }
 }
 
 /// Decodes a value that uses all of `bytes` and borrows from them.
@@ -201,11 +218,13 @@ pub(crate) fn decode_borrowed_prefix<'a, T: Deserialize<'a>>(
 ///
 /// Fails unless the bytes are exactly one value of this type.
 pub fn decode_borrowed<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, CodecError> {
-    let (value, used) = bincode::serde::borrow_decode_from_slice(bytes, FORMAT)
-        .map_err(|error| CodecError::Malformed(error.to_string()))?;
+    let (value, used) = decode_within(bytes, VALUE_BYTES_MAX)?;
     if used == bytes.len() { Ok(value) } else { Err(CodecError::Trailing(bytes.len() - used)) }
 }
 
+fn malformed(error: impl ToString) -> CodecError {
+    CodecError::Malformed(error.to_string())
+}
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -214,6 +233,16 @@ mod tests {
     fn oversized_length_prefix_is_rejected_without_allocation() {
         let claims_an_exabyte = [0xfd, 0, 0, 0, 0, 0, 0, 0, 0x10];
         assert!(matches!(decode::<Vec<u64>>(&claims_an_exabyte), Err(CodecError::Malformed(_))));
+    }
+
+    #[test]
+    fn only_a_state_may_exceed_the_limit_of_a_value() {
+        // The decoder counts eight bytes for the length.
+        for (length, fits) in [(VALUE_BYTES_MAX - 8, true), (VALUE_BYTES_MAX - 7, false)] {
+            let bytes = encode(&Bytes::from(vec![0; length]));
+            assert_eq!(decode_borrowed::<&[u8]>(&bytes).is_ok(), fits);
+            assert_eq!(decode_state::<&[u8]>(&bytes).map(<[u8]>::len), Ok(length));
+        }
     }
 
     #[test]

@@ -17,11 +17,12 @@ use super::{Runnable, Settings, TlsPaths, decode, template};
 use crate::application::state_machine::StateMachine;
 use crate::cluster_state::enrollment::{Answer, JoinRefusal};
 use crate::driver::{Handle, Observer};
-use crate::node::{Caller, Reply, Request, extension};
+use crate::node::{Caller, Event, Reply, Request, extension};
 use crate::partition::metadata::{Command, FEATURE_LEVEL, FEATURE_LEVEL_FIRST};
 use crate::partition::upkeep::SCRUB_RATE;
 use crate::quic::{
-    Authority, Client, CredentialFiles, Credentials, CredentialsError, RaftNode, RaftNodeError,
+    Authority, BoxFuture, BoxedMachine, Client, CredentialFiles, Credentials, CredentialsError, OnEvent,
+    RaftNode, RaftNodeError,
 };
 
 /// Interval at which certificate files are checked for changes.
@@ -120,7 +121,7 @@ impl RaftNode {
         state_machine: S,
     ) -> Result<RaftNode, NodeFileError> {
         let path = path.into();
-        blocking(move || NodeFile::read(&path)).await?.start(state_machine, ()).await
+        blocking(move || NodeFile::read(&path)).await?.start_boxed(Box::new(state_machine), |_| ()).await
     }
 }
 
@@ -153,7 +154,20 @@ impl NodeFile {
         })
     }
 
-    /// Starts the node like [`RaftNode::from_file`], with an observer. Pass `()` if you need none.
+    /// Starts the node like [`RaftNode::from_file`]. The node's task calls `on_event`, which must not block.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn start_boxed(
+        self,
+        state_machine: Box<dyn StateMachine + Send>,
+        on_event: fn(&Event),
+    ) -> BoxFuture<Result<RaftNode, NodeFileError>> {
+        Box::pin(self.start(BoxedMachine(state_machine), OnEvent(on_event)))
+    }
+
+    /// Starts the node like [`RaftNode::from_file`], with an observer.
+    ///
+    /// Your crate then compiles a driver for these two types. Without an observer, `from_file` builds much faster.
     ///
     /// # Errors
     ///

@@ -68,6 +68,8 @@ impl Flight {
     /// # Errors
     ///
     /// Fails unless the bytes are an intact recording from this release.
+    // Only programs that read recordings compile the decoders of a whole node.
+    #[inline]
     pub fn decode(bytes: &[u8]) -> Result<Flight, FlightError> {
         let rest = bytes.strip_prefix(MAGIC).ok_or(FlightError::NoFlight)?;
         let (format, rest) = rest.split_first_chunk().ok_or(FlightError::Damaged)?;

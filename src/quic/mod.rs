@@ -113,6 +113,8 @@ pub use self::renamed::{HangUp, Held, Launch, Renewal, Running, Seams};
 // These enums are re-exported, because `use` cannot import variants through a type alias.
 #[doc(hidden)]
 pub use self::client::{group::GroupEvent as GroupNews, partition_manager::MetadataEvent as News};
+#[cfg(feature = "config")]
+pub(crate) use self::node::boxed::{BoxedMachine, OnEvent};
 
 /// A dependency whose types appear in [`Environment`] or [`CredentialsError::Issue`].
 ///

@@ -7,6 +7,7 @@ use rivven_cluster::flight::{Flight, Payloads, Step};
 use rivven_cluster::raft::SoftState;
 use rivven_sim::cluster::flight::branch::{Branched, Parting, Turn, branch};
 use rivven_sim::cluster::flight::{Ending, Played, replay};
+use rivven_sim::cluster::observe::recording::decode_flight;
 use rivven_sim::kit::report::{Caption, Verdict, brief};
 use rivven_sim::kit::trace::Trace;
 
@@ -57,7 +58,7 @@ pub fn play(path: &Path, arguments: &FlightArguments, mut trace: Trace) -> Resul
 fn load(path: &Path) -> Result<Flight, String> {
     let place = path.display();
     let bytes = std::fs::read(path).map_err(|error| format!("cannot read {place}: {error}"))?;
-    Flight::decode(&bytes).map_err(|error| format!("{place}: {error}"))
+    decode_flight(&bytes).map_err(|error| format!("{place}: {error}"))
 }
 
 fn about(path: &Path, flight: &Flight) -> Vec<String> {

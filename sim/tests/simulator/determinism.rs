@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use rivven_cluster::flight::{Flight, Key, Payloads, Ring};
 use rivven_cluster::rng::Seed;
+use rivven_sim::cluster::observe::recording::decode_flight;
 use rivven_sim::faults::Fault;
 use rivven_sim::flight::replay;
 use rivven_sim::observe::trace::Trace;
@@ -203,7 +204,7 @@ fn flight_recordings_replay_to_the_same_outputs() {
 
 /// Reads a flight and plays it. Returns how many outputs it has.
 fn replays(seed: u64, written: &[u8]) -> usize {
-    let read = Flight::decode(written).expect("what was written can be read");
+    let read = decode_flight(written).expect("what was written can be read");
     let told = SECRETS.iter().find(|secret| written.windows(secret.len()).any(|window| window == **secret));
     if read.payloads == Payloads::Hashed {
         assert_eq!(told, None, "seed {seed}: a flight tells what users wrote");

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use rivven_cluster::driver::Observer;
 use rivven_cluster::id::NodeId;
-use rivven_cluster::node::{Event, Output};
+use rivven_cluster::node::Event;
 use rivven_cluster::swim;
-use rivven_cluster::time::Instant;
 
 use crate::lines::EVENTS;
 
@@ -15,27 +13,20 @@ pub fn say(line: &str) {
     EVENTS.say(format!("{line}\n").into_bytes());
 }
 
-/// Prints events.
-pub struct Printer {
-    pub json: bool,
+/// Prints an event as JSON. Denied messages are left to the audit log, which has a rate limit.
+pub fn print_json(event: &Event) {
+    if !matches!(event, Event::MessageDenied { .. }) {
+        match serde_json::to_string(event) {
+            Ok(line) => say(&line),
+            Err(error) => tracing::error!("cannot print an event: {error}"),
+        }
+    }
 }
 
-impl<S> Observer<S> for Printer {
-    fn output(&mut self, _now: Instant, output: &Output) {
-        let Output::Event(event) = output else { return };
-        // The audit log has these, with a rate limit.
-        if matches!(event, Event::MessageDenied { .. }) {
-            return;
-        }
-        if self.json {
-            match serde_json::to_string(event) {
-                Ok(line) => say(&line),
-                Err(error) => tracing::error!("cannot print an event: {error}"),
-            }
-        } else if !matches!(event, Event::Metadata { .. }) {
-            // Clients change the metadata all the time. The log has these events at level debug.
-            say(&describe(event));
-        }
+/// Prints an event as text. Clients change the metadata all the time, so only the debug log has those events.
+pub fn print_text(event: &Event) {
+    if !matches!(event, Event::MessageDenied { .. } | Event::Metadata { .. }) {
+        say(&describe(event));
     }
 }
 

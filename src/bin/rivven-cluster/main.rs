@@ -54,6 +54,7 @@ mod token;
 mod topic;
 mod values;
 
+use core::pin::Pin;
 use std::fs::File;
 use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
@@ -196,7 +197,9 @@ fn start(command: Command) -> Result<ExitCode, Failure> {
         return run_dedicated(async move { run::run(&options).await })?;
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let done = runtime.block_on(carry_out(command));
+    // `block_on` would compile a future of a concrete type three times.
+    let command: Pin<Box<dyn Future<Output = _>>> = Box::pin(carry_out(command));
+    let done = runtime.block_on(command);
     // The remaining tasks may be blocked in a DNS lookup.
     runtime.shutdown_background();
     done

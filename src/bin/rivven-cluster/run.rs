@@ -11,7 +11,7 @@ use rivven_cluster::node::Halt;
 use rivven_cluster::quic::RaftNodeError;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::events::{Printer, say};
+use crate::events::{print_json, print_text, say};
 use crate::join::Unattended;
 use crate::lines::{EVENTS, LOG};
 use crate::output::Failure;
@@ -96,7 +96,8 @@ async fn run_node(options: &Options) -> Result<(), Stop> {
     file.founds = options.found;
     file.authority = options.authority.clone().unwrap_or(file.authority);
     let (id, bind) = (file.settings.node_id, file.settings.bind_address);
-    let started = file.start(KeyValue::default(), Printer { json: options.json }).await;
+    let print = if options.json { print_json } else { print_text };
+    let started = file.start_boxed(Box::new(KeyValue::default()), print).await;
     let mut node = started.map_err(|error| Stop::new(&error, error.needs_correction()))?;
     metrics::counter!("rivven_lines_dropped_total").increment(0);
     if !options.json {

@@ -122,7 +122,7 @@ impl Client {
 
     async fn change(
         &self,
-        request: impl Fn() -> Request,
+        request: impl Fn() -> Request + Sync,
         is_done: &(dyn Fn(&Members) -> bool + Sync),
     ) -> Result<Members, ClientError> {
         let deadline = Instant::now() + self.patience();

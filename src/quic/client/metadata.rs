@@ -80,7 +80,7 @@ impl Client {
     /// Fails like [`Client::query`].
     pub async fn watch_metadata(&self, after: LogIndex) -> Result<Option<Followed>, ClientError> {
         let until = self.now() + self.patience();
-        match self.carry_out_until(until, || Request::FollowMetadata { after }, true).await {
+        match self.carry_out_until(until, &|| Request::FollowMetadata { after }, true).await {
             Ok((Reply::Followed { applied, commands }, _)) => Ok(Some(Followed { applied, commands })),
             Ok((other, _)) => Err(ClientError::unexpected(&other)),
             Err(ClientError::Rejected(Rejection::Forgotten)) => Ok(None),

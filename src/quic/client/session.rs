@@ -165,7 +165,7 @@ impl ClientSession {
             let ticket = self.numbers().ticket(number);
             Request::Propose(Proposal::Once { ticket, command: command.clone() })
         };
-        let (reply, call) = self.client.carry_out_until(until, request, false).await?;
+        let (reply, call) = self.client.carry_out_until(until, &request, false).await?;
         self.numbers().answered(self.client.now(), number, reply, &call)
     }
 
@@ -277,7 +277,7 @@ impl Client {
     pub async fn open_session(&self, lifetime: Duration) -> Result<ClientSession, ClientError> {
         let until = self.now() + self.patience();
         let request = || Request::Propose(Proposal::Open { lifetime });
-        match self.carry_out_until(until, request, false).await? {
+        match self.carry_out_until(until, &request, false).await? {
             (Reply::Opened { session: id }, call) => {
                 // Each attempt opens a session of its own, so only the last one counts.
                 let numbers = Numbers::new(id, LeaseTime::new(lifetime, call.sent()));

@@ -157,7 +157,7 @@ impl Client {
     }
 
     /// Repeats a read at the node in this process until that answers it.
-    async fn ask_own(&self, request: impl Fn() -> Request) -> Result<Answered, ClientError> {
+    async fn ask_own(&self, request: impl Fn() -> Request + Sync) -> Result<Answered, ClientError> {
         let unavailable = |reason: &str| ClientError::Unavailable(reason.to_owned());
         let own = self
             .shared
@@ -191,7 +191,7 @@ impl Client {
         check_length(&query)?;
         let until = self.now() + patience;
         let request = || Request::Query { query: query.clone() };
-        match self.carry_out_until(until, request, is_long_poll).await? {
+        match self.carry_out_until(until, &request, is_long_poll).await? {
             (Reply::Answer { applied, answer }, _) => Ok(Answered { applied, answer }),
             (other, _) => Err(ClientError::unexpected(&other)),
         }

@@ -1,5 +1,6 @@
 //! A complete node over QUIC: its transport, and the builder that starts it.
 
+pub(super) mod boxed;
 pub(super) mod launch;
 pub(super) mod link;
 pub(super) mod memory;

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
 
+use super::boxed::{BoxedMachine, OnEvent};
 use super::launch::{DriverHandle, DriverTask, Tether, system};
 use crate::application::kv::KeyValue;
 use crate::application::state_machine::StateMachine;
@@ -25,8 +26,8 @@ use crate::node::{Caller, Config, Health, Limits, NotReady, Partitioning, Reply,
 use crate::quic::join::{SharedSettings, reception};
 use crate::quic::tls::authority::development_authority;
 use crate::quic::{
-    CertificateReloader, Client, ClientConfig, Credentials, CredentialsError, EndpointError, Environment,
-    Identity, LaunchError, MemoryBudget, NodeBuilder, Parts, RunningNode, resolve,
+    BoxFuture, CertificateReloader, Client, ClientConfig, Credentials, CredentialsError, EndpointError,
+    Environment, Identity, LaunchError, MemoryBudget, NodeBuilder, Parts, RunningNode, resolve,
 };
 use crate::raft::{Timing, TimingError};
 
@@ -308,7 +309,7 @@ impl RaftNode {
     where
         S: StateMachine + Send + 'static,
     {
-        RaftNode::from_config(config, None, state_machine).await
+        RaftNode::from_config(config, None, BoxedMachine(Box::new(state_machine))).await
     }
 
     /// Starts a node like [`with_state_machine`](Self::with_state_machine), with caches and queues that are sized for a budget.
@@ -326,27 +327,29 @@ impl RaftNode {
     where
         S: StateMachine + Send + 'static,
     {
-        RaftNode::from_config(config, Some(budget), state_machine).await
+        RaftNode::from_config(config, Some(budget), BoxedMachine(Box::new(state_machine))).await
     }
 
-    async fn from_config<S>(
+    #[inline(never)]
+    fn from_config(
         config: RaftConfig,
         budget: Option<MemoryBudget>,
-        state_machine: S,
-    ) -> Result<RaftNode, RaftNodeError>
-    where
-        S: StateMachine + Send + 'static,
-    {
-        let (node, credentials) = plan(&config)?;
-        let (data_dir, temporary) = data_folder(&config)?;
-        // The DNS lookup and the log replay can each block for seconds, so neither runs on a worker thread.
-        let address = node.address.clone();
-        let bind =
-            spawn_blocking(move || resolve(&address)).await.map_err(|_| RaftNodeError::Cancelled)??;
-        let builder =
-            NodeBuilder { recorder: config.recorder, ..NodeBuilder::new(node, bind, data_dir, credentials) };
-        let builder = budget.into_iter().fold(builder, NodeBuilder::with_memory);
-        RaftNode::launch(builder, temporary, None, state_machine, ()).await
+        state_machine: BoxedMachine,
+    ) -> BoxFuture<Result<RaftNode, RaftNodeError>> {
+        Box::pin(async move {
+            let (node, credentials) = plan(&config)?;
+            let (data_dir, temporary) = data_folder(&config)?;
+            // The DNS lookup and the log replay can each block for seconds, so neither runs on a worker thread.
+            let address = node.address.clone();
+            let bind =
+                spawn_blocking(move || resolve(&address)).await.map_err(|_| RaftNodeError::Cancelled)??;
+            let builder = NodeBuilder {
+                recorder: config.recorder,
+                ..NodeBuilder::new(node, bind, data_dir, credentials)
+            };
+            let builder = budget.into_iter().fold(builder, NodeBuilder::with_memory);
+            RaftNode::launch(builder, temporary, None, state_machine, OnEvent(|_| ())).await
+        })
     }
 
     /// Starts a node and its client. With `shared` settings, the node also serves join requests.

@@ -7,6 +7,7 @@
 use std::sync::{Arc, Mutex};
 
 use rivven_cluster::driver::HeldQueries;
+use rivven_cluster::flight::{Flight, FlightError};
 use rivven_cluster::machine::Machine;
 use rivven_cluster::node::{Config, Durable, Input, Node, Output};
 use rivven_cluster::rng::Seed;
@@ -100,4 +101,10 @@ impl Recording {
         }
         Ok(())
     }
+}
+
+/// Calls [`Flight::decode`], which is large and would otherwise be compiled for each caller.
+#[inline(never)]
+pub fn decode_flight(bytes: &[u8]) -> Result<Flight, FlightError> {
+    Flight::decode(bytes)
 }

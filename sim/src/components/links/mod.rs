@@ -23,6 +23,7 @@ mod disk;
 mod wire;
 
 use core::fmt;
+use core::pin::Pin;
 use core::time::Duration;
 use std::sync::Arc;
 
@@ -152,7 +153,8 @@ impl Component for Links {
             let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
             let runtime = runtime.expect("a runtime without threads and I/O needs nothing from the system");
             let limit = case.time_of(case.payload()) * 5 + Duration::from_secs(60);
-            runtime.block_on(async { timeout(limit, run(case, seed)).await })
+            let transfer: Pin<Box<dyn Future<Output = _>>> = Box::pin(run(case, seed));
+            runtime.block_on(async { timeout(limit, transfer).await })
         });
         let (holds, result) = match measured {
             Ok(Ok(measured)) => (measured.used >= 70 && measured.sent <= 120, measured.to_string()),

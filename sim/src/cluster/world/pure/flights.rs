@@ -6,6 +6,7 @@ use super::World;
 use super::event::Event;
 use crate::cluster::checkers::Rule;
 use crate::cluster::flight::replay;
+use crate::cluster::observe::recording::decode_flight;
 use crate::cluster::workload::app::Application;
 use crate::kit::trace::Trace;
 use crate::reachable;
@@ -25,7 +26,7 @@ impl<A: Application> World<A> {
         for tape in self.take_tapes(|| Ring::new(RING_BYTES, payloads, Key::draw(&mut seed.stream("key", 0))))
         {
             let file: Vec<u8> = tape.into_chunks().flatten().collect();
-            let played = Flight::decode(&file).map(|flight| replay(&flight, &mut Trace::off()));
+            let played = decode_flight(&file).map(|flight| replay(&flight, &mut Trace::off()));
             if played.as_ref().is_ok_and(|played| played.is_same()) {
                 reachable!(self.marks, FlightReplayed);
             } else {
