@@ -1,7 +1,7 @@
 //! Simulates a custom state machine: a bank whose clients transfer money during faults and a rolling upgrade.
 //!
 //! ```text
-//! cargo run --release -p rivven-sim --example bank
+//! cargo run --release --example bank
 //! ```
 
 use bytes::Bytes;

@@ -3,7 +3,7 @@
 //! For the holder, the lease begins when it sends its request. For the granter, it begins with the grant. The granter
 //! waits longer than the lease lasts before another node gets it, since its clock may be fast and the holder's slow.
 //!
-//! Run it with `cargo run -p rivven-sim --example lease`.
+//! Run it with `cargo run --example lease`.
 
 use core::time::Duration;
 use std::collections::VecDeque;

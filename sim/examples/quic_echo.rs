@@ -1,7 +1,7 @@
 //! An echo service over QUIC, on a simulated network that loses and delays packets.
 //!
 //! ```text
-//! cargo run --release -p rivven-sim --example quic_echo
+//! cargo run --release --example quic_echo
 //! ```
 
 use core::time::Duration;

@@ -1,7 +1,7 @@
 //! Two-phase commit with a deliberate bug: the coordinator, node 1, sends a decision before it is durable.
 //!
 //! After a power loss it aborts transactions that other nodes have committed. The simulator finds the bug with
-//! `cargo run -p rivven-sim --example two_phase_commit`.
+//! `cargo run --example two_phase_commit`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -78,7 +78,7 @@ fn report(world: &dyn Component, broken: &[(u64, String)]) -> bool {
     for (seed, text) in broken {
         println!("seed {seed}: {text}");
         println!(
-            "  replay: cargo run --release -p rivven-sim -- {} --narrate --seed {seed}",
+            "  replay: cargo run --release --bin rivven-sim -- {} --narrate --seed {seed}",
             world.command()
         );
     }

@@ -63,7 +63,7 @@ pub fn flags(without: &[FaultKind], ignored: &[Rule]) -> String {
 /// Returns the command that runs a seed again.
 pub fn replay(scenario: &Scenario) -> String {
     let (seed, world) = (scenario.seed, scenario.world);
-    format!("cargo run --release -p rivven-sim -- run --seed {seed} --world {world}")
+    format!("cargo run --release --bin rivven-sim -- run --seed {seed} --world {world}")
 }
 
 /// Reads a file of the project.

@@ -14,7 +14,7 @@ pub mod protocol {
 }
 
 pub mod examples {
-    //! Complete programs. Run one with `cargo run --release -p rivven-sim --example NAME`.
+    //! Complete programs. Run one with `cargo run --release --example NAME`.
 
     /// Includes programs as modules. The documentation tests run those that are marked `"rust"`.
     macro_rules! examples {

@@ -1,8 +1,8 @@
 //! Simulates the store of `examples/disk_store`, with redb on disks that lose power.
 //!
 //! ```text
-//! cargo run --release -p rivven-sim --example disk_store -- 100        # 100 seeds
-//! cargo run --release -p rivven-sim --example disk_store -- 20 split   # with the bug of etcd 3.5
+//! cargo run --release --example simulated_store -- 100        # 100 seeds
+//! cargo run --release --example simulated_store -- 20 split   # with the bug of etcd 3.5
 //! ```
 
 #[path = "../../examples/disk_store/store.rs"]
